@@ -13,7 +13,7 @@ use esker_live::{Frame, Outbound};
 use esker_nostr::{PublicKey, RelayMessage, SortedList, hex};
 use parking_lot::{Mutex, RwLock};
 
-use crate::{identity::random, reason::Reason};
+use crate::{identity::random, reason::PrefixedReason};
 pub(crate) use reply_cache::CacheKey;
 use reply_cache::ReplyCache;
 
@@ -99,7 +99,7 @@ impl Client {
     }
 
     /// Sends the challenge before a refusal that asks for a key.
-    pub(crate) fn challenge_if_required(&self, reason: &Reason, outbound: &Outbound) {
+    pub(crate) fn challenge_if_required(&self, reason: &PrefixedReason, outbound: &Outbound) {
         if reason.prefix == Some(ReasonPrefix::AuthRequired) {
             self.send_challenge(outbound);
         }

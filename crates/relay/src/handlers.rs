@@ -14,7 +14,7 @@ use crate::{
     counters::Refusal,
     node::{AdmissionError, Node},
     policy::{self, Answer, Policy, Stage},
-    reason::Reason,
+    reason::PrefixedReason,
     settings::is_withdrawal,
 };
 
@@ -127,7 +127,7 @@ impl Handlers {
 
             let node = &handlers.node;
             let admitted = node.extensions.visibility.admits(node, offered.event);
-            let admitted = admitted.unwrap_or_else(|| Err(Reason::blocked(CLIENTS_ONLY)));
+            let admitted = admitted.unwrap_or_else(|| Err(PrefixedReason::blocked(CLIENTS_ONLY)));
             Answer::of(Refusal::Policy, admitted)
         });
         Arc::new(from_clients)

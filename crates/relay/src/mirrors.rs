@@ -22,7 +22,7 @@ pub(crate) use self::panel::MirrorPanel;
 use crate::{
     node::{Copier, Item, Node, Part},
     policy::{Plugin, Policies, Source, Verdict},
-    reason::Reason,
+    reason::PrefixedReason,
     services::{Service, ServiceError, status::Health},
     settings::Settings,
 };
@@ -229,7 +229,7 @@ fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
         service.health(move || {
             let status = status.borrow();
             if mirror.is_closed(&node.settings()) {
-                let reason = Reason::restricted(MEMBERS_ONLY);
+                let reason = PrefixedReason::restricted(MEMBERS_ONLY);
                 return (Health::Failing, format!("sends nothing ({reason}); {}", *status));
             }
 
@@ -295,7 +295,7 @@ impl MirrorTask {
             let (store, filter) = node.public_view(filter.clone());
             let is_closed = self.mirror.is_closed(&node.settings());
             if is_closed {
-                let reason = Reason::restricted(MEMBERS_ONLY);
+                let reason = PrefixedReason::restricted(MEMBERS_ONLY);
                 tracing::warn!("nothing is sent to {}: {reason}", redact::url(url));
             }
 
@@ -369,7 +369,7 @@ fn upload_screen(node: &Arc<Node>, mirror: &Mirror) -> Screen {
         let is_closed = mirror.is_closed(&node.settings());
         Box::pin(async move {
             if is_closed {
-                return Err(Reason::restricted(MEMBERS_ONLY).into());
+                return Err(PrefixedReason::restricted(MEMBERS_ONLY).into());
             }
             let Some(plugin) = plugin else { return Ok(()) };
             result_of(plugin.ask(&event, &Source::Stored).await)

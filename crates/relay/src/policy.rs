@@ -37,7 +37,7 @@ pub use self::{
     reading::{ReadPolicy, ReadRequest, ReadVerdict},
 };
 pub use crate::settings::{Demands, List, Lists};
-use crate::{client::Client, counters::Refusal, node::Node, reason::Reason};
+use crate::{client::Client, counters::Refusal, node::Node, reason::PrefixedReason};
 
 /// A rule that accepts or refuses incoming events.
 ///
@@ -133,7 +133,7 @@ impl Answer {
     }
 
     /// Converts the result of a check. A failure is counted under `refusal`.
-    pub(crate) fn of(refusal: Refusal, checked: Result<(), Reason>) -> Self {
+    pub(crate) fn of(refusal: Refusal, checked: Result<(), PrefixedReason>) -> Self {
         checked.map_or_else(|reason| Self::refuse(refusal, reason), |()| Self::ACCEPT)
     }
 }
@@ -274,7 +274,8 @@ impl Policies {
             // A panic must not reach the thread, which has events of other clients in hand.
             let answer = catch_unwind(AssertUnwindSafe(|| policy.check(offered))).unwrap_or_else(|_| {
                 tracing::error!(?policy, "a policy panicked");
-                let reason = Reason::error("the relay could not check this event against its policies");
+                let reason =
+                    PrefixedReason::error("the relay could not check this event against its policies");
                 Answer::refuse(Refusal::Policy, reason)
             });
 

@@ -16,13 +16,13 @@ pub(crate) const STORE_FAILED: &str = "the relay's store has failed; try again l
 /// The relay's own code passes this type. It becomes text at the public interfaces, such as a policy's verdict, and on the wire.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct Reason {
+pub(crate) struct PrefixedReason {
     /// `None` for a prefix on which nothing acts.
     pub(crate) prefix: Option<ReasonPrefix>,
     text: String,
 }
 
-impl Reason {
+impl PrefixedReason {
     /// Takes a finished text unchanged, such as that of a policy, a handler or the store.
     pub(crate) fn parse(text: impl Into<String>) -> Self {
         let text: String = text.into();
@@ -128,14 +128,14 @@ fn is_public(cause: &str) -> bool {
     cause == StoreError::Closed.to_string() || cause.starts_with("the disk ") && cause.ends_with(" is full")
 }
 
-impl From<Reason> for String {
-    fn from(reason: Reason) -> Self {
+impl From<PrefixedReason> for String {
+    fn from(reason: PrefixedReason) -> Self {
         reason.text
     }
 }
 
-impl From<Reason> for Cow<'static, str> {
-    fn from(reason: Reason) -> Self {
+impl From<PrefixedReason> for Cow<'static, str> {
+    fn from(reason: PrefixedReason) -> Self {
         Self::Owned(reason.text)
     }
 }
@@ -162,7 +162,11 @@ mod tests {
             Wrapped(engine().into()).into(),
         ];
         for error in hidden {
-            assert_eq!(Reason::failure(&*error), Reason::error(STORE_FAILED), "{error:?}");
+            assert_eq!(
+                PrefixedReason::failure(&*error),
+                PrefixedReason::error(STORE_FAILED),
+                "{error:?}"
+            );
         }
 
         let shown: [HandlerError; 6] = [
@@ -174,20 +178,27 @@ mod tests {
             TurnError::Broken.into(),
         ];
         for error in shown {
-            assert_eq!(Reason::failure(&*error), Reason::error(&error.to_string()));
+            assert_eq!(
+                PrefixedReason::failure(&*error),
+                PrefixedReason::error(&error.to_string())
+            );
         }
 
-        let reply = |cause: &str| Reason::of_outcome(&Outcome::Failed(cause.to_owned()));
+        let reply = |cause: &str| PrefixedReason::of_outcome(&Outcome::Failed(cause.to_owned()));
         for cause in [
             "db1:5432 is down",
             "the disk of db1 has failed",
             "the pool of db1 is full",
             "db1: the store is closed",
         ] {
-            assert_eq!(reply(cause), (false, Reason::error(STORE_FAILED)), "{cause}");
+            assert_eq!(
+                reply(cause),
+                (false, PrefixedReason::error(STORE_FAILED)),
+                "{cause}"
+            );
         }
         for cause in ["the disk or the database file is full", "the store is closed"] {
-            assert_eq!(reply(cause), (false, Reason::error(cause)));
+            assert_eq!(reply(cause), (false, PrefixedReason::error(cause)));
         }
     }
 }

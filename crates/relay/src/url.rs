@@ -5,7 +5,7 @@ use std::{fmt, net::IpAddr};
 use esker_events_api::vanish::normalise;
 use hyper::http::uri::Authority;
 
-use crate::reason::Reason;
+use crate::reason::PrefixedReason;
 
 /// A `ws`, `wss`, `http` or `https` URL in normal form: lower case where case does not matter, and without a default
 /// port, a query or a trailing slash.
@@ -146,7 +146,7 @@ impl OwnUrls {
 
     /// Checks that a client means this relay (NIP-42). Another relay could otherwise pass on the challenge of this one, and
     /// use the answers of its own clients. Only a client on the relay's machine can mean it by a loopback address.
-    pub(crate) fn check_relay(&self, named: &str, is_local: bool) -> Result<(), Reason> {
+    pub(crate) fn check_relay(&self, named: &str, is_local: bool) -> Result<(), PrefixedReason> {
         let is_own = |url: Url| {
             is_local && url.is_loopback()
                 || self
@@ -156,8 +156,8 @@ impl OwnUrls {
 
         match Url::websocket(named).is_some_and(is_own) {
             true => Ok(()),
-            false if self.is_empty() => Err(Reason::error(UNKNOWN)),
-            false => Err(Reason::invalid(format!(
+            false if self.is_empty() => Err(PrefixedReason::error(UNKNOWN)),
+            false => Err(PrefixedReason::invalid(format!(
                 "the `relay` tag is `{named}`, which is not this relay"
             ))),
         }

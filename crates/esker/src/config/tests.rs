@@ -576,14 +576,21 @@ fn relay_221_each_group_that_allows_follows_gets_its_own_warning() {
         ("d", ""),
         ("e", "write = 'allow'"),
     ]
-    .map(|(name, write)| format!("[[group]]
+    .map(|(name, write)| {
+        format!(
+            "[[group]]
 name = '{name}'
 follows_of = '{key}'
 {write}
-"));
+"
+        )
+    });
 
-    let text = format!("media.enabled = true
-{}", groups.concat());
+    let text = format!(
+        "media.enabled = true
+{}",
+        groups.concat()
+    );
     let warnings = read(&text).0.wide_group_warnings();
     let names = warnings
         .iter()

@@ -6,7 +6,7 @@ use esker_testing::poll_while;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use crate::support::{Client, Folder, Relay, Running, lines, note, signal, until};
+use crate::support::{Client, Folder, Relay, RunningProgram, lines, note, signal, until};
 
 /// A script that ignores SIGTERM, and waits for a child that does too.
 const STUBBORN: &str = "trap '' TERM; sleep 600 & echo $! >pid; wait";
@@ -133,7 +133,7 @@ async fn relay_90_a_hook_that_leaves_a_detached_child_is_done() {
 fn cj_23_a_cancelled_program_that_ignores_sigterm_is_killed() {
     let folder = Folder::new();
     folder.ok(&["queue", "enqueue", "q", "job"]);
-    let _worker = Running::start(
+    let _worker = RunningProgram::start(
         &folder,
         &[
             "queue", "work", "q", "--grace", "1s", "--exec", "sh", "-c", STUBBORN,
@@ -149,7 +149,7 @@ fn cj_23_a_cancelled_program_that_ignores_sigterm_is_killed() {
 fn relay_90_a_second_signal_kills_the_command_of_follow() {
     let folder = Folder::new();
     folder.pipe(&["import", "-"], &lines([&note(1, 1_700_000_000, "")]));
-    let follower = Running::start(&folder, &["follow", "--from", "start", "--exec", STUBBORN]);
+    let follower = RunningProgram::start(&folder, &["follow", "--from", "start", "--exec", STUBBORN]);
     let child = Grandchild::of(&folder);
     signal(&follower.0, Signal::TERM);
     assert_eq!(follower.stop(), Some(130));

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use esker_coord::sqlite::rusqlite::Connection;
 use esker_testing::postgres::Database;
 
-use crate::support::{Folder, Relay, Running, lines, note, with_store, words};
+use crate::support::{Folder, Relay, RunningProgram, lines, note, with_store, words};
 
 #[test]
 fn jobs_are_enqueued_shown_and_cancelled() {
@@ -80,7 +80,7 @@ fn each_line_of_standard_input_is_a_job() {
 #[test]
 fn each_line_is_enqueued_without_waiting_for_the_next() {
     let folder = Folder::new();
-    let mut running = Running::start(&folder, &["queue", "enqueue", "work", "--lines"]);
+    let mut running = RunningProgram::start(&folder, &["queue", "enqueue", "work", "--lines"]);
     let mut ids = BufReader::new(running.0.stdout.take().unwrap());
     let mut input = running.0.stdin.take().unwrap();
     let mut id = String::new();
@@ -199,7 +199,7 @@ fn events_are_published_read_followed_and_trimmed() {
         "{mistyped:?}"
     );
 
-    let mut running = Running::start(
+    let mut running = RunningProgram::start(
         &folder,
         &["stream", "tail", "orders", "--consumer", "billing", "--json"],
     );
@@ -348,7 +348,7 @@ fn cs_17_consumed_events_consumers_and_streams_are_deleted() {
 fn tail_ends_when_its_reader_closes_the_pipe() {
     let folder = Folder::new();
     folder.ok(&["stream", "publish", "s", "1"]);
-    let mut running = Running::start(&folder, &["stream", "tail", "s", "--after", "0"]);
+    let mut running = RunningProgram::start(&folder, &["stream", "tail", "s", "--after", "0"]);
     let mut line = String::new();
     BufReader::new(running.0.stdout.take().unwrap())
         .read_line(&mut line)
@@ -423,7 +423,7 @@ fn an_unknown_name_is_an_error_and_an_empty_queue_or_stream_is_not() {
 fn tail_waits_for_the_first_event_of_an_unknown_stream() {
     let folder = Folder::new();
     folder.ok(&["stream", "publish", "orders", "x"]);
-    let mut running = Running::start(&folder, &["stream", "tail", "ordres"]);
+    let mut running = RunningProgram::start(&folder, &["stream", "tail", "ordres"]);
     let mut message = String::new();
     let mut stderr = BufReader::new(running.0.stderr.take().unwrap());
     stderr.read_line(&mut message).unwrap();
@@ -494,7 +494,7 @@ fn schedules_are_added_run_and_removed() {
         "{unrun:?}"
     );
 
-    let running = Running::start(&folder, &["schedule", "run"]);
+    let running = RunningProgram::start(&folder, &["schedule", "run"]);
     let job = with_store(&folder, async |store| {
         let queue = store
             .queue("ticks", esker_coord::QueueOptions::default())

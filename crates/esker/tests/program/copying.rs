@@ -6,7 +6,7 @@ use esker_nostr::{Event, EventFields as _, Keys};
 use esker_testing::postgres::Database;
 use rustix::process::Signal;
 
-use crate::support::{Client, Folder, Relay, Running, lines, note, signal, until};
+use crate::support::{Client, Folder, Relay, RunningProgram, lines, note, signal, until};
 
 fn notes(from: i64, to: i64) -> Vec<Event> {
     (from..to)
@@ -49,7 +49,7 @@ async fn a_relay_can_move_to_another_store_without_losing_an_event() {
     folder.write("in.jsonl", lines(&notes(0, 500)));
     folder.ok(&["import", "in.jsonl"]);
     let relay = Relay::start(&folder, &[]);
-    let mut copying = Running::start(&folder, &["copy", "--follow", "new.db"]);
+    let mut copying = RunningProgram::start(&folder, &["copy", "--follow", "new.db"]);
     let mut client = Client::connect(&relay).await;
     let late = notes(500, 700);
     for (n, event) in late.iter().enumerate() {
@@ -96,7 +96,7 @@ async fn relay_14_a_busy_relay_moves_to_postgres_and_back_with_its_events_and_se
     for (from, to, first) in [("esker.db", &*url, 500), (&url, "back.db", 600)] {
         let relay = Relay::start(&folder, &["--store", from]);
         let mut client = Client::connect(&relay).await;
-        let copying = Running::start(&folder, &["copy", "--follow", "--store", from, to]);
+        let copying = RunningProgram::start(&folder, &["copy", "--follow", "--store", from, to]);
         for (index, notes) in notes(first, first + 100).chunks(2).enumerate() {
             let (keys, id, at) = (
                 Keys::from_seed(1),
@@ -135,7 +135,7 @@ async fn relay_14_vanished_events_leave_the_destination_while_a_copy_follows() {
         folder.write("in.jsonl", lines(&notes(0, 300)));
         folder.ok(&["import", "in.jsonl"]);
         folder.ok(&["copy", to]);
-        let _copying = Running::start(
+        let _copying = RunningProgram::start(
             &folder,
             &["copy", "--follow", to, "-s", "limits.expiry_sweep_secs=1"],
         );

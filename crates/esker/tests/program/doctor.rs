@@ -14,7 +14,7 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 
 use self::proxy::{Mistake, Proxy};
-use crate::support::{Folder, Relay, Running};
+use crate::support::{Folder, Relay, RunningProgram};
 
 /// The checks that go through the public URL.
 const PUBLIC: [&str; 5] = [
@@ -353,7 +353,7 @@ fn relay_78_missing_rights_are_named_by_the_doctor_and_the_relay() {
         server.ask(step);
         examine(&folder, &[]).has("store", "problem", "lacks rights");
     }
-    let mut relay = Running::start(&folder, &["serve"]);
+    let mut relay = RunningProgram::start(&folder, &["serve"]);
     let mut log = BufReader::new(relay.0.stderr.take().unwrap())
         .lines()
         .map(Result::unwrap);

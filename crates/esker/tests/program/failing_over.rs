@@ -13,7 +13,7 @@ use esker_testing::{
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
-use crate::support::{Client, Folder, Relay, Running, lines, note, patiently, until, wait_for_line};
+use crate::support::{Client, Folder, Relay, RunningProgram, lines, note, patiently, until, wait_for_line};
 
 fn notes(word: &str, count: i64) -> Vec<Event> {
     (0..count).map(|n| note(1, 1_700_000_000 + n, word)).collect()
@@ -78,7 +78,7 @@ async fn store_l05_every_reader_gets_every_event_after_a_fail_over() {
     tail.send(&json!(["CHANGES", "c", {"kinds": [1], "live": true}]))
         .await;
     assert_eq!(subscriber.next().await.unwrap()[0], "EOSE");
-    let mut follow = Running::start(
+    let mut follow = RunningProgram::start(
         &folders[0],
         &[
             "follow",
@@ -229,7 +229,7 @@ fn db_11_reading_commands_work_on_a_standby() {
             "{command}: {here:?}"
         );
     }
-    let mut tail = Running::start(
+    let mut tail = RunningProgram::start(
         &folder,
         &["stream", "tail", "s", "--after", "0", "--store", &standby.admin()],
     );
@@ -257,7 +257,7 @@ fn relay_48_long_running_commands_wait_for_a_database_that_starts_late() {
     folder.ok(&["stream", "publish", "s", "hello"]);
     server.stop("fast");
     let start = |command: &str| {
-        let mut running = Running::start(&folder, &command.split(' ').collect::<Vec<_>>());
+        let mut running = RunningProgram::start(&folder, &command.split(' ').collect::<Vec<_>>());
         let mut log = BufReader::new(running.0.stderr.take().unwrap());
         wait_for_line(&mut log, "waiting for the database");
         (running, log)

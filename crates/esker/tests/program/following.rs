@@ -10,7 +10,7 @@ use esker_testing::postgres::Database;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Client, Folder, Relay, Running, lines, note, signal, wait_for_line};
+use crate::support::{Client, Folder, Relay, RunningProgram, lines, note, signal, wait_for_line};
 
 /// The event in a subscriber's next message.
 async fn next_id(client: &mut Client) -> String {
@@ -89,9 +89,9 @@ async fn live_13_relays_on_one_postgres_reach_each_others_subscribers() {
 }
 
 /// Starts `esker follow` and gives its output.
-fn follow(folder: &Folder, args: &[&str]) -> (Running, BufReader<ChildStdout>) {
+fn follow(folder: &Folder, args: &[&str]) -> (RunningProgram, BufReader<ChildStdout>) {
     let mut command = folder.esker([&["follow"], args].concat());
-    let mut running = Running(command.stdout(Stdio::piped()).spawn().expect("esker runs"));
+    let mut running = RunningProgram(command.stdout(Stdio::piped()).spawn().expect("esker runs"));
     let output = BufReader::new(running.0.stdout.take().expect("a pipe"));
     (running, output)
 }
@@ -179,7 +179,7 @@ fn store_l03_sigterm_ends_a_follower_after_the_event_that_it_handles() {
         "--exec",
         script,
     ]);
-    let mut running = Running(
+    let mut running = RunningProgram(
         command
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -11,14 +11,18 @@ use esker_testing::poll_while;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Folder, Running, signal, wait_for_line, with_store, words};
+use crate::support::{Folder, RunningProgram, signal, wait_for_line, with_store, words};
 
 /// Starts a worker with a shell script, and returns its standard error too.
-fn work(folder: &Folder, options: &str, script: &str) -> (Running, BufReader<std::process::ChildStderr>) {
+fn work(
+    folder: &Folder,
+    options: &str,
+    script: &str,
+) -> (RunningProgram, BufReader<std::process::ChildStderr>) {
     let mut command = folder.esker(words(&format!("queue work q {options} --exec sh -c")));
     let mut child = command.arg(script).stderr(Stdio::piped()).spawn().unwrap();
     let errors = BufReader::new(child.stderr.take().unwrap());
-    (Running(child), errors)
+    (RunningProgram(child), errors)
 }
 
 #[test]
@@ -135,7 +139,7 @@ fn cj_23_a_stop_ends_the_program_and_its_children_and_gives_the_job_back() {
             BufReader::new(child.stderr.take().unwrap()),
         );
         wait_for_line(&mut errors, "started");
-        assert_eq!(Running(child).stop(), Some(0));
+        assert_eq!(RunningProgram(child).stop(), Some(0));
         // The pipe ends only when no process has it any more.
         output.read_to_end(&mut Vec::new()).unwrap();
         let job = folder.json(&words("queue show q 1"));
@@ -326,7 +330,7 @@ fn ci_04_the_dashboard_serves_those_who_have_its_link() {
         .next()
         .unwrap()
         .unwrap();
-    let dashboard = Running(child);
+    let dashboard = RunningProgram(child);
     let (address, query) = link.strip_prefix("http://").unwrap().split_once('/').unwrap();
     let get = |query: &str, cookie: &str| {
         let (mut socket, mut answer) = (TcpStream::connect(address).unwrap(), String::new());

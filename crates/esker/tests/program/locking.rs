@@ -12,7 +12,7 @@ use rustix::{
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
 };
 
-use crate::support::{Folder, Running, signal, wait_for_line, with_store};
+use crate::support::{Folder, RunningProgram, signal, wait_for_line, with_store};
 
 #[test]
 fn a_held_lock_is_listed_and_can_be_released() {
@@ -59,10 +59,10 @@ fn hold(folder: &Folder, name: &str) {
 
 /// Starts `lock run` with a shell script, and waits until the script runs. On a busy machine, a lock with a ttl of two seconds
 /// can be lost before that.
-fn start(folder: &Folder, options: &[&str], script: &str) -> (Running, BufReader<ChildStdout>) {
+fn start(folder: &Folder, options: &[&str], script: &str) -> (RunningProgram, BufReader<ChildStdout>) {
     let script = format!("echo started; {script}");
     let args = [&["lock", "run", "l"], options, &["--", "sh", "-c", &script]].concat();
-    let mut running = Running::start(folder, &args);
+    let mut running = RunningProgram::start(folder, &args);
     let mut out = BufReader::new(running.0.stdout.take().unwrap());
     wait_for_line(&mut out, "started");
     (running, out)
@@ -70,13 +70,13 @@ fn start(folder: &Folder, options: &[&str], script: &str) -> (Running, BufReader
 
 /// Waits until the program and all processes with its standard output have ended. Returns the exit code and the rest of
 /// the output.
-fn ended(mut running: Running, mut out: BufReader<ChildStdout>) -> (Option<i32>, String) {
+fn ended(mut running: RunningProgram, mut out: BufReader<ChildStdout>) -> (Option<i32>, String) {
     let mut rest = String::new();
     out.read_to_string(&mut rest).unwrap();
     (running.0.wait().unwrap().code(), rest)
 }
 
-fn stderr(running: &mut Running) -> String {
+fn stderr(running: &mut RunningProgram) -> String {
     let mut text = String::new();
     running
         .0
@@ -158,7 +158,7 @@ fn a_command_does_not_run_while_the_lock_is_held() {
 fn with_wait_a_command_starts_when_the_lock_is_released() {
     let folder = Folder::new();
     hold(&folder, "l");
-    let mut running = Running::start(&folder, &["lock", "run", "l", "--wait", "--", "echo", "ran"]);
+    let mut running = RunningProgram::start(&folder, &["lock", "run", "l", "--wait", "--", "echo", "ran"]);
     let mut errors = BufReader::new(running.0.stderr.take().unwrap());
     wait_for_line(&mut errors, "waiting for `l`, held by host-1");
     folder.ok(&["lock", "release", "l"]);
@@ -166,7 +166,7 @@ fn with_wait_a_command_starts_when_the_lock_is_released() {
     assert_eq!(ended(running, out), (Some(0), "ran\n".into()));
 
     hold(&folder, "l");
-    let mut running = Running::start(&folder, &["lock", "run", "l", "--wait", "--", "echo", "ran"]);
+    let mut running = RunningProgram::start(&folder, &["lock", "run", "l", "--wait", "--", "echo", "ran"]);
     let mut errors = BufReader::new(running.0.stderr.take().unwrap());
     wait_for_line(&mut errors, "waiting");
     assert_eq!(running.stop(), Some(130));
@@ -243,7 +243,7 @@ fn the_wait_for_the_lock_is_limited_while_the_store_fails_too() {
         "echo",
         "ran",
     ];
-    let start = || Running::start(&folder, &args);
+    let start = || RunningProgram::start(&folder, &args);
     let mut running = while_a_call_for_a_lock_waits(&database, start, |_| wire.cut());
     let errors = stderr(&mut running);
     assert!(
@@ -278,7 +278,7 @@ fn a_lock_acquired_after_ctrl_c_is_released_and_the_command_does_not_start() {
     let url = database.url();
     folder.ok(&["lock", "run", "l", "--store", &url, "--", "true"]);
     let args = ["lock", "run", "l", "--store", &url, "--", "echo", "ran"];
-    let start = || Running::start(&folder, &args);
+    let start = || RunningProgram::start(&folder, &args);
     let mut running = while_a_call_for_a_lock_waits(&database, start, |running| {
         signal(&running.0, Signal::INT);
         wait_for_line(
@@ -305,7 +305,7 @@ fn on_a_terminal_only_the_command_answers_ctrl_c() {
     let script = "trap 'echo bye; exit 5' TERM; echo ready; while :; do sleep 0.05; done";
     let mut command = folder.esker(["lock", "run", "l", "--", "sh", "-c", script]);
     command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut running = Running(command.spawn().unwrap());
+    let mut running = RunningProgram(command.spawn().unwrap());
     let mut out = BufReader::new(running.0.stdout.take().unwrap());
     wait_for_line(&mut out, "ready");
     // If SIGINT counted, SIGTERM would be the second signal and end everything at once.
@@ -319,9 +319,9 @@ fn on_a_terminal_only_the_command_answers_ctrl_c() {
 /// waits, and the calls continue after it.
 fn while_a_call_for_a_lock_waits(
     database: &Database,
-    start: impl FnOnce() -> Running,
-    work: impl FnOnce(&mut Running),
-) -> Running {
+    start: impl FnOnce() -> RunningProgram,
+    work: impl FnOnce(&mut RunningProgram),
+) -> RunningProgram {
     const WAITING: &str =
         "SELECT count(*) FROM pg_locks WHERE NOT granted AND relation = 'esker.locks'::regclass";
     tokio::runtime::Runtime::new().unwrap().block_on(async {

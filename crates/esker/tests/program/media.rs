@@ -39,13 +39,13 @@ const PICTURE: &[u8] = b"\x89PNG\r\n\x1a\n and the rest of a picture";
 
 /// A relay's answer, in lower case up to its body.
 #[derive(Debug)]
-struct Answer {
+struct HttpAnswer {
     status: u16,
     head: String,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl HttpAnswer {
     fn read(mut stream: TcpStream) -> Self {
         let mut all = Vec::new();
         stream.read_to_end(&mut all).unwrap();
@@ -100,13 +100,13 @@ fn begin(relay: &Relay, request: &str, headers: &str, length: usize) -> TcpStrea
     stream
 }
 
-fn ask(relay: &Relay, request: &str, headers: &str, body: &[u8]) -> Answer {
+fn ask(relay: &Relay, request: &str, headers: &str, body: &[u8]) -> HttpAnswer {
     let mut stream = begin(relay, request, headers, body.len());
     stream.write_all(body).unwrap();
-    Answer::read(stream)
+    HttpAnswer::read(stream)
 }
 
-fn upload_as(relay: &Relay, person: u64, media_type: &str, bytes: &[u8]) -> Answer {
+fn upload_as(relay: &Relay, person: u64, media_type: &str, bytes: &[u8]) -> HttpAnswer {
     let headers = format!(
         "{}\r\nContent-Type: {media_type}",
         token(person, "upload", &[&hash(bytes)])
@@ -114,11 +114,11 @@ fn upload_as(relay: &Relay, person: u64, media_type: &str, bytes: &[u8]) -> Answ
     ask(relay, "PUT /upload", &headers, bytes)
 }
 
-fn upload(relay: &Relay, person: u64, bytes: &[u8]) -> Answer {
+fn upload(relay: &Relay, person: u64, bytes: &[u8]) -> HttpAnswer {
     upload_as(relay, person, "image/png", bytes)
 }
 
-fn get(relay: &Relay, person: Option<u64>, bytes: &[u8]) -> Answer {
+fn get(relay: &Relay, person: Option<u64>, bytes: &[u8]) -> HttpAnswer {
     let headers = person.map(|person| token(person, "get", &[])).unwrap_or_default();
     ask(relay, &format!("GET /{}", hash(bytes)), &headers, b"")
 }
@@ -348,7 +348,7 @@ async fn relay_141_a_token_that_expires_during_an_upload_still_counts() {
     stream.write_all(&bytes[..500_000]).unwrap();
     until(async || Clock::system().now() > expires + 60).await;
     stream.write_all(&bytes[500_000..]).unwrap();
-    assert_eq!(Answer::read(stream).status, 201);
+    assert_eq!(HttpAnswer::read(stream).status, 201);
     until(async || stored(&folder) == [1 << 20]).await;
 }
 
@@ -381,7 +381,7 @@ fn relay_142_an_upload_is_refused_before_its_body_is_read() {
     let own = hash(PICTURE);
     let refusal = |person, hashes: &[&str], more: &str, length| {
         let headers = token(person, "upload", hashes) + more;
-        let status = Answer::read(begin(&relay, "PUT /upload", &headers, length)).status;
+        let status = HttpAnswer::read(begin(&relay, "PUT /upload", &headers, length)).status;
         (
             status,
             ask(
@@ -486,7 +486,7 @@ fn relay_143_a_file_has_several_owners_and_goes_with_the_last() {
             stream.write_all(half).unwrap();
         }
     }
-    let mut statuses = streams.map(|stream| Answer::read(stream).status);
+    let mut statuses = streams.map(|stream| HttpAnswer::read(stream).status);
     statuses.sort_unstable();
     assert_eq!((statuses, stored(&folder)), ([200, 201], vec![500_000]));
     let for_another = ask(

@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Value, json};
 use tokio::{sync::Notify, task::JoinHandle};
 
-use crate::support::{Client, Folder, Relay, Running, lines, note, until, wait_for_line};
+use crate::support::{Client, Folder, Relay, RunningProgram, lines, note, until, wait_for_line};
 
 /// The events that one relay is offered between two faults.
 const EVENTS: i64 = 60;
@@ -159,7 +159,8 @@ fn relay_12_a_relay_on_postgres_takes_over_the_port_of_one_with_the_same_store()
     let refused = folder.run(&["serve", "--listen", first.address(), "--store", &other]);
     assert!(refused.stderr.contains("choose another port"), "{refused:?}");
     let same = format!("{url}?pool_size=5");
-    let mut second = Running::start(&folder, &["serve", "--listen", first.address(), "--store", &same]);
+    let mut second =
+        RunningProgram::start(&folder, &["serve", "--listen", first.address(), "--store", &same]);
     wait_for_line(
         &mut BufReader::new(second.0.stdout.take().unwrap()),
         "listening on",

@@ -12,7 +12,7 @@ use esker_coord::{
 use esker_testing::{poll_while, postgres::Database, wire::Wire};
 use rustix::process::Signal;
 
-use crate::support::{Folder, Running, signal, wait_for_line, words};
+use crate::support::{Folder, RunningProgram, signal, wait_for_line, words};
 
 /// The log line of a command whose database failed.
 const FAILED: &str = "the database failed; retrying";
@@ -34,7 +34,7 @@ fn after_an_outage_tail_continues_with_the_next_event() {
         "--store",
         wire.url(),
     ];
-    let mut tail = Running::start(&folder, &args);
+    let mut tail = RunningProgram::start(&folder, &args);
     let mut lines = BufReader::new(tail.0.stdout.take().unwrap()).lines();
     let mut next = || -> serde_json::Value {
         let line = lines.next().expect("the tail continues").unwrap();
@@ -69,7 +69,7 @@ fn after_an_outage_schedule_run_catches_up_on_every_boundary() {
     ]);
     let wire = Wire::to(&url);
     let args = ["schedule", "run", "--ttl", "2", "--store", wire.url()];
-    let mut runner = Running::start(&folder, &args);
+    let mut runner = RunningProgram::start(&folder, &args);
     let boundaries = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let engine = PostgresEngine::open(&url, Options::default()).await.unwrap();
         let store = Store::new(engine);
@@ -102,7 +102,7 @@ fn ci_13_a_worker_is_always_healthy_and_ready_only_while_it_can_take_jobs() {
     let mut args = words("queue work q --metrics 127.0.0.1:0 --drain 100 --store");
     args.extend([wire.url(), "--exec", "sh", "-c"]);
     args.push("touch began; until test -e go; do sleep 0.01; done");
-    let mut worker = Running::start(&folder, &args);
+    let mut worker = RunningProgram::start(&folder, &args);
     let mut errors = BufReader::new(worker.0.stderr.take().unwrap()).lines();
     let announced = errors.next().unwrap().unwrap();
     let address = announced.split('/').nth(2).unwrap();
@@ -168,7 +168,7 @@ fn cj_39_a_worker_exits_without_the_answers_of_a_silent_database() {
         "-c",
         "touch begun; sleep 600",
     ];
-    let mut worker = Running::start(&folder, &args);
+    let mut worker = RunningProgram::start(&folder, &args);
     let mut errors = BufReader::new(worker.0.stderr.take().unwrap());
     poll_while!(!folder.path("begun").exists());
 

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use esker_testing::authority::Authority;
 
 use self::servers::{HIDDEN, terminate_tls};
-use crate::support::{Client, Done, Folder, Relay, Running, note, patiently};
+use crate::support::{Client, Done, Folder, Relay, RunningProgram, note, patiently};
 
 /// A relay with one note, behind TLS from a private authority.
 struct Remote {
@@ -43,9 +43,9 @@ impl Remote {
         command
     }
 
-    fn serve(&self, folder: &Folder) -> Running {
+    fn serve(&self, folder: &Folder) -> RunningProgram {
         let mut command = self.trusting(folder, &["serve", "--listen", "127.0.0.1:0"]);
-        Running(command.stdout(Stdio::null()).spawn().unwrap())
+        RunningProgram(command.stdout(Stdio::null()).spawn().unwrap())
     }
 }
 

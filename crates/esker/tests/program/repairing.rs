@@ -12,7 +12,7 @@ use esker_testing::postgres::Database;
 use serde_json::json;
 use tokio::task::block_in_place;
 
-use crate::support::{Folder, Running, words};
+use crate::support::{Folder, RunningProgram, words};
 
 async fn open(folder: &Folder, url: &str) -> (Store, Queue, Queue) {
     folder.write("esker.toml", format!("store = '{url}'"));
@@ -135,7 +135,7 @@ async fn ci_04_an_operator_finds_and_repairs_a_stuck_order_in_a_browser() {
             .unwrap();
     }
     let mut command = folder.esker(words("dashboard --listen 127.0.0.1:0"));
-    let mut dashboard = Running(command.stdout(Stdio::piped()).spawn().unwrap());
+    let mut dashboard = RunningProgram(command.stdout(Stdio::piped()).spawn().unwrap());
     let link = BufReader::new(dashboard.0.stdout.take().unwrap())
         .lines()
         .next()

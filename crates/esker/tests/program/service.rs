@@ -8,12 +8,12 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Folder, Running, free_port, wait_for_line, words};
+use crate::support::{Folder, RunningProgram, free_port, wait_for_line, words};
 
 const SERVE: &str = "serve --listen 127.0.0.1:0";
 
 /// Starts a command, and returns it with the messages that systemd would get.
-fn start(folder: &Folder, line: &str, store: &str) -> (Running, impl Iterator<Item = String>) {
+fn start(folder: &Folder, line: &str, store: &str) -> (RunningProgram, impl Iterator<Item = String>) {
     let manager = UnixDatagram::bind(folder.path("notify")).unwrap();
     manager.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
     let mut command = folder.esker(words(&format!("--store {store} {line}")));
@@ -25,7 +25,7 @@ fn start(folder: &Folder, line: &str, store: &str) -> (Running, impl Iterator<It
         let length = manager.recv(&mut message).unwrap();
         String::from_utf8(message[..length].to_vec()).unwrap()
     });
-    (Running(command.spawn().unwrap()), messages.take(20))
+    (RunningProgram(command.spawn().unwrap()), messages.take(20))
 }
 
 #[test]

@@ -165,9 +165,9 @@ pub(crate) async fn until(mut condition: impl AsyncFnMut() -> bool) {
 }
 
 /// A long-running command. Dropping it kills the process.
-pub(crate) struct Running(pub(crate) Child);
+pub(crate) struct RunningProgram(pub(crate) Child);
 
-impl Running {
+impl RunningProgram {
     pub(crate) fn start(folder: &Folder, args: &[&str]) -> Self {
         Self(folder.spawn(args))
     }
@@ -178,7 +178,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningProgram {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

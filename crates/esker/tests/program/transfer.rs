@@ -10,7 +10,7 @@ use esker_nostr::{Event, EventFields as _, Keys};
 use esker_testing::poll_while;
 use rustix::process::Signal;
 
-use crate::support::{Folder, Running, lines, note, signal, wait_for_line};
+use crate::support::{Folder, RunningProgram, lines, note, signal, wait_for_line};
 
 /// Events of many kinds and contents, in the order of an export.
 fn events() -> Vec<Event> {
@@ -282,7 +282,7 @@ fn query_count_delete_and_stats_act_on_filters() {
 #[test]
 fn after_ctrl_c_an_import_reports_the_stored_events() {
     let folder = Folder::new();
-    let mut import = Running::start(&folder, &["import", "--json", "-"]);
+    let mut import = RunningProgram::start(&folder, &["import", "--json", "-"]);
     let mut stdin = import.0.stdin.take().unwrap();
     stdin.write_all(&lines(&events())).unwrap();
     // All events are stored although the pipe stays open.
@@ -310,7 +310,7 @@ fn after_ctrl_c_an_import_reports_the_stored_events() {
 #[test]
 fn ctrl_c_ends_an_import_whose_input_does_not_end() {
     let folder = Folder::new();
-    let mut import = Running::start(&folder, &["import", "--json", "-"]);
+    let mut import = RunningProgram::start(&folder, &["import", "--json", "-"]);
     let mut stdin = import.0.stdin.take().unwrap();
     let text = lines(&events());
     // The number is finite, so that the test ends if the import ignores Ctrl-C.
@@ -346,7 +346,7 @@ fn after_ctrl_c_an_export_ends_with_a_whole_line() {
         .collect();
     folder.write("in.jsonl", lines(&events));
     folder.ok(&["import", "--no-verify", "in.jsonl"]);
-    let mut export = Running::start(&folder, &["export"]);
+    let mut export = RunningProgram::start(&folder, &["export"]);
     // The export has begun. It blocks in the first of several pages, as nobody reads on.
     let mut stdout = export.0.stdout.take().unwrap();
     let mut out = vec![0; 100];

@@ -28,7 +28,7 @@ use esker_nostr::{
 };
 
 pub use self::{
-    answered::{Answered, DELETIONS, Lacking, mentions, read},
+    answered::{Answered, DELETIONS, PendingMoves, mentions, read},
     assignment::{Assignment, Moved, assign_stored},
     half::{Half, created_at, indexed_time},
 };
@@ -63,7 +63,7 @@ pub type Counted = (u64, Option<Query>, i64);
 pub trait Audiences: Send + Sync {
     /// Makes the store assign audiences from now on, and assigns them to these stored events and their
     /// answers.
-    fn assign(&self, lacking: Lacking) -> BoxFuture<'_, Result<(), Error>>;
+    fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Compacts the public half of the indexes and the sums of ids, after many events have moved into rooms.
     fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use esker_events_api::{
     Accepted, BoxFuture, Change, Error, Page, Query, Reason,
     admission::position,
-    audience::{Assignment, Audiences, Lacking, Reaches},
+    audience::{Assignment, Audiences, PendingMoves, Reaches},
 };
 use esker_nostr::{Event, EventFields, EventId};
 
@@ -21,7 +21,7 @@ impl MemoryStore {
     pub(crate) fn assign_in(
         &self,
         rows: &mut Rows,
-        (batch, lacking): (Vec<Arc<Event>>, &Lacking),
+        (batch, lacking): (Vec<Arc<Event>>, &PendingMoves),
         changes: &mut Vec<Change>,
     ) -> Vec<Arc<Event>> {
         rows.has_audiences |= Assignment::is_needed(&batch);
@@ -59,7 +59,7 @@ impl MemoryStore {
 }
 
 impl Audiences for MemoryStore {
-    fn assign(&self, lacking: Lacking) -> BoxFuture<'_, Result<(), Error>> {
+    fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
         self.write(move |rows, changes| {
             rows.has_audiences = true;
             self.assign_in(rows, (Vec::new(), &lacking), changes);

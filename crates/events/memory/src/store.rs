@@ -92,7 +92,7 @@ impl MemoryStore {
         changes: &mut Vec<Change>,
     ) -> Vec<Outcome> {
         let now = self.options.clock.now();
-        let events = self.assign_in(rows, (events, &audience::Lacking::default()), changes);
+        let events = self.assign_in(rows, (events, &audience::PendingMoves::default()), changes);
         let stored = rows.facts(&FactsRequest::of(&events));
         let mut facts = BatchFacts::new(stored, &self.options);
 
@@ -215,7 +215,7 @@ impl EventStore for MemoryStore {
             });
             Refused::check(&refusals.collect::<Vec<_>>())?;
 
-            let events = self.assign_in(rows, (events, &audience::Lacking::default()), changes);
+            let events = self.assign_in(rows, (events, &audience::PendingMoves::default()), changes);
             for (event, decision) in events.into_iter().zip(decisions) {
                 self.apply(rows, event, decision, changes);
             }

@@ -10,7 +10,7 @@ use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 use esker_db_postgres::{Error as DatabaseError, Planner};
 use esker_events_api::{
     BoxFuture, Detail, Error, Outline, Page, Query, Reconcile,
-    audience::{Audiences, Lacking, Reaches},
+    audience::{Audiences, PendingMoves, Reaches},
 };
 use esker_nostr::{
     EventId,
@@ -67,7 +67,7 @@ impl Writer {
 }
 
 impl Audiences for PostgresStore {
-    fn assign(&self, lacking: Lacking) -> BoxFuture<'_, Result<(), Error>> {
+    fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
         self.write(move |writer| async move { writer.assign(&lacking).await })
     }
 

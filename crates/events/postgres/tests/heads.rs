@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use esker_events_api::{
     Check, EventStore, Filters, Options, Query,
-    audience::{Among, Lacking, Name, Reach},
+    audience::{Among, Name, PendingMoves, Reach},
 };
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_nostr::{Event, EventFields, Filter, Keys};
@@ -97,7 +97,7 @@ async fn store_f17_beside_rooms_a_repeated_query_searches_no_lists() {
         .insert_batch(vec![event(1, 1, 4), event(1, 3, 9), event(1, 1, 5)])
         .await;
     let audiences = store.audiences().unwrap();
-    audiences.assign(Lacking::default()).await.unwrap();
+    audiences.assign(PendingMoves::default()).await.unwrap();
     let outsider = Reach::new(true, Among::Named([Name::Metadata.into()].into_iter().collect()));
     let filters: Filters = [Filter::parse(br##"{"#t":["4"],"limit":5}"##).unwrap()].into();
     let found = async || {

@@ -9,7 +9,7 @@ use esker_db_sqlite::{
 };
 use esker_events_api::{
     BoxFuture, Detail, Error, Outline, Page, Progress, Query, Reconcile,
-    audience::{Audiences, Lacking, Reach, Reaches},
+    audience::{Audiences, PendingMoves, Reach, Reaches},
 };
 use esker_nostr::{
     EventId,
@@ -96,7 +96,7 @@ impl SqliteStore {
 }
 
 impl Audiences for SqliteStore {
-    fn assign(&self, lacking: Lacking) -> BoxFuture<'_, Result<(), Error>> {
+    fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
         let store = self.clone();
         let write = move |savepoint: &mut Savepoint<'_>| {
             switch_on(savepoint.connection())?;

@@ -193,7 +193,7 @@ impl SqliteStore {
         events: &[Arc<Event>],
         priority: Priority,
     ) -> Result<Vec<Outcome>, DatabaseError> {
-        self.insert_moving(savepoint, (events, &audience::Lacking::default()), priority)
+        self.insert_moving(savepoint, (events, &audience::PendingMoves::default()), priority)
     }
 
     /// Like [`insert_with`](Self::insert_with), but also moves the stored events that lack an audience into
@@ -201,7 +201,7 @@ impl SqliteStore {
     pub(crate) fn insert_moving(
         &self,
         savepoint: &mut Savepoint<'_>,
-        events: (&[Arc<Event>], &audience::Lacking),
+        events: (&[Arc<Event>], &audience::PendingMoves),
         priority: Priority,
     ) -> Result<Vec<Outcome>, DatabaseError> {
         let BatchResult {

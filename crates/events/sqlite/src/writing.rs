@@ -23,7 +23,7 @@ use esker_db_sqlite::{
 use esker_events_api::{
     Accepted, Change, Options, Outcome, Reason,
     admission::{self, Decision},
-    audience::{self, Assignment, Lacking},
+    audience::{self, Assignment, PendingMoves},
     damage::checksum,
 };
 use esker_nostr::{Canonical, Event, EventFields, PublicKey, kind};
@@ -119,7 +119,7 @@ impl EventWriter {
     pub(crate) fn insert_batch(
         &self,
         savepoint: &mut Savepoint<'_>,
-        (events, lacking): (&[Arc<Event>], &Lacking),
+        (events, lacking): (&[Arc<Event>], &PendingMoves),
         priority: Priority,
     ) -> Result<BatchResult, Error> {
         let now = self.options.clock.now();

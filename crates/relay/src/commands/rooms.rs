@@ -14,7 +14,7 @@ use std::{
 
 use esker_events_api::{
     EventStore, Outcome,
-    audience::{self, Lacking, Reach},
+    audience::{self, PendingMoves, Reach},
 };
 use esker_events_sync::Screen;
 use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
@@ -30,7 +30,7 @@ use crate::{
         ROOM_METADATA, ROOM_RECORD,
     },
     node::insert_own,
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Settings, is_withdrawal},
     tags::values,
 };
@@ -237,7 +237,7 @@ impl Administration {
                     node.part::<Rooms>()
                         .read(&node)
                         .await
-                        .map_err(|error| Reason::error(&error.to_string()))?;
+                        .map_err(|error| PrefixedReason::error(&error.to_string()))?;
                 }
 
                 let rule = &node.extensions.visibility;
@@ -437,7 +437,7 @@ async fn assign_audiences(source: &dyn EventStore, id: &str) -> Result<(), Comma
     if let Some(audiences) = source.audiences() {
         let filter = Filter::default().kinds(audience::DELETIONS).tag('h', [id]);
         let (deletions, _) = audience::read(audiences, vec![filter], &Reach::ALL).await?;
-        let lacking = Lacking::among(audiences, &deletions.iter().collect::<Vec<_>>()).await?;
+        let lacking = PendingMoves::among(audiences, &deletions.iter().collect::<Vec<_>>()).await?;
         audiences.assign(lacking).await?;
     }
     Ok(())

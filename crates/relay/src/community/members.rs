@@ -23,7 +23,7 @@ use crate::{
         ChangeError, Copier, Item, Membership, Node, Part, Problem, Restore, SettingsDiff, SettingsDraft,
         Vanished, Work,
     },
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Annex, Call, Change, MemberRecord, Operator, Record, Settings},
 };
 
@@ -96,7 +96,7 @@ impl Membership for Members {
         node: &'n Node,
         keys: &'n [PublicKey],
         filters: &'n [Filter],
-    ) -> BoxFuture<'n, Result<Option<Event>, Reason>> {
+    ) -> BoxFuture<'n, Result<Option<Event>, PrefixedReason>> {
         Box::pin(requests::invite_for(node, keys, filters))
     }
 }

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     net::transport::event_stream::{EventStream, EventStreamOptions},
     protocol::{Relay, connection},
-    reason::Reason,
+    reason::PrefixedReason,
 };
 
 /// The header in which a reconnecting browser sends the id of the last record that it got.
@@ -54,11 +54,11 @@ async fn begin(
     peer: Peer,
     query: &str,
     last_record: Option<&str>,
-) -> Result<Response, Reason> {
+) -> Result<Response, PrefixedReason> {
     let changes_request = changes_request(query, last_record)?;
     let end = relay.node.store.log().end().await;
     let settings = EventStreamOptions {
-        epoch: end.map_err(|error| Reason::failure(&error))?.epoch(),
+        epoch: end.map_err(|error| PrefixedReason::failure(&error))?.epoch(),
         is_live: changes_request["live"] == true,
         stall: relay.limits.stall_timeout(),
     };
@@ -79,7 +79,7 @@ async fn begin(
     });
 
     let begun = stream.begun.await;
-    begun.map_err(|_| Reason::error("the relay is shutting down"))??;
+    begun.map_err(|_| PrefixedReason::error("the relay is shutting down"))??;
 
     let mut response = Response::new(Body::new(stream.body));
     let headers = response.headers_mut();
@@ -92,7 +92,7 @@ async fn begin(
 
 /// Builds the object of a `CHANGES` message from a query string. The id of the last record overrides `since`, because a
 /// browser repeats its first URL when it reconnects.
-fn changes_request(query: &str, last_record: Option<&str>) -> Result<Value, Reason> {
+fn changes_request(query: &str, last_record: Option<&str>) -> Result<Value, PrefixedReason> {
     let mut changes_request = Map::new();
     let mut since = None;
     let mut is_live = true;
@@ -100,17 +100,17 @@ fn changes_request(query: &str, last_record: Option<&str>) -> Result<Value, Reas
         match &*name {
             "filter" => {
                 changes_request = serde_json::from_str(&value).map_err(|error| {
-                    Reason::invalid(format!("`filter` is not a valid JSON filter: {error}"))
+                    PrefixedReason::invalid(format!("`filter` is not a valid JSON filter: {error}"))
                 })?;
             }
             "since" => since = Some(value.into_owned()),
             "live" => {
                 is_live = value
                     .parse()
-                    .map_err(|_| Reason::invalid("`live` must be true or false"))?;
+                    .map_err(|_| PrefixedReason::invalid("`live` must be true or false"))?;
             }
             _ => {
-                return Err(Reason::invalid(format!(
+                return Err(PrefixedReason::invalid(format!(
                     "unknown parameter `{name}`; expected `filter`, `since` or `live`"
                 )));
             }
@@ -125,7 +125,7 @@ fn changes_request(query: &str, last_record: Option<&str>) -> Result<Value, Reas
         };
         let offset: u64 = offset
             .parse()
-            .map_err(|_| Reason::invalid("`since` must be an offset, or the id of a record"))?;
+            .map_err(|_| PrefixedReason::invalid("`since` must be an offset, or the id of a record"))?;
         changes_request.insert("since".into(), offset.into());
         changes_request.extend(epoch.map(|epoch| ("epoch".into(), epoch.into())));
     }

@@ -298,7 +298,7 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Fi
 
     let client = request.extensions.get::<Peer>().map(|peer| &peer.client);
     if let Verdict::Refuse { message, .. } = site.relay.policies.decide(client, &event).await {
-        let message = crate::reason::Reason::parse(message);
+        let message = crate::reason::PrefixedReason::parse(message);
         let reason = match message.prefix {
             Some(ReasonPrefix::RateLimited) => RefusalReason::Rate,
             _ => RefusalReason::NotAllowed,

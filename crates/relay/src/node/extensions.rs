@@ -11,7 +11,7 @@ use super::{ChangeError, Node, Restore, Transfer, VisibilityRule};
 use crate::{
     error::Error,
     finding::Finding,
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Annex, Call, Change, Operator, Record, Settings, Subject, Target},
 };
 
@@ -224,7 +224,7 @@ pub(crate) trait Membership: Send + Sync {
         node: &'n Node,
         keys: &'n [PublicKey],
         filters: &'n [Filter],
-    ) -> BoxFuture<'n, Result<Option<Event>, Reason>>;
+    ) -> BoxFuture<'n, Result<Option<Event>, PrefixedReason>>;
 }
 
 impl Node {

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::Node;
 use crate::{
     kinds::{CREATE_ROOM, REPORT, without_records},
-    reason::Reason,
+    reason::PrefixedReason,
     settings::Settings,
 };
 
@@ -62,7 +62,7 @@ pub(crate) trait VisibilityRule: Send + Sync {
     ) -> BoxFuture<'v, Result<bool, Error>>;
 
     /// Decides about an event from another relay as for a client, whatever its age. `None` if the rule does not concern it.
-    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), Reason>>;
+    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), PrefixedReason>>;
 
     /// Decides about an event that names no room, by the room of the event that it answers. `now` is `None` for one from another relay.
     fn admits_answer<'v>(
@@ -90,12 +90,12 @@ pub(crate) trait VisibilityRule: Send + Sync {
 pub(crate) enum AdmissionError {
     /// The rules refuse the event.
     #[error("{0}")]
-    Refused(Reason),
+    Refused(PrefixedReason),
     /// The state of its room is damaged, so it may pass after a repair.
     #[error("{0}")]
-    Damaged(Reason),
+    Damaged(PrefixedReason),
     /// The store has failed, so another attempt may pass.
-    #[error("{}", Reason::error(&.0.to_string()))]
+    #[error("{}", PrefixedReason::error(&.0.to_string()))]
     Store(Error),
 }
 

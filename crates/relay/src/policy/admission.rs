@@ -10,7 +10,7 @@ use super::{Answer, OfferedEvent, Policy, Stage, Verdict};
 use crate::{
     counters::Refusal,
     node::Node,
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Write, is_withdrawal},
 };
 
@@ -77,7 +77,7 @@ pub(super) fn waiver(
         match withdraws(&node, &event).await {
             Ok(true) => Verdict::Accept,
             Ok(false) => refused,
-            Err(error) => Verdict::refuse(Refusal::Other, Reason::failure(&error)),
+            Err(error) => Verdict::refuse(Refusal::Other, PrefixedReason::failure(&error)),
         }
     }))
 }

@@ -3,7 +3,7 @@
 use esker_nostr::EventFields;
 
 use super::{Answer, OfferedEvent, Policy, Stage};
-use crate::{counters::Refusal, reason::Reason, text::has_word};
+use crate::{counters::Refusal, reason::PrefixedReason, text::has_word};
 
 /// Refuses events whose content contains any of these words. Only whole words match: there must be no letter
 /// or digit directly before or after the match. In scripts without spaces, such as Chinese, a word matches
@@ -26,7 +26,7 @@ impl Policy for NoWords {
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
         let content = offered.event.content().to_lowercase();
         match self.0.iter().find(|word| has_word(&content, word)) {
-            Some(word) => Answer::refuse(Refusal::DeniedWord, Reason::denied_word(word)),
+            Some(word) => Answer::refuse(Refusal::DeniedWord, PrefixedReason::denied_word(word)),
             None => Answer::ACCEPT,
         }
     }
@@ -54,6 +54,6 @@ impl Policy for MaxAge {
 
         let age = offered.now.saturating_sub(event.created_at());
         let detail = format!("created_at may be at most {max} seconds in the past, but it is {age}");
-        Answer::refuse(Refusal::Age, Reason::invalid(detail))
+        Answer::refuse(Refusal::Age, PrefixedReason::invalid(detail))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use esker_nostr::{EventFields, kind};
 
 use super::{Answer, OfferedEvent, Policy, Stage, from_fn};
-use crate::{counters::Refusal, kinds::ROOM_RECORD, node::Node, reason::Reason};
+use crate::{counters::Refusal, kinds::ROOM_RECORD, node::Node, reason::PrefixedReason};
 
 /// The policies that the limits ask for, in order.
 pub(super) fn policies(node: &Arc<Node>) -> [Arc<dyn Policy>; 4] {
@@ -27,7 +27,7 @@ fn max_size(node: Arc<Node>) -> impl Policy {
             return Answer::ACCEPT;
         }
         let detail = format!("event too large: {size} bytes, the limit is {max}");
-        Answer::refuse(Refusal::Size, Reason::invalid(detail))
+        Answer::refuse(Refusal::Size, PrefixedReason::invalid(detail))
     })
 }
 
@@ -47,7 +47,7 @@ impl Policy for MaxTags {
             return Answer::ACCEPT;
         }
         let detail = format!("too many tags: {tags}, the limit is {max}");
-        Answer::refuse(Refusal::Tags, Reason::invalid(detail))
+        Answer::refuse(Refusal::Tags, PrefixedReason::invalid(detail))
     }
 }
 
@@ -62,8 +62,8 @@ impl Policy for ReservedKinds {
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
         let reason = match offered.event.kind() {
-            kind::AUTH => Reason::invalid("kind 22242 belongs in an AUTH message"),
-            ROOM_RECORD => Reason::blocked("this relay keeps kind 9029 for itself"),
+            kind::AUTH => PrefixedReason::invalid("kind 22242 belongs in an AUTH message"),
+            ROOM_RECORD => PrefixedReason::blocked("this relay keeps kind 9029 for itself"),
             _ => return Answer::ACCEPT,
         };
         Answer::refuse(Refusal::Kind, reason)
@@ -86,6 +86,6 @@ impl Policy for MaxTimeAhead {
             return Answer::ACCEPT;
         }
         let detail = format!("created_at may be at most {max} seconds in the future, but it is {ahead}");
-        Answer::refuse(Refusal::Future, Reason::invalid(detail))
+        Answer::refuse(Refusal::Future, PrefixedReason::invalid(detail))
     }
 }

@@ -31,7 +31,7 @@ use super::{Answer, OfferedEvent, Policy, ReadPolicy, ReadRequest, ReadVerdict, 
 use crate::{
     client::{CacheKey, Client},
     counters::Refusal,
-    reason::Reason,
+    reason::PrefixedReason,
 };
 
 /// The least time between a failure of the program and its next start. Questions are refused meanwhile.
@@ -152,7 +152,7 @@ impl Plugin {
         let _ = self.questions.send(question);
         Box::pin(async {
             let Ok(reply) = pending_reply.await else {
-                let reason = Reason::error("the relay's write policy did not answer");
+                let reason = PrefixedReason::error("the relay's write policy did not answer");
                 return Verdict::refuse(Refusal::Plugin, reason);
             };
             reply.into_verdict()
@@ -182,7 +182,9 @@ impl Plugin {
 
         let _ = self.questions.send(question);
         let Ok(reply) = pending_reply.await else {
-            return ReadVerdict::Refuse(Reason::error("the relay's read policy did not answer").into());
+            return ReadVerdict::Refuse(
+                PrefixedReason::error("the relay's read policy did not answer").into(),
+            );
         };
 
         let expires_at = reply
@@ -258,8 +260,10 @@ impl Reply {
             Action::Accept => return Verdict::Accept,
             Action::ShadowReject => return Verdict::refuse(Refusal::Hidden, ""),
             Action::Reject if !message.is_empty() => return Verdict::refuse(Refusal::Plugin, message),
-            Action::Reject => Reason::blocked("the relay's write policy refused this event"),
-            Action::Narrow => Reason::error("the relay's write policy answered as if it were a read policy"),
+            Action::Reject => PrefixedReason::blocked("the relay's write policy refused this event"),
+            Action::Narrow => {
+                PrefixedReason::error("the relay's write policy answered as if it were a read policy")
+            }
         };
         Verdict::refuse(Refusal::Plugin, reason)
     }
@@ -273,13 +277,13 @@ impl Reply {
                 Ok(filters) => ReadVerdict::Narrow(filters),
                 Err(error) => {
                     let detail = format!("the relay's read policy returned an invalid filter: {error}");
-                    ReadVerdict::Refuse(Reason::error(&detail).into())
+                    ReadVerdict::Refuse(PrefixedReason::error(&detail).into())
                 }
             },
             // A shadow rejection pretends to accept an event. A read has no event, so it is refused openly.
-            Action::Reject | Action::ShadowReject if message.is_empty() => {
-                ReadVerdict::Refuse(Reason::restricted("the relay's read policy refused this request").into())
-            }
+            Action::Reject | Action::ShadowReject if message.is_empty() => ReadVerdict::Refuse(
+                PrefixedReason::restricted("the relay's read policy refused this request").into(),
+            ),
             Action::Reject | Action::ShadowReject => ReadVerdict::Refuse(message),
         }
     }

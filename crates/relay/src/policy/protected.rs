@@ -4,7 +4,7 @@ use esker_nostr::{Event, EventFields, kind};
 use serde::Deserialize;
 
 use super::{Answer, OfferedEvent, Policy, Stage};
-use crate::{counters::Refusal, reason::Reason};
+use crate::{counters::Refusal, reason::PrefixedReason};
 
 /// The name of the tag that protects an event.
 const PROTECTED: &str = "-";
@@ -31,7 +31,7 @@ impl Policy for ProtectedEvents {
         } else {
             "only its author may publish a protected event, and you authenticated with a different key (NIP-70)"
         };
-        Answer::refuse(Refusal::Protected, Reason::unauthorized(&keys, detail))
+        Answer::refuse(Refusal::Protected, PrefixedReason::unauthorized(&keys, detail))
     }
 }
 

@@ -6,7 +6,7 @@ use esker_nostr::{EventFields, PublicKey};
 use parking_lot::Mutex;
 
 use super::{Answer, OfferedEvent, Policy, Stage};
-use crate::{client::subscriber_network, counters::Refusal, node::Node, reason::Reason};
+use crate::{client::subscriber_network, counters::Refusal, node::Node, reason::PrefixedReason};
 
 /// With this many senders, those whose buckets are empty are forgotten.
 const SENDERS: usize = 10_000;
@@ -74,9 +74,9 @@ impl<S: Eq + Hash + Copy> Senders<S> {
     }
 
     /// Counts an event, unless the sender has exceeded its limit per minute.
-    pub(crate) fn count(&mut self, sender: S, max: u32, now: i64, name: &str) -> Result<(), Reason> {
+    pub(crate) fn count(&mut self, sender: S, max: u32, now: i64, name: &str) -> Result<(), PrefixedReason> {
         if let Some(wait) = self.wait(sender, 1, (max.into(), 60), now) {
-            return Err(Reason::rate_limited(format!(
+            return Err(PrefixedReason::rate_limited(format!(
                 "limit exceeded: {name} may send {max} events per minute; retry in {wait} ms"
             )));
         }

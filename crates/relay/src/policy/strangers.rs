@@ -11,7 +11,7 @@ use crate::{
     counters::Refusal,
     kinds::{JOIN, LEAVE},
     node::Node,
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{DAY, is_withdrawal},
 };
 
@@ -87,7 +87,7 @@ impl Policy for StrangerLimits {
         let share = (budget / SHARE).max(1);
         if size > share {
             let detail = format!("this relay takes events of at most {share} bytes from strangers");
-            return Answer::refuse(Refusal::AddressRate, Reason::blocked(detail));
+            return Answer::refuse(Refusal::AddressRate, PrefixedReason::blocked(detail));
         }
 
         // Both allowances are checked before either is spent, so a refusal costs no bytes.
@@ -100,7 +100,7 @@ impl Policy for StrangerLimits {
                 _ => "your IP address has used its share of today's space for strangers",
             };
             let detail = format!("limit exceeded: {who}; retry in {wait} ms");
-            return Answer::refuse(Refusal::AddressRate, Reason::rate_limited(detail));
+            return Answer::refuse(Refusal::AddressRate, PrefixedReason::rate_limited(detail));
         }
 
         for (sender, _) in allowances {

@@ -5,7 +5,7 @@ use esker_events_api::vanish;
 use esker_nostr::{EventFields, kind};
 
 use super::{Answer, OfferedEvent, Policy, Stage};
-use crate::{counters::Refusal, reason::Reason};
+use crate::{counters::Refusal, reason::PrefixedReason};
 
 /// Refuses a request to vanish that names no relay, and while the relay's own URL is unknown, also one that
 /// names only URLs that the relay does not know as its own (RELAY-16).
@@ -31,12 +31,12 @@ impl Policy for HonourableVanishRequests {
         if vanish::relays(event).all(str::is_empty) {
             let detail =
                 "a request to vanish must name a relay's URL or ALL_RELAYS in a `relay` tag (NIP-62)";
-            return Answer::refuse(Refusal::Vanish, Reason::invalid(detail));
+            return Answer::refuse(Refusal::Vanish, PrefixedReason::invalid(detail));
         }
         if !self.url_is_known {
             let detail = "this relay does not know its own URL, so nothing was deleted; its operator must set \
                  `relay.url`, or the request must name ALL_RELAYS";
-            return Answer::refuse(Refusal::Vanish, Reason::error(detail));
+            return Answer::refuse(Refusal::Vanish, PrefixedReason::error(detail));
         }
         Answer::ACCEPT
     }

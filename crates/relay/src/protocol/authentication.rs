@@ -2,7 +2,7 @@
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
-use crate::{client::Client, reason::Reason, url::OwnUrls};
+use crate::{client::Client, reason::PrefixedReason, url::OwnUrls};
 
 /// The seconds by which the event's time may differ from the relay's.
 const TOLERANCE: u64 = 600;
@@ -13,30 +13,30 @@ pub(super) fn authenticate(
     client: &Client,
     urls: &OwnUrls,
     now: i64,
-) -> Result<PublicKey, Reason> {
+) -> Result<PublicKey, PrefixedReason> {
     let value = |name| {
         let mut tags = event.tags();
         tags.find(|tag| tag.name() == name).and_then(|tag| tag.value())
     };
 
     if event.kind() != kind::AUTH {
-        return Err(Reason::invalid(format!(
+        return Err(PrefixedReason::invalid(format!(
             "an AUTH message must contain an event of kind {}",
             kind::AUTH
         )));
     }
     if event.created_at().abs_diff(now) > TOLERANCE {
-        return Err(Reason::invalid(
+        return Err(PrefixedReason::invalid(
             "`created_at` is more than ten minutes off the relay's time; check your clock",
         ));
     }
     if value("challenge") != Some(&client.challenge()) {
-        return Err(Reason::invalid(
+        return Err(PrefixedReason::invalid(
             "the `challenge` tag does not match this connection's challenge",
         ));
     }
     urls.check_relay(value("relay").unwrap_or_default(), client.is_local)?;
 
-    event.verify().map_err(Reason::invalid)?;
+    event.verify().map_err(PrefixedReason::invalid)?;
     Ok(event.pubkey())
 }

@@ -12,7 +12,7 @@ use crate::{
     client::Client,
     counters::Counters,
     net::transport::{Incoming, Sink, Source, SourceError},
-    reason::Reason,
+    reason::PrefixedReason,
 };
 
 /// The bytes that are taken from the outgoing buffer for one write, at least.
@@ -163,7 +163,8 @@ async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> Rea
                 relay.node.counters.violations.increment();
                 if code == 1009 {
                     let max = relay.limits.message_bytes;
-                    let notice = Reason::invalid(format!("message too large: the limit is {max} bytes"));
+                    let notice =
+                        PrefixedReason::invalid(format!("message too large: the limit is {max} bytes"));
                     outbound.push(Frame::Text(RelayMessage::Notice(notice.message()).to_json()));
                 }
                 outbound.close(code, reason);

@@ -47,7 +47,7 @@ use crate::{
     limits::Limits,
     node::Node,
     policy::{Lookup, Policies, PolicyProgress, Stage, Verdict},
-    reason::Reason,
+    reason::PrefixedReason,
 };
 
 /// The most events of a chunk.
@@ -298,7 +298,7 @@ impl IngestState {
                 for Checked { incoming, event, .. } in failed {
                     self.node.counters.events_failed.increment();
                     log_failure(&self.node, &error.to_string());
-                    incoming.answer(event.id(), false, &Reason::failure(&error));
+                    incoming.answer(event.id(), false, &PrefixedReason::failure(&error));
                 }
                 return waiting;
             }
@@ -341,7 +341,7 @@ impl IngestState {
             Ok(event) => self.run_policies(Stage::BeforeSignature, checked(incoming, Arc::new(event))),
             Err(error) => {
                 self.node.counters.refused(Refusal::Malformed).increment();
-                incoming.refuse_malformed(&Reason::invalid(error));
+                incoming.refuse_malformed(&PrefixedReason::invalid(error));
                 None
             }
         }
@@ -351,7 +351,7 @@ impl IngestState {
     fn verify(&self, checked: Checked) -> Option<Checked> {
         self.node.counters.verifications.increment();
         if let Err(error) = checked.event.verify() {
-            let reason = Reason::invalid(error);
+            let reason = PrefixedReason::invalid(error);
             refuse(
                 &self.node,
                 checked.incoming,
@@ -375,7 +375,7 @@ impl IngestState {
                     checked.incoming,
                     &checked.event,
                     reason,
-                    &Reason::parse(message),
+                    &PrefixedReason::parse(message),
                 );
                 return None;
             }
@@ -425,7 +425,13 @@ impl IngestState {
             let stage = lookup.stage();
             let verdict = self.policies.finish(lookup, incoming.describe(&event, now)).await;
             if let Verdict::Refuse { reason, message } = verdict {
-                return refuse(&self.node, incoming, &event, reason, &Reason::parse(message));
+                return refuse(
+                    &self.node,
+                    incoming,
+                    &event,
+                    reason,
+                    &PrefixedReason::parse(message),
+                );
             }
             if stage == Stage::BeforeSignature {
                 // The signature is still unchecked, and that work belongs on the verifying threads.
@@ -508,11 +514,17 @@ async fn answer_batch(node: &Node, batch: Vec<Accepted>, results: Vec<Handled>) 
         match result {
             Handled::Inserted(Outcome::Stored) if held_ids.contains(&event.id()) => {
                 count_outcome(node, &incoming, &event, &Outcome::Stored);
-                incoming.answer(event.id(), true, &Reason::parse(held::MESSAGE));
+                incoming.answer(event.id(), true, &PrefixedReason::parse(held::MESSAGE));
             }
             Handled::Inserted(outcome) => answer(node, incoming, &event, &outcome),
-            Handled::Accepted(text) => incoming.answer(event.id(), true, &Reason::parse(text)),
-            Handled::Refused(text) => refuse(node, incoming, &event, Refusal::Policy, &Reason::parse(text)),
+            Handled::Accepted(text) => incoming.answer(event.id(), true, &PrefixedReason::parse(text)),
+            Handled::Refused(text) => refuse(
+                node,
+                incoming,
+                &event,
+                Refusal::Policy,
+                &PrefixedReason::parse(text),
+            ),
         }
     }
 }
@@ -522,7 +534,7 @@ fn answer(node: &Node, incoming: IncomingEvent, event: &Event, outcome: &Outcome
     if let Outcome::Failed(cause) = outcome {
         log_failure(node, cause);
     }
-    let (is_accepted, reason) = Reason::of_outcome(outcome);
+    let (is_accepted, reason) = PrefixedReason::of_outcome(outcome);
     incoming.answer(event.id(), is_accepted, &reason);
 }
 
@@ -538,7 +550,7 @@ fn log_failure(node: &Node, error: &str) {
     }
 }
 
-fn refuse(node: &Node, incoming: IncomingEvent, event: &Event, refusal: Refusal, reason: &Reason) {
+fn refuse(node: &Node, incoming: IncomingEvent, event: &Event, refusal: Refusal, reason: &PrefixedReason) {
     node.counters.refused(refusal).increment();
     // A hidden refusal looks like a success to the client.
     incoming.answer(event.id(), refusal == Refusal::Hidden, reason);

@@ -38,7 +38,7 @@ use super::{Relay, authentication::authenticate, fair_queue::Share, ingest::Publ
 use crate::{
     client::{Client, KEYS_MAX},
     node::Visibility,
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Group, Settings},
 };
 
@@ -174,7 +174,7 @@ impl Session {
             ClientMessage::NegOpen { id, filter, message } => self.neg_open(&id, *filter, message).await,
             ClientMessage::NegMsg { id, message } => self.neg_msg(&id, message),
             ClientMessage::NegClose(id) => self.neg_close(&id),
-            _ => self.notice(&Reason::error("this relay does not support this message")),
+            _ => self.notice(&PrefixedReason::error("this relay does not support this message")),
         }
     }
 
@@ -182,7 +182,7 @@ impl Session {
     pub(crate) async fn refuse_binary(&self) {
         self.relay.node.counters.messages.increment();
         self.wait_for_capacity().await;
-        self.notice(&Reason::invalid("messages must be sent as text frames"));
+        self.notice(&PrefixedReason::invalid("messages must be sent as text frames"));
     }
 
     /// Ends all subscriptions and reconciliations. Later ones are ignored.
@@ -221,7 +221,7 @@ impl Session {
         self.relay.ingest.enqueue(incoming).await;
     }
 
-    async fn req(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), Reason> {
+    async fn req(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
         let limits = &self.relay.limits;
         let admitted = self.admit_req(&mut filters).await?;
 
@@ -276,7 +276,7 @@ impl Session {
         filters: &Filters,
         bytes: usize,
         read: impl FnOnce(Arc<Subscription>, Option<oneshot::Receiver<()>>) -> PendingRead,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), PrefixedReason> {
         let limits = &self.relay.limits;
         let max = group
             .and_then(|group| group.subscriptions)
@@ -298,7 +298,7 @@ impl Session {
             let replaced = state.open.get(&*id).map(|open| open.memory.bytes());
             let are_open = state.open.len();
             if replaced.is_none() && are_open >= max {
-                return Err(Reason::rate_limited(format!(
+                return Err(PrefixedReason::rate_limited(format!(
                     "too many subscriptions: {are_open} are open, the limit is {max}"
                 )));
             }
@@ -306,7 +306,7 @@ impl Session {
                 state.open.values().map(|open| open.memory.bytes()).sum::<usize>() - replaced.unwrap_or(0);
             if held + bytes > limits.subscription_bytes {
                 let detail = "the filters of all open subscriptions take too much memory";
-                return Err(Reason::rate_limited(detail));
+                return Err(PrefixedReason::rate_limited(detail));
             }
 
             let replaced = state.open.remove(&*id);
@@ -420,7 +420,7 @@ impl Session {
         (open, ready)
     }
 
-    async fn count(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), Reason> {
+    async fn count(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
         let admitted = self.admit(&mut filters).await?;
 
         {
@@ -432,7 +432,7 @@ impl Session {
                 .count();
             if waiting >= self.relay.limits.counts {
                 let detail = format!("too many COUNT requests: {waiting} are already pending");
-                return Err(Reason::rate_limited(detail));
+                return Err(PrefixedReason::rate_limited(detail));
             }
 
             state.reads.push_back(PendingRead::Count(Count {
@@ -480,7 +480,7 @@ impl Session {
         let event = match Event::parse(raw) {
             Ok(event) => event,
             Err(error) => {
-                let reason = Reason::invalid(error);
+                let reason = PrefixedReason::invalid(error);
                 return match event::peek_id(raw) {
                     Some(id) => self.refuse_event(id, &reason),
                     None => self.notice(&reason),
@@ -503,7 +503,7 @@ impl Session {
             }),
             Ok(false) => {
                 let detail = format!("a connection can authenticate at most {KEYS_MAX} keys");
-                self.refuse_event(event.id(), &Reason::rate_limited(detail));
+                self.refuse_event(event.id(), &PrefixedReason::rate_limited(detail));
             }
             Err(reason) => self.refuse_event(event.id(), &reason),
         }
@@ -512,7 +512,7 @@ impl Session {
     /// Refuses a message that cannot be parsed. The refusal tells the client that its id is closed, so it also ends
     /// whatever is open under that id (RELAY-03, RELAY-11).
     fn refuse_malformed(&self, text: &[u8], error: &MessageError) {
-        let reason = Reason::parse(&*error.reason);
+        let reason = PrefixedReason::parse(&*error.reason);
         match &error.subject {
             Subject::None => self.notice(&reason),
             Subject::Event(id) => self.refuse_event(*id, &reason),
@@ -535,18 +535,18 @@ impl Session {
     }
 
     /// Refuses a REQ or COUNT.
-    fn refuse(&self, id: &str, reason: &Reason) {
+    fn refuse(&self, id: &str, reason: &PrefixedReason) {
         self.note_refusal(reason);
         self.send(&RelayMessage::Closed(id, reason.message()));
     }
 
     /// Counts a refusal. If it asks for a key, the challenge comes first.
-    fn note_refusal(&self, reason: &Reason) {
+    fn note_refusal(&self, reason: &PrefixedReason) {
         self.relay.node.counters.messages_refused.increment();
         self.client.challenge_if_required(reason, &self.outbound);
     }
 
-    fn refuse_event(&self, id: EventId, reason: &Reason) {
+    fn refuse_event(&self, id: EventId, reason: &PrefixedReason) {
         self.relay.node.counters.messages_refused.increment();
         self.send(&RelayMessage::Ok {
             id,
@@ -555,7 +555,7 @@ impl Session {
         });
     }
 
-    fn notice(&self, reason: &Reason) {
+    fn notice(&self, reason: &PrefixedReason) {
         self.relay.node.counters.messages_refused.increment();
         self.send(&RelayMessage::Notice(reason.message()));
     }

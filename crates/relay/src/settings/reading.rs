@@ -3,7 +3,7 @@
 use esker_nostr::{Filter, PublicKey, Reader, SortedList};
 
 use super::{Settings, has, standing::Standing};
-use crate::{reason::Reason, text};
+use crate::{reason::PrefixedReason, text};
 
 /// The right of a client to read.
 #[derive(Debug, Clone)]
@@ -12,7 +12,7 @@ pub(crate) struct Access(Reader);
 impl Settings {
     /// Decides whether a client with these keys may ask for these filters. The error is the reason for a
     /// refusal.
-    pub(crate) fn may_read(&self, keys: &[PublicKey], filters: &[Filter]) -> Result<Access, Reason> {
+    pub(crate) fn may_read(&self, keys: &[PublicKey], filters: &[Filter]) -> Result<Access, PrefixedReason> {
         self.check_readable(keys)?;
 
         let access = self.access(keys);
@@ -24,10 +24,10 @@ impl Settings {
         };
 
         match unmet_demand {
-            Some(whom) if keys.is_empty() => Err(Reason::auth_required(format!(
+            Some(whom) if keys.is_empty() => Err(PrefixedReason::auth_required(format!(
                 "this relay serves only {whom} (NIP-42)"
             ))),
-            Some(whom) => Err(Reason::restricted(format!(
+            Some(whom) => Err(PrefixedReason::restricted(format!(
                 "this relay serves only {whom}, and does not accept your key"
             ))),
             None => filters
@@ -46,12 +46,12 @@ impl Settings {
         })
     }
 
-    pub(super) fn check_filter(&self, filter: &Filter) -> Result<(), Reason> {
+    pub(super) fn check_filter(&self, filter: &Filter) -> Result<(), PrefixedReason> {
         let demands = &self.rules.demands;
         let kinds = filter.kinds.as_deref().unwrap_or_default();
         let allowed = &demands.read_kinds;
         if !allowed.is_empty() && (kinds.is_empty() || !kinds.iter().all(|kind| has(allowed, kind))) {
-            return Err(Reason::restricted(format!(
+            return Err(PrefixedReason::restricted(format!(
                 "on this relay, a filter must specify kinds; allowed kinds: {}",
                 text::kinds(allowed)
             )));
@@ -59,7 +59,7 @@ impl Settings {
 
         let is_addressed = filter.ids.is_some() || filter.authors.is_some() || !filter.tags.is_empty();
         if demands.read_by_address && !is_addressed {
-            return Err(Reason::restricted(
+            return Err(PrefixedReason::restricted(
                 "on this relay, a filter must specify ids, authors or a tag",
             ));
         }

@@ -11,7 +11,7 @@ use super::{
     methods::{ADMIN, CREATE_CLAIM, Call, METHODS, MODERATOR, Method},
     retention::is_withdrawal,
 };
-use crate::reason::Reason;
+use crate::reason::PrefixedReason;
 
 /// Something that an operator wants to do.
 #[derive(Debug, Clone, Copy)]
@@ -57,11 +57,11 @@ impl Settings {
         self.stored.unreadable.is_empty() || keys.iter().any(|key| self.is_configured_operator(key))
     }
 
-    pub(crate) fn check_readable(&self, keys: &[PublicKey]) -> Result<(), Reason> {
+    pub(crate) fn check_readable(&self, keys: &[PublicKey]) -> Result<(), PrefixedReason> {
         if self.is_readable(keys) {
             return Ok(());
         }
-        Err(Reason::error(
+        Err(PrefixedReason::error(
             "this relay is closed because its settings are damaged; its operator must run `esker check`",
         ))
     }

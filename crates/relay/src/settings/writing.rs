@@ -5,7 +5,7 @@ use esker_nostr::{Event, EventFields, PublicKey, kind};
 use super::{
     RetentionDecision, Settings, Subject, has, retention::DAY, retention::is_withdrawal, standing::Standing,
 };
-use crate::{counters::Refusal, kinds, reason::Reason, text};
+use crate::{counters::Refusal, kinds, reason::PrefixedReason, text};
 
 /// An event on its way in.
 pub(crate) struct Write<'a> {
@@ -17,7 +17,7 @@ pub(crate) struct Write<'a> {
     pub(crate) now: i64,
 }
 
-type Refused = (Refusal, Reason);
+type Refused = (Refusal, PrefixedReason);
 
 /// The kinds that are signed with a key which is used once.
 const ONE_TIME: [u16; 3] = [kind::GIFT_WRAP, kind::EPHEMERAL_GIFT_WRAP, kind::GROUP_MESSAGE];
@@ -116,7 +116,7 @@ impl Settings {
         };
 
         demand.map_or(Ok(()), |demand| {
-            let reason = Reason::unauthorized(keys, format!("this relay accepts {demand}"));
+            let reason = PrefixedReason::unauthorized(keys, format!("this relay accepts {demand}"));
             Err((Refusal::Unauthenticated, reason))
         })
     }
@@ -135,7 +135,7 @@ impl Settings {
             return Ok(());
         }
         let detail = format!("difficulty {bits} is less than the required {least} (NIP-13)");
-        Err((Refusal::ProofOfWork, Reason::pow(detail)))
+        Err((Refusal::ProofOfWork, PrefixedReason::pow(detail)))
     }
 
     fn check_kind(&self, event: &Event) -> Result<(), Refused> {
@@ -150,7 +150,7 @@ impl Settings {
             None if self.takes_kind(kind) => return Ok(()),
             None => format!("this relay does not accept events of kind {kind}"),
         };
-        Err((Refusal::DeniedKind, Reason::blocked(detail)))
+        Err((Refusal::DeniedKind, PrefixedReason::blocked(detail)))
     }
 
     fn check_words(&self, event: &Event) -> Result<(), Refused> {
@@ -168,12 +168,12 @@ impl Settings {
             .find(has)
             .or_else(|| configured.iter().filter(has).find(is_in_force));
         found.map_or(Ok(()), |word| {
-            Err((Refusal::DeniedWord, Reason::denied_word(word)))
+            Err((Refusal::DeniedWord, PrefixedReason::denied_word(word)))
         })
     }
 
     fn check_author(&self, Write { event, keys, .. }: &Write<'_>) -> Result<(), Refused> {
-        let blocked = |detail: &str| Err((Refusal::DeniedAuthor, Reason::blocked(detail)));
+        let blocked = |detail: &str| Err((Refusal::DeniedAuthor, PrefixedReason::blocked(detail)));
         let author = event.pubkey();
         let writer = writer(event);
         if author != writer && self.standing(&author) == Standing::Banned {
@@ -213,7 +213,10 @@ impl Settings {
             return Ok(());
         }
         if one_time_keys.is_some_and(<[_]>::is_empty) {
-            return Err((Refusal::DeniedAuthor, Reason::auth_required(SENDER_UNKNOWN)));
+            return Err((
+                Refusal::DeniedAuthor,
+                PrefixedReason::auth_required(SENDER_UNKNOWN),
+            ));
         }
         blocked("this relay accepts only events from allowed authors, and events that tag one")
     }
@@ -223,8 +226,10 @@ impl Settings {
     fn check_group_message_sender(&self, keys: Option<&[PublicKey]>) -> Result<(), Refused> {
         let reason = match keys {
             Some(keys) if keys.iter().any(|key| self.standing(key) == Standing::Member) => return Ok(()),
-            Some([]) => Reason::auth_required(SENDER_UNKNOWN),
-            _ => Reason::blocked("this relay accepts group messages only from authenticated allowed authors"),
+            Some([]) => PrefixedReason::auth_required(SENDER_UNKNOWN),
+            _ => PrefixedReason::blocked(
+                "this relay accepts group messages only from authenticated allowed authors",
+            ),
         };
         Err((Refusal::DeniedAuthor, reason))
     }
@@ -235,13 +240,13 @@ impl Settings {
             RetentionDecision::Kept => Ok(()),
             RetentionDecision::Hidden { .. } => Err((
                 Refusal::DeniedEvent,
-                Reason::blocked("this relay does not accept this event"),
+                PrefixedReason::blocked("this relay does not accept this event"),
             )),
             RetentionDecision::Outdated { days, .. } => {
                 let age = now.saturating_sub(event.created_at()) / DAY;
                 let detail =
                     format!("this event is {age} days old, and this relay keeps such events for {days} days");
-                Err((Refusal::Retention, Reason::invalid(detail)))
+                Err((Refusal::Retention, PrefixedReason::invalid(detail)))
             }
         }
     }

@@ -7,7 +7,7 @@ use crate::{
     Error, JobHandle, Name, Queue, Result, Stream,
     wakes::{
         channels,
-        wait::{Waiting, Woken},
+        wait::{Woken, WorkWaiter},
     },
     worker::result_waits::ResultWait,
 };
@@ -112,7 +112,7 @@ impl Queue {
     pub async fn outcome(&self, job: i64) -> Result<JobOutcome> {
         // Listen before the first read, so that the job cannot end unnoticed in between.
         let wakes = self.engine.listen(channels::ended(job)).await?;
-        let mut waiting = Waiting::new(self.engine.clone(), wakes);
+        let mut waiting = WorkWaiter::new(self.engine.clone(), wakes);
         let _wait = ResultWait::begin_here(&self.name, job);
 
         loop {

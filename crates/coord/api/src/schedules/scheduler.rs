@@ -19,7 +19,7 @@ use crate::{
     queues::options::renewable,
     wakes::{
         channels,
-        wait::{LAST_CALLS_TIMEOUT, Waiting, Woken},
+        wait::{LAST_CALLS_TIMEOUT, Woken, WorkWaiter},
     },
 };
 
@@ -158,7 +158,7 @@ impl Store {
     ) -> Result<()> {
         // Listen before the first read, so that no change is missed between them.
         let wakes = self.0.listen(channels::schedules()).await?;
-        let mut waiting = Waiting::new(self.0.clone(), wakes);
+        let mut waiting = WorkWaiter::new(self.0.clone(), wakes);
         let Some(lock) = self
             .acquire_leader_lock(options.ttl_s, owner, &mut waiting, stop)
             .await?
@@ -189,7 +189,7 @@ impl Store {
         &self,
         ttl: i64,
         owner: &LocalName,
-        waiting: &mut Waiting,
+        waiting: &mut WorkWaiter,
         stop: &CancellationToken,
     ) -> Result<Option<Lock>> {
         let name = Name::scheduler();
@@ -221,7 +221,7 @@ impl Store {
     }
 
     /// Fires the schedules at each boundary while the lock is held.
-    async fn fire(&self, lock: &Lock, waiting: &mut Waiting) -> Result<Infallible> {
+    async fn fire(&self, lock: &Lock, waiting: &mut WorkWaiter) -> Result<Infallible> {
         let mut logged_unknown = Vec::new();
         self.0.rewind_schedules().await?;
         loop {

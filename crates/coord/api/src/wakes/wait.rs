@@ -44,14 +44,14 @@ pub(crate) enum Woken {
 }
 
 /// A waiting loop and its receiver of wakes.
-pub(crate) struct Waiting {
+pub(crate) struct WorkWaiter {
     engine: Arc<dyn FullEngine>,
     wakes: WakeReceiver,
     /// `true` if the safety interval ended the last wait. Work that is found now had no wake.
     lacks_wake: bool,
 }
 
-impl Waiting {
+impl WorkWaiter {
     pub(crate) fn new(engine: Arc<dyn FullEngine>, wakes: WakeReceiver) -> Self {
         Self {
             engine,

@@ -25,7 +25,7 @@ use crate::{
     ConsumerFailure, Error, EventBatch, JobError, LocalName, LockGuard, Name, Result, Store, Stream,
     locks::guard::GuardRequest,
     log_targets,
-    wakes::wait::{Waiting, Woken},
+    wakes::wait::{Woken, WorkWaiter},
     with_sources,
 };
 
@@ -205,7 +205,7 @@ impl Consumer {
         let Some(wakes) = stop.run_until_cancelled(resuming).await else {
             return Ok(());
         };
-        let mut waiting = Waiting::new(self.stream.engine.clone(), wakes?);
+        let mut waiting = WorkWaiter::new(self.stream.engine.clone(), wakes?);
 
         let mut after_batch = AfterBatch::Continue;
         loop {
@@ -240,7 +240,7 @@ impl Consumer {
 async fn wait_for_batch(
     progress: &mut ConsumerProgress<'_>,
     after_batch: AfterBatch,
-    waiting: &mut Waiting,
+    waiting: &mut WorkWaiter,
 ) -> Result<EventBatch> {
     if let AfterBatch::BackOff { delay, .. } = after_batch {
         select_biased! {
@@ -259,7 +259,7 @@ async fn wait_for_batch(
 }
 
 /// Resolves once an operator has skipped the failing event, or has moved the consumer.
-async fn wait_for_move(progress: &mut ConsumerProgress<'_>, waiting: &mut Waiting) -> Result<()> {
+async fn wait_for_move(progress: &mut ConsumerProgress<'_>, waiting: &mut WorkWaiter) -> Result<()> {
     loop {
         wait_for_wake(waiting).await?;
         if progress.load().await? {
@@ -269,7 +269,7 @@ async fn wait_for_move(progress: &mut ConsumerProgress<'_>, waiting: &mut Waitin
     }
 }
 
-async fn wait_for_wake(waiting: &mut Waiting) -> Result<()> {
+async fn wait_for_wake(waiting: &mut WorkWaiter) -> Result<()> {
     match waiting.wait(None).await {
         Woken::Look => Ok(()),
         Woken::Closed => Err(Error::Closed),

@@ -11,10 +11,10 @@ use base64::{
 use esker_coord::Clock;
 
 use super::{
-    ANN, Answer, BEN, hash, serve, token, token_with,
+    ANN, BEN, HttpAnswer, hash, serve, token, token_with,
     uploads::{PHOTO, VIDEO, end_chunks, has_metadata, write_chunks},
 };
-use crate::support::{Folder, Relay, Running, free_port, until};
+use crate::support::{Folder, Relay, RunningProgram, free_port, until};
 
 const HOST: &str = "relay.example";
 const ROOT: &str = "https://relay.example";
@@ -23,7 +23,7 @@ const UNKNOWN: &str = "application/octet-stream";
 struct App {
     name: &'static str,
     is_in_browser: bool,
-    upload: fn(&Http<'_>, &[u8], &str) -> Answer,
+    upload: fn(&Http<'_>, &[u8], &str) -> HttpAnswer,
     /// True if its photos go through `/media`.
     is_cleaned: bool,
     /// The type under which it uploads an encrypted photo.
@@ -112,13 +112,13 @@ impl Http<'_> {
         stream
     }
 
-    fn send(&self, request: &str, headers: &str, body: &[u8]) -> Answer {
+    fn send(&self, request: &str, headers: &str, body: &[u8]) -> HttpAnswer {
         if self.is_in_browser && !headers.is_empty() {
             self.preflight(request);
         }
         let mut stream = self.begin(request, &format!("{headers}\r\nContent-Length: {}", body.len()));
         stream.write_all(body).unwrap();
-        let answer = Answer::read(stream);
+        let answer = HttpAnswer::read(stream);
         assert!(
             !self.is_in_browser || answer.has("access-control-allow-origin: *"),
             "{request}"
@@ -129,7 +129,7 @@ impl Http<'_> {
     fn preflight(&self, request: &str) {
         let (method, path) = request.split_once(' ').unwrap();
         let headers = format!("\r\nAccess-Control-Request-Method: {method}");
-        let answer = Answer::read(self.begin(&format!("OPTIONS {path}"), &headers));
+        let answer = HttpAnswer::read(self.begin(&format!("OPTIONS {path}"), &headers));
         assert_eq!(answer.status, 204, "{request}");
         for allowed in [
             "origin: *",
@@ -166,7 +166,7 @@ fn announcement(file: &[u8], media_type: &str) -> String {
 }
 
 /// `PrimalUploadService.kt` and `BlossomApiImpl.kt`: chunked bodies, and one token whose expiry is in milliseconds.
-fn primal_android(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
+fn primal_android(http: &Http<'_>, file: &[u8], media_type: &str) -> HttpAnswer {
     let signed = token_with(
         (Clock::system().now() + 3600) * 1000,
         ANN,
@@ -188,7 +188,7 @@ fn primal_android(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
 }
 
 /// `UploaderBlossom.tsx`: it uses the first path whose `HEAD` succeeds, and tries no other after that.
-fn primal_web(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
+fn primal_web(http: &Http<'_>, file: &[u8], media_type: &str) -> HttpAnswer {
     assert_eq!(http.send("GET /", "", b"").status, 200);
     let headers = format!(
         "{}\r\nContent-Type: {media_type}",
@@ -207,7 +207,7 @@ fn primal_web(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
 }
 
 /// `blossom_uploader.dart`: the token is in padded base64url, and the type follows from the file's name.
-fn oxchat(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
+fn oxchat(http: &Http<'_>, file: &[u8], media_type: &str) -> HttpAnswer {
     let signed = token_with_size(file);
     let (prefix, encoded) = signed.rsplit_once(' ').unwrap();
     let encoded = URL_SAFE.encode(STANDARD.decode(encoded).unwrap());
@@ -219,7 +219,7 @@ fn oxchat(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
 }
 
 /// `BlossomUploader.kt`. Its downloads are in `BlossomReadAuthInterceptor.kt`.
-fn amethyst(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
+fn amethyst(http: &Http<'_>, file: &[u8], media_type: &str) -> HttpAnswer {
     http.send(
         "PUT /upload",
         &format!("{}\r\nContent-Type: {media_type}", token_with_size(file)),
@@ -228,7 +228,7 @@ fn amethyst(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
 }
 
 /// `media-upload/blossom.ts`, and the `actions` of blossom-client-sdk: it signs only after a 401, with a verb for each path.
-fn nostrudel(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
+fn nostrudel(http: &Http<'_>, file: &[u8], media_type: &str) -> HttpAnswer {
     let put = |verb: &str| {
         assert_eq!(
             http.send(&format!("HEAD /{verb}"), &announcement(file, media_type), b"")
@@ -251,7 +251,7 @@ fn nostrudel(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
 }
 
 /// Its functions `hasBlossomSupport` and `uploadFile`: the token of the first request names no file.
-fn flotilla(http: &Http<'_>, file: &[u8], media_type: &str) -> Answer {
+fn flotilla(http: &Http<'_>, file: &[u8], media_type: &str) -> HttpAnswer {
     let probe = token_tagged(ANN, "upload", &[["u", ROOT]]) + &announcement(b"x", "text/plain");
     assert_eq!(http.send("HEAD /upload", &probe, b"").status, 200);
     let signed = token_tagged(ANN, "upload", &[["u", ROOT], ["x", &hash(file)]]);
@@ -327,7 +327,7 @@ fn replay(address: &str, by_link: &str, video_bytes: usize) {
 }
 
 /// Starts nginx with the manual's configuration, but on loopback and without TLS. Returns its address too.
-async fn nginx(folder: &Folder, relay: &Relay) -> (Running, String) {
+async fn nginx(folder: &Folder, relay: &Relay) -> (RunningProgram, String) {
     let address = format!("127.0.0.1:{}", free_port());
     let (_, rest) = include_str!("../../../../../docs/relay/install.md")
         .split_once("```nginx")
@@ -346,7 +346,7 @@ async fn nginx(folder: &Folder, relay: &Relay) -> (Running, String) {
         "nginx.conf",
         format!("{process} http {{ access_log off; {paths} {server} }}"),
     );
-    let running = Running(
+    let running = RunningProgram(
         Command::new("nginx")
             .args(["-p", ".", "-c", "nginx.conf"])
             .current_dir(folder.path(""))

@@ -1,11 +1,11 @@
 //! Samsung's panoramas, in which a trailer takes the place of the JPEG's end marker (RELAY-183).
 
-use super::{ANN, Answer, ask, hash, serve, token};
+use super::{ANN, HttpAnswer, ask, hash, serve, token};
 use crate::support::Relay;
 
 const PHOTO: &[u8] = include_bytes!("../../../../../fuzz/seeds/pictures/photo.jpg");
 
-fn clean(relay: &Relay, picture: &[u8]) -> Answer {
+fn clean(relay: &Relay, picture: &[u8]) -> HttpAnswer {
     ask(
         relay,
         "PUT /media",

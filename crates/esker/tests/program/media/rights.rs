@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
-    ANN, Answer, BEN, OPERATOR, PICTURE, STRANGER, ask, begin, configured, get, hash, key, serve, stored,
+    ANN, BEN, HttpAnswer, OPERATOR, PICTURE, STRANGER, ask, begin, configured, get, hash, key, serve, stored,
     token, token_with, upload,
 };
 use crate::support::{Client, Folder, Relay, lines, signal, until, wait_for_line};
@@ -28,7 +28,7 @@ async fn running(folder: &Folder, relay: &Relay, person: u64, count: usize) -> V
 
 fn finish(mut stream: TcpStream) -> u16 {
     stream.write_all(PICTURE).unwrap();
-    Answer::read(stream).status
+    HttpAnswer::read(stream).status
 }
 
 #[test]

@@ -6,7 +6,7 @@ use esker_testing::poll_while;
 use serde_json::json;
 
 use super::{ANN, PICTURE, serve, upload};
-use crate::support::{Folder, Running, free_port};
+use crate::support::{Folder, RunningProgram, free_port};
 
 /// The configuration for a bucket at a local port.
 pub(super) fn bucket_config(port: u16) -> String {
@@ -17,7 +17,7 @@ pub(super) fn bucket_config(port: u16) -> String {
 
 pub(super) struct Seaweed {
     pub(super) port: u16,
-    _process: Running,
+    _process: RunningProgram,
     _data: Folder,
 }
 
@@ -47,7 +47,7 @@ impl Seaweed {
             ]);
             port
         });
-        let process = Running(
+        let process = RunningProgram(
             weed.current_dir(data.path(""))
                 .stdout(Stdio::null())
                 .stderr(Stdio::null())

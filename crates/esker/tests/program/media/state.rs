@@ -8,7 +8,7 @@ use esker_nostr::{Keys, kind};
 use esker_testing::postgres::Database;
 
 use super::{
-    ANN, Answer, BEN, PICTURE, begin, delete, get, hash, key, noise, serve, sizes, stored, token, upload,
+    ANN, BEN, HttpAnswer, PICTURE, begin, delete, get, hash, key, noise, serve, sizes, stored, token, upload,
 };
 use crate::support::{Client, Folder, Relay, until};
 
@@ -141,7 +141,7 @@ async fn relay_146_a_request_to_vanish_removes_its_authors_files() {
     );
     let finished = running.map(|(mut stream, bytes)| {
         stream.write_all(&bytes).unwrap();
-        (Answer::read(stream).status, status(&relay, &bytes))
+        (HttpAnswer::read(stream).status, status(&relay, &bytes))
     });
     assert_eq!(finished, [(408, 404), (201, 200)]);
 }

@@ -6,7 +6,8 @@ use std::{
 };
 
 use super::{
-    ANN, Answer, BEN, PICTURE, STRANGER, ask, begin, delete, get, hash, noise, serve, stored, token, upload,
+    ANN, BEN, HttpAnswer, PICTURE, STRANGER, ask, begin, delete, get, hash, noise, serve, stored, token,
+    upload,
 };
 use crate::support::{Relay, until};
 
@@ -29,9 +30,9 @@ pub(super) fn write_chunks(stream: &mut TcpStream, bytes: &[u8]) {
     }
 }
 
-pub(super) fn end_chunks(mut stream: TcpStream) -> Answer {
+pub(super) fn end_chunks(mut stream: TcpStream) -> HttpAnswer {
     stream.write_all(b"0\r\n\r\n").unwrap();
-    Answer::read(stream)
+    HttpAnswer::read(stream)
 }
 
 /// Sends a file in chunks, but not the end of the body.
@@ -47,7 +48,7 @@ pub(super) fn begin_chunked(relay: &Relay, path: &str, person: u64, bytes: &[u8]
     stream
 }
 
-fn put_media(relay: &Relay, bytes: &[u8]) -> Answer {
+fn put_media(relay: &Relay, bytes: &[u8]) -> HttpAnswer {
     ask(relay, "PUT /media", &token(ANN, "media", &[&hash(bytes)]), bytes)
 }
 
@@ -58,7 +59,7 @@ fn announce(relay: &Relay, path: &str, media_type: &str, length: usize) -> u16 {
     ask(relay, &format!("HEAD {path}"), &headers, b"").status
 }
 
-fn download(relay: &Relay, uploaded: &Answer) -> Vec<u8> {
+fn download(relay: &Relay, uploaded: &HttpAnswer) -> Vec<u8> {
     let request = format!("GET /{}", uploaded.json()["sha256"].as_str().unwrap());
     ask(relay, &request, "", b"").body
 }
@@ -80,7 +81,7 @@ fn relay_176_a_chunked_body_is_refused_at_the_first_byte_beyond_a_limit() {
     for (person, most, status) in [(ANN, 100, 413), (ANN, 50, 413), (BEN, 50, 507)] {
         let bytes = noise(most + 1);
         let unfinished = begin_chunked(&relay, "/upload", person, &bytes);
-        assert_eq!(Answer::read(unfinished).status, status);
+        assert_eq!(HttpAnswer::read(unfinished).status, status);
         // The second upload of a file needs no quota.
         for expected in [201, 200] {
             let fitting = begin_chunked(&relay, "/upload", person, &bytes[..most]);
@@ -131,7 +132,7 @@ fn relay_177_only_the_cleaned_picture_is_stored() {
 fn relay_177_a_file_that_cannot_be_cleaned_is_refused() {
     let (folder, relay) = serve("");
     let unfinished = begin_chunked(&relay, "/media", ANN, VIDEO);
-    assert_eq!(Answer::read(unfinished).status, 415);
+    assert_eq!(HttpAnswer::read(unfinished).status, 415);
     assert_eq!(put_media(&relay, b"").status, 415);
     assert_eq!(put_media(&relay, &PHOTO[..PHOTO.len() / 2]).status, 422);
     assert_eq!(stored(&folder), [0; 0]);

@@ -15,7 +15,7 @@ use super::{
     disk::{Disk, Library},
     folder, ids_in, notes, offer,
 };
-use crate::support::{Client, Folder, Relay, Running, lines, patiently, until};
+use crate::support::{Client, Folder, Relay, RunningProgram, lines, patiently, until};
 
 const SERVE: [&str; 3] = ["serve", "--listen", "127.0.0.1:0"];
 
@@ -161,7 +161,7 @@ fn cs_03_a_reader_gets_no_offset_that_a_power_cut_takes_back() {
     template.ok(&["stream", "publish", "orders", "first"]);
     let disk = Disk::new(&library, &template);
     let mut tail = disk.esker(&["stream", "tail", "orders", "--after", "0"], "");
-    let mut tail = Running(tail.stdout(Stdio::piped()).spawn().unwrap());
+    let mut tail = RunningProgram(tail.stdout(Stdio::piped()).spawn().unwrap());
     let mut read = BufReader::new(tail.0.stdout.take().unwrap()).lines();
     assert!(read.next().unwrap().unwrap().contains("first"));
     // The commit is visible, and its writer dies before the flush. The first flush is that of the log's header.

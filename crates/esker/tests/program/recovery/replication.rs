@@ -6,7 +6,7 @@ use esker_testing::postgres::Server;
 use serde_json::{Value, json};
 
 use super::{ask, folder, health, notes, offer};
-use crate::support::{Client, Relay, Running, lines, until, wait_for_line};
+use crate::support::{Client, Relay, RunningProgram, lines, until, wait_for_line};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
@@ -28,7 +28,7 @@ async fn db_27_a_repetition_is_not_acknowledged_before_the_standby_has_the_first
     // Ending the wait has the effect of a time-out, and takes no 40 seconds.
     let end_waits = "DO $$ BEGIN LOOP PERFORM pg_stat_clear_snapshot(), pg_sleep(0.05); \
         PERFORM pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'; END LOOP; END $$";
-    let _ending = Running(
+    let _ending = RunningProgram(
         Command::new("psql")
             .args(["-Xc", end_waits, &primary.admin()])
             .spawn()

@@ -17,7 +17,7 @@ use esker_testing::{
 use serde_json::{Value, json};
 
 use super::{ask, document, ids, notes, sql};
-use crate::support::{Client, Folder, Relay, Running, patiently, until};
+use crate::support::{Client, Folder, Relay, RunningProgram, patiently, until};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Way {
@@ -138,13 +138,13 @@ impl Cell {
             .map(|number| number.trim().parse().unwrap())
     }
 
-    fn follow(&self) -> Running {
+    fn follow(&self) -> RunningProgram {
         let output = File::options()
             .append(true)
             .create(true)
             .open(self.folder.path("followed"))
             .unwrap();
-        Running(
+        RunningProgram(
             self.folder
                 .esker(["follow", "--consumer", "f", "--from", "start"])
                 .stdout(output)
@@ -154,7 +154,7 @@ impl Cell {
     }
 
     /// Publishes events, and waits until each reader that needs no client has them.
-    async fn publish(&self, relay: &Relay, follower: &mut Running, events: &[Event]) {
+    async fn publish(&self, relay: &Relay, follower: &mut RunningProgram, events: &[Event]) {
         let mut client = Client::connect(relay).await;
         for event in events {
             until(async || client.offer(event).await.is_ok()).await;

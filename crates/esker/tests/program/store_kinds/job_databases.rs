@@ -7,7 +7,7 @@ use esker_testing::postgres::Database;
 
 use crate::{
     releases::database_of,
-    support::{Folder, Running, lines, note, wait_for_line, words},
+    support::{Folder, RunningProgram, lines, note, wait_for_line, words},
 };
 
 fn with_job(store: &str) -> Folder {
@@ -63,7 +63,7 @@ async fn commands_add_no_tables(folder: &Folder, store: &str, tables: impl Async
     assert!(folder.ok(&words("queue list --store other.db")).contains("mails"));
     assert!(!folder.ok(&words("migrate --store other.db")).contains("events"));
 
-    let mut follower = Running::start(folder, &["follow"]);
+    let mut follower = RunningProgram::start(folder, &["follow"]);
     wait_for_line(
         &mut BufReader::new(follower.0.stderr.as_mut().unwrap()),
         "waiting until a relay",

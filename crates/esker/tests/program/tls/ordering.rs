@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{HOST, Visitor, health};
-use crate::support::{Client, Folder, Relay, Running, free_port, note, signal, tests_folder, until};
+use crate::support::{Client, Folder, Relay, RunningProgram, free_port, note, signal, tests_folder, until};
 
 /// The authority, and a name server that gives every name this machine's address.
 struct Pebble {
@@ -25,7 +25,7 @@ struct Pebble {
     /// The ports at which it validates.
     tls_port: u16,
     http_port: u16,
-    processes: Vec<Running>,
+    processes: Vec<RunningProgram>,
 }
 
 async fn is_listening(port: u16) {
@@ -89,7 +89,7 @@ impl Pebble {
             ("PEBBLE_AUTHZREUSE", "0"),
         ]);
         self.processes
-            .push(Running(command.spawn().expect("./test installs it")));
+            .push(RunningProgram(command.spawn().expect("./test installs it")));
     }
 
     /// Puts `authority.mjs` before it.

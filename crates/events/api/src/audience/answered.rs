@@ -67,7 +67,7 @@ impl Answered {
 
 /// Stored events that lack their audiences, and that [`Audiences::assign`] is to move.
 #[derive(Debug, Default, Clone)]
-pub struct Lacking {
+pub struct PendingMoves {
     /// The events that name a room themselves, or the held replies whose parents have arrived.
     pub(super) ids: Vec<EventId>,
     /// Tags that name a parent, such as a deleted one, each with the room that the parent's answers get.
@@ -76,7 +76,7 @@ pub struct Lacking {
     pub(super) released: Vec<EventId>,
 }
 
-impl Lacking {
+impl PendingMoves {
     /// Selects the events that name a room but have no audience yet, and the answers to the events that were
     /// deleted in a room.
     pub async fn among(store: &dyn Audiences, events: &[&Event]) -> Result<Self, Error> {

@@ -10,7 +10,7 @@
 //! 1. [`Assignment::new`] assigns the rooms that the batch's events name themselves.
 //! 2. The engine looks up the [`targets`](Assignment::targets), and passes them to
 //!    [`add_targets`](Assignment::add_targets).
-//! 3. It passes the stored events that are known to lack their audience ([`Lacking`]) to
+//! 3. It passes the stored events that are known to lack their audience ([`PendingMoves`]) to
 //!    [`plan_moves`](Assignment::plan_moves).
 //! 4. It looks up the stored events with the [`next_answer_tags`](Assignment::next_answer_tags), and passes
 //!    them to `plan_moves` too. This repeats, one level of replies at a time, until no tag is left.
@@ -31,7 +31,7 @@ use std::{
 use esker_nostr::{Canonical, Event, EventFields as _, EventId};
 
 use super::{
-    Half, Lacking,
+    Half, PendingMoves,
     held::{HELD, Parents, is_held, is_unassigned},
     own, parent_references, references, targets, withdrawn,
 };
@@ -84,7 +84,7 @@ impl Assignment {
 
     /// Begins with the audiences that the events name or bring from another store, and with the rooms in
     /// `lacking`.
-    pub fn new(batch: &[Arc<Event>], lacking: &Lacking) -> Self {
+    pub fn new(batch: &[Arc<Event>], lacking: &PendingMoves) -> Self {
         let mut assignment = Self {
             batch: batch.to_vec(),
             present: batch.iter().any(|event| is_held(event)).then(Parents::default),
@@ -328,7 +328,7 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
     }
 
     // New events get their audiences from here on, so the scan can stop at the present end of the log.
-    audiences.assign(Lacking::default()).await?;
+    audiences.assign(PendingMoves::default()).await?;
     let end = log.end().await?;
     done = if done > end.offset() { 0 } else { done };
 
@@ -352,7 +352,7 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
             Change::Accepted(accepted) => Some(&*accepted.event),
             Change::Removed(_) => None,
         });
-        let lacking = Lacking::among(audiences, &events.collect::<Vec<_>>()).await?;
+        let lacking = PendingMoves::among(audiences, &events.collect::<Vec<_>>()).await?;
         done = tail.position().map_or(done, |position| position.offset());
 
         if !lacking.is_empty() {

@@ -9,8 +9,8 @@ use std::{collections::HashSet, sync::Arc};
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use super::{
-    Among, Audiences, Lacking, Name, Reach, Reaches, answered::take_stored, is_reply, own, parent_references,
-    references, remembered, targets,
+    Among, Audiences, Name, PendingMoves, Reach, Reaches, answered::take_stored, is_reply, own,
+    parent_references, references, remembered, targets,
 };
 use crate::{Address, Error, EventStore, Query, Targets, internal::Pager};
 
@@ -148,7 +148,7 @@ pub async fn release(store: &dyn EventStore, ids: Vec<EventId>) -> Result<(), Er
     let Some(audiences) = store.audiences().filter(|_| !ids.is_empty()) else {
         return Ok(());
     };
-    let lacking = Lacking {
+    let lacking = PendingMoves {
         released: ids.clone(),
         ids,
         parents: Vec::new(),
@@ -219,8 +219,8 @@ async fn known_parents(store: &dyn Audiences, replies: &[Event]) -> Result<Known
 
 /// Selects the replies that can stop waiting: those with a parent in a room, and those whose parents are all
 /// public.
-fn due_moves(replies: &[Event], parents: KnownParents) -> Lacking {
-    let mut moves = Lacking::default();
+fn due_moves(replies: &[Event], parents: KnownParents) -> PendingMoves {
+    let mut moves = PendingMoves::default();
     let mut public = Parents::default();
     public.add_removed(parents.removed_in_public);
 

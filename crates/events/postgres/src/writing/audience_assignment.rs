@@ -6,7 +6,7 @@ use std::{borrow::BorrowMut, collections::HashSet, sync::Arc};
 use esker_db_postgres::{Error, HeldTransaction};
 use esker_events_api::{
     Reason, Targets,
-    audience::{Assignment, Lacking, Moved},
+    audience::{Assignment, Moved, PendingMoves},
     keys::id_order,
 };
 use esker_nostr::{Event, EventFields as _};
@@ -28,7 +28,7 @@ const SWITCH_ON: &str = "UPDATE {schema}.event_log SET has_audiences = true";
 
 impl Writer {
     /// Makes the store assign audiences, and assigns them to these stored events.
-    pub(crate) async fn assign(&self, lacking: &Lacking) -> Result<(), Error> {
+    pub(crate) async fn assign(&self, lacking: &PendingMoves) -> Result<(), Error> {
         let mut turn = self.turn().await?;
         turn.switch_on_audiences().await?;
         turn.assign(&[], lacking).await?;
@@ -60,7 +60,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
     pub(super) async fn assign(
         &mut self,
         events: &[Arc<Event>],
-        lacking: &Lacking,
+        lacking: &PendingMoves,
     ) -> Result<(Vec<Arc<Event>>, Vec<Arc<Event>>), Error> {
         let mut assignment = Assignment::new(events, lacking);
         let targets = assignment.targets();

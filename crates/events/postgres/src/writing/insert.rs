@@ -9,7 +9,7 @@ use std::{
 use esker_db_postgres::{Call, Database, Error, HeldTransaction, internal::TransactionMode};
 use esker_events_api::{
     BatchFacts, Decision, Outcome, Refused,
-    audience::{Assignment, Lacking},
+    audience::{Assignment, PendingMoves},
 };
 use esker_nostr::Event;
 
@@ -142,7 +142,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         }
         // Replies inherit their parent's room, so a new parent can also move stored replies into a room.
         let (moved, events) = if self.has_audiences {
-            let (moved, events) = Box::pin(self.assign(events, &Lacking::default())).await?;
+            let (moved, events) = Box::pin(self.assign(events, &PendingMoves::default())).await?;
             (moved, Cow::Owned(events))
         } else {
             (Vec::new(), Cow::Borrowed(events))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use esker_db_sqlite::Error;
 use esker_events_api::{
     Reason,
-    audience::{Assignment, Half, Lacking, Moved, Name, TAG, held::HELD},
+    audience::{Assignment, Half, Moved, Name, PendingMoves, TAG, held::HELD},
 };
 use esker_nostr::{Canonical, Event, EventFields as _};
 
@@ -29,7 +29,7 @@ impl EventWriter {
     pub(super) fn assign(
         &self,
         facts: &FileFacts<'_>,
-        (events, lacking): (&[Arc<Event>], &Lacking),
+        (events, lacking): (&[Arc<Event>], &PendingMoves),
         now: i64,
         batch: &mut Batch,
     ) -> Result<Vec<Arc<Event>>, Error> {

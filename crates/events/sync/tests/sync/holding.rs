@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::SeqCst},
 };
 
-use esker_events_api::audience::{Lacking, held};
+use esker_events_api::audience::{PendingMoves, held};
 use esker_events_sync::{Connection, Direction, Status, internal::HoldCriteria};
 use esker_nostr::{Event, EventFields as _, Filter, Keys};
 use esker_testing::relay::{Auth, Fault, Rate, Script, ScriptedRelay};
@@ -107,7 +107,7 @@ async fn copy(here: &[Event], there: &[Event], anonymous: ScriptedRelay, has_roo
     pair.keys = Some(Keys::from_seed(2));
     if has_rooms {
         let audiences = pair.store.audiences().unwrap();
-        audiences.assign(Lacking::default()).await.unwrap();
+        audiences.assign(PendingMoves::default()).await.unwrap();
     }
     pair.add_here(here).await;
     pair.add_there(there);

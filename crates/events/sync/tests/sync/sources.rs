@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use esker_events_api::audience::{Lacking, held};
+use esker_events_api::audience::{PendingMoves, held};
 use esker_events_sync::{Connection, Direction, Phase, Status, Synchronisation, internal::HoldCriteria};
 use esker_nostr::{Event, EventFields as _, Filter, Keys, testing::unsigned};
 use esker_testing::{
@@ -220,7 +220,7 @@ async fn relay_196_copies_of_rooms_and_their_descendants_are_declined_whatever_t
 async fn relay_196_a_store_with_rooms_holds_only_the_replies_that_may_be_private() {
     let pair = closed_source(Script::default());
     let audiences = pair.store.audiences().unwrap();
-    audiences.assign(Lacking::default()).await.unwrap();
+    audiences.assign(PendingMoves::default()).await.unwrap();
     let (ordinary, private) = add_threads(&pair).await;
 
     let rule = || HoldCriteria {
@@ -444,7 +444,7 @@ async fn relay_194_a_hidden_answer_to_a_deleted_comment_is_published_only_from_a
     for (document, stored) in [(NO_ROOMS, 1), (Some(r#"{"supported_nips":[29]}"#), 0)] {
         let pair = closed_source(Script::default());
         let audiences = pair.store.audiences().unwrap();
-        audiences.assign(Lacking::default()).await.unwrap();
+        audiences.assign(PendingMoves::default()).await.unwrap();
         let comment = sign(1111, &[&parent_tag(&sign(11, &[]))]);
         let names_comment = parent_tag(&comment);
         pair.add_here(&[comment, sign(5, &[&names_comment])]).await;
@@ -607,7 +607,7 @@ async fn relay_222_beside_a_rooms_events_a_removal_in_public_clears_no_answer() 
     for (kind, is_stored) in [(9, false), (445, true)] {
         let pair = closed_source(Script::default());
         let audiences = pair.store.audiences().unwrap();
-        audiences.assign(Lacking::default()).await.unwrap();
+        audiences.assign(PendingMoves::default()).await.unwrap();
         let comment = sign(1111, &[&parent_tag(&sign(11, &[]))]);
         let names_comment = parent_tag(&comment);
         pair.add_here(&[comment, sign(5, &[&names_comment])]).await;

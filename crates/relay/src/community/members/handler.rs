@@ -14,7 +14,7 @@ use crate::{
     kinds::{INVITE, JOIN, LEAVE, MEMBER_ADDED, MEMBER_REMOVED, MEMBERS, ROLE},
     node::{Node, SettingsDraft},
     policy::Senders,
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Record, Settings},
     tags::values,
 };
@@ -45,10 +45,10 @@ impl MemberHandler {
         let kind = event.kind();
         if !matches!(kind, JOIN | LEAVE) {
             let detail = format!("only the relay signs events of kind {kind}");
-            return MembershipDecision::Refused(Reason::blocked(detail));
+            return MembershipDecision::Refused(PrefixedReason::blocked(detail));
         }
         if event.created_at().abs_diff(now) > MAX_CLOCK_SKEW {
-            return MembershipDecision::Refused(Reason::invalid(
+            return MembershipDecision::Refused(PrefixedReason::invalid(
                 "the request must be dated within five minutes of now; check your clock",
             ));
         }
@@ -112,7 +112,7 @@ impl Handler for MemberHandler {
                 }
                 MembershipDecision::Refused(reason) => Handled::Refused(reason.into()),
                 MembershipDecision::Unknown => {
-                    Handled::Refused(Reason::restricted("this invite code is not valid").into())
+                    Handled::Refused(PrefixedReason::restricted("this invite code is not valid").into())
                 }
             };
             let answers = events.iter().map(&mut answer).collect();

@@ -7,7 +7,7 @@ use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Annex, Change, MemberRecord, Operator, Record, Settings, Subject, Value},
     url::Url,
 };
@@ -197,8 +197,8 @@ impl Annex for InviteState {
 #[derive(Debug)]
 pub(crate) enum MembershipDecision {
     /// The request is accepted with this message, and these records must be stored.
-    Accepted(Reason, Vec<Record>),
-    Refused(Reason),
+    Accepted(PrefixedReason, Vec<Record>),
+    Refused(PrefixedReason),
     /// There is no such code, so the client may be guessing.
     Unknown,
 }
@@ -284,20 +284,23 @@ impl<'s> Invites<'s> {
             && earlier_use.is_none()
             && invite.is_some_and(|invite| invite.lapse(now).is_none());
         if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
-            return MembershipDecision::Accepted(Reason::duplicate("you are already a member"), Vec::new());
+            return MembershipDecision::Accepted(
+                PrefixedReason::duplicate("you are already a member"),
+                Vec::new(),
+            );
         }
 
         let invite = match invite {
             Some(invite) => invite,
             None if !code.is_empty() => return MembershipDecision::Unknown,
             None if self.0.limits_writers() || self.0.limits_readers() => {
-                return MembershipDecision::Refused(Reason::restricted(
+                return MembershipDecision::Refused(PrefixedReason::restricted(
                     "you need an invite code to join this relay",
                 ));
             }
             None => {
                 return MembershipDecision::Accepted(
-                    Reason::info("this relay is open to everybody"),
+                    PrefixedReason::info("this relay is open to everybody"),
                     Vec::new(),
                 );
             }
@@ -316,17 +319,19 @@ impl<'s> Invites<'s> {
             if !InviteState::of(self.0).left.contains(&key)
                 || until.into_iter().chain(invite.expires).any(|end| end <= now)
             {
-                return MembershipDecision::Refused(Reason::restricted(
+                return MembershipDecision::Refused(PrefixedReason::restricted(
                     "you have already used this invite code; ask for a new one",
                 ));
             }
             records.push(InviteRecord::Returned(key.to_string()).into());
             records.extend(until.map(|at| Record::until(&key, at)));
-            return MembershipDecision::Accepted(Reason::info("welcome back"), records);
+            return MembershipDecision::Accepted(PrefixedReason::info("welcome back"), records);
         }
 
         if let Some(lapse) = invite.lapse(now) {
-            return MembershipDecision::Refused(Reason::restricted(format!("this invite code {lapse}")));
+            return MembershipDecision::Refused(PrefixedReason::restricted(format!(
+                "this invite code {lapse}"
+            )));
         }
 
         let until = invite
@@ -345,9 +350,12 @@ impl<'s> Invites<'s> {
         }
 
         if renews {
-            return MembershipDecision::Accepted(Reason::info("your membership was renewed"), records);
+            return MembershipDecision::Accepted(
+                PrefixedReason::info("your membership was renewed"),
+                records,
+            );
         }
-        MembershipDecision::Accepted(Reason::info("welcome"), records)
+        MembershipDecision::Accepted(PrefixedReason::info("welcome"), records)
     }
 
     /// Decides about a request to leave.
@@ -358,14 +366,14 @@ impl<'s> Invites<'s> {
         }
 
         if self.0.stays_member(key) {
-            return MembershipDecision::Refused(Reason::restricted(
+            return MembershipDecision::Refused(PrefixedReason::restricted(
                 "the relay's configuration makes you a member; ask its operator",
             ));
         }
         if records.is_empty() {
-            return MembershipDecision::Accepted(Reason::duplicate("you are not a member"), records);
+            return MembershipDecision::Accepted(PrefixedReason::duplicate("you are not a member"), records);
         }
-        MembershipDecision::Accepted(Reason::info("goodbye"), records)
+        MembershipDecision::Accepted(PrefixedReason::info("goodbye"), records)
     }
 
     /// Says why nobody can use an invite now.

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     kinds::INVITE,
     node::Node,
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Operator, Record, Settings},
 };
 
@@ -27,7 +27,7 @@ pub(super) async fn invite_for(
     node: &Node,
     keys: &[PublicKey],
     filters: &[Filter],
-) -> Result<Option<Event>, Reason> {
+) -> Result<Option<Event>, PrefixedReason> {
     let Some(by) = keys
         .iter()
         .map(|key| Operator::Key(*key))
@@ -35,7 +35,7 @@ pub(super) async fn invite_for(
     else {
         return if filters.iter().all(asks_for_invite) {
             let detail = "only those who may invite get an invite code";
-            Err(Reason::unauthorized(keys, detail))
+            Err(PrefixedReason::unauthorized(keys, detail))
         } else {
             Ok(None)
         };
@@ -79,10 +79,13 @@ pub(super) async fn invite_for(
         };
         node.change_in_turn(decide)
             .await
-            .map_err(|error| Reason::failure(&error))?;
+            .map_err(|error| PrefixedReason::failure(&error))?;
     }
 
-    let signer = node.signer().await.map_err(|error| Reason::failure(&error))?;
+    let signer = node
+        .signer()
+        .await
+        .map_err(|error| PrefixedReason::failure(&error))?;
     Ok(Some(signer.sign(
         INVITE,
         &[vec!["-"], vec!["claim", &invite.code]],

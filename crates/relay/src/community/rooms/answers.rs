@@ -14,7 +14,7 @@ use crate::{
     counters::Refusal,
     node::{AdmissionError, Node},
     policy::{Answer, OfferedEvent, Policy, Stage, Verdict},
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Operator, signers},
 };
 
@@ -36,14 +36,14 @@ pub(super) fn may_answer(node: &Node, event: &Event) -> bool {
 /// Decides about an event for which [`may_answer`] is true. `now` is its time of arrival, or `None` if it
 /// comes from another relay.
 pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Result<(), AdmissionError> {
-    let refuse = |reason: Reason| Err(AdmissionError::Refused(reason));
+    let refuse = |reason: PrefixedReason| Err(AdmissionError::Refused(reason));
     let Some(audiences) = node.store.audiences() else {
         return Ok(());
     };
 
     if kind::is_ephemeral(event.kind()) {
         if Box::pin(has_private_parent(node, audiences, event)).await? {
-            return refuse(Reason::invalid(
+            return refuse(PrefixedReason::invalid(
                 "an ephemeral reply to a private event needs the group's id in an `h` tag",
             ));
         }
@@ -54,7 +54,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
     let rooms = node.part::<Rooms>();
     let id = match &answered.rooms[..] {
         [] if answered.is_deleted => {
-            return refuse(Reason::invalid("the event that this answers was deleted"));
+            return refuse(PrefixedReason::invalid("the event that this answers was deleted"));
         }
         // Whether the reply is held depends on private rooms that other nodes may have made (RELAY-154).
         [] if !answered.is_held && held::names_room_kind(event) && !rooms.has_private() => {
@@ -65,7 +65,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
         }
         [] => return Ok(()),
         [id] => id,
-        _ => return refuse(Reason::invalid("an event can belong to only one group")),
+        _ => return refuse(PrefixedReason::invalid("an event can belong to only one group")),
     };
 
     rooms.catch_up(node, answered.as_of).await?;
@@ -73,7 +73,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
     if !settings.rules.has_rooms {
         return rooms
             .get(id)
-            .map_or(Ok(()), |_| refuse(Reason::blocked(Request::SWITCHED_OFF)));
+            .map_or(Ok(()), |_| refuse(PrefixedReason::blocked(Request::SWITCHED_OFF)));
     }
 
     let request = Request {
@@ -146,7 +146,7 @@ async fn check_hold_limit(node: &Node, event: &Event, as_of: i64) -> Result<(), 
     }
 
     if rooms.held_authors.is_full(&*node.store).await? {
-        return Err(AdmissionError::Refused(Reason::blocked(
+        return Err(AdmissionError::Refused(PrefixedReason::blocked(
             "too many replies already wait for a missing parent; send the parent first",
         )));
     }
@@ -184,7 +184,7 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
             && (was_public || other.created_at() < event.created_at())
     };
     if found.iter().any(is_taken) {
-        return Err(AdmissionError::Refused(Reason::invalid(
+        return Err(AdmissionError::Refused(PrefixedReason::invalid(
             "this event has public comments; to post it in a group, give it a new `d` tag",
         )));
     }
@@ -225,7 +225,7 @@ impl Policy for AnswerRules {
             match decided {
                 Ok(()) => Verdict::Accept,
                 Err(AdmissionError::Store(error)) => {
-                    Verdict::refuse(Refusal::Policy, Reason::failure(&error))
+                    Verdict::refuse(Refusal::Policy, PrefixedReason::failure(&error))
                 }
                 Err(error) => Verdict::refuse(Refusal::Policy, error.to_string()),
             }

@@ -23,7 +23,7 @@ use crate::{
     },
     node::Node,
     policy::withdraws_stored,
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Operator, Settings, is_withdrawal},
     tags::values,
 };
@@ -175,14 +175,14 @@ impl<'n> RoomBatch<'n> {
         &mut self,
         turn: &mut Turn<'_>,
         event: &Event,
-    ) -> Result<Result<Edits, Reason>, HandlerError> {
+    ) -> Result<Result<Edits, PrefixedReason>, HandlerError> {
         // A write turn may use the space that is kept for moderation (DB-20).
         let moderates = matches!(
             event.kind(),
             REMOVE_USER | EDIT_METADATA | DELETE_EVENT | DELETE_ROOM | LEAVE_ROOM
         );
         if self.is_full && !moderates && !is_withdrawal(event.kind()) {
-            return Ok(Err(Reason::error("the disk is full")));
+            return Ok(Err(PrefixedReason::error("the disk is full")));
         }
 
         let targets = self.evidence(event).await?;
@@ -199,7 +199,7 @@ impl<'n> RoomBatch<'n> {
         let decision = if rules.has_rooms || self.is_own {
             request.decide()
         } else {
-            Err(Reason::blocked(Request::SWITCHED_OFF))
+            Err(PrefixedReason::blocked(Request::SWITCHED_OFF))
         };
 
         Ok(match (decision, room_of(event)) {
@@ -250,21 +250,21 @@ impl<'n> RoomBatch<'n> {
         turn: &mut Turn<'_>,
         event: &Event,
         id: &str,
-    ) -> Result<Option<Reason>, HandlerError> {
+    ) -> Result<Option<PrefixedReason>, HandlerError> {
         let most = self.settings.rules.rooms_max;
         if !may_create(&self.settings, event.pubkey()) {
-            return Ok(Some(Reason::restricted(
+            return Ok(Some(PrefixedReason::restricted(
                 "you may not create groups on this relay",
             )));
         }
         if self.draft.rooms >= most {
             let detail = format!("this relay hosts at most {most} groups");
-            return Ok(Some(Reason::blocked(detail)));
+            return Ok(Some(PrefixedReason::blocked(detail)));
         }
 
         // The creator would become the admin of events that were stored before the relay hosted rooms.
         let earlier = turn.query([Filter::default().tag('h', [id]).limit(1)]).await?;
-        Ok(earlier.first().map(|_| Reason::duplicate(Request::TAKEN)))
+        Ok(earlier.first().map(|_| PrefixedReason::duplicate(Request::TAKEN)))
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
         CREATE_INVITE, CREATE_ROOM, DELETE_EVENT, DELETE_ROOM, EDIT_METADATA, JOIN_ROOM, LEAVE_ROOM,
         PUT_USER, REMOVE_USER, REPORT, ROOM_CONTROL, ROOM_CREATORS, ROOM_LISTS, SET_PINS, ZAP_RECEIPT,
     },
-    reason::Reason,
+    reason::PrefixedReason,
     settings::DAY,
     tags::{owned, values},
     text::duration,
@@ -116,7 +116,7 @@ impl Request<'_> {
     ///
     /// A request to join that makes no edit waits for a moderator. The caller checks whether the author may
     /// create rooms.
-    pub(crate) fn decide(&self) -> Result<Edits, Reason> {
+    pub(crate) fn decide(&self) -> Result<Edits, PrefixedReason> {
         let id = self.check_form()?;
         match ((self.rooms)(id), self.event.kind()) {
             (None, CREATE_ROOM) => {
@@ -126,17 +126,17 @@ impl Request<'_> {
                 edits.push((id.to_owned(), creator));
                 Ok(edits)
             }
-            (Some(room), _) if room.is_damaged => Err(Reason::error(DAMAGED)),
-            (_, CREATE_ROOM) => Err(Reason::duplicate(Self::TAKEN)),
+            (Some(room), _) if room.is_damaged => Err(PrefixedReason::error(DAMAGED)),
+            (_, CREATE_ROOM) => Err(PrefixedReason::duplicate(Self::TAKEN)),
             (Some(room), _) if !room.about.is_deleted => self.decide_in(id, &room).map_err(|reason| {
                 let is_stranger = self.rank(&room) == Rank::Stranger;
                 if is_stranger && room.is(Flag::Hidden) {
-                    Reason::restricted(NO_ROOM)
+                    PrefixedReason::restricted(NO_ROOM)
                 } else {
                     reason
                 }
             }),
-            _ => Err(Reason::restricted(NO_ROOM)),
+            _ => Err(PrefixedReason::restricted(NO_ROOM)),
         }
     }
 
@@ -147,8 +147,8 @@ impl Request<'_> {
     pub(super) const SWITCHED_OFF: &'static str = "this relay no longer hosts groups";
 
     /// The answer to a request to join that is stored for the moderators. NIP-29 demands a refusal.
-    pub(crate) fn pending(request: &Event) -> Reason {
-        Reason::restricted(if values(request, "code").any(|code| !code.is_empty()) {
+    pub(crate) fn pending(request: &Event) -> PrefixedReason {
+        PrefixedReason::restricted(if values(request, "code").any(|code| !code.is_empty()) {
             "this invite code is not valid, and the group is closed; your request is pending until a moderator adds you"
         } else {
             "this group is closed; your request is pending until a moderator adds you or gives you an invite code"
@@ -156,20 +156,20 @@ impl Request<'_> {
     }
 
     /// Checks the event's kind, `h` tags, age and size, and returns the id of its room.
-    fn check_form(&self) -> Result<&str, Reason> {
+    fn check_form(&self) -> Result<&str, PrefixedReason> {
         let event = self.event;
         let kind = event.kind();
         if ROOM_LISTS.contains(&kind) || kind == ROOM_CREATORS {
             let detail = format!("only the relay signs events of kind {kind}");
-            return Err(Reason::blocked(detail));
+            return Err(PrefixedReason::blocked(detail));
         }
 
         let Some(id) = room_of(event).filter(|id| (1..=ID_BYTES).contains(&id.len())) else {
             let detail = format!("the `h` tag must have a group's id of 1 to {ID_BYTES} bytes");
-            return Err(Reason::invalid(detail));
+            return Err(PrefixedReason::invalid(detail));
         };
         if values(event, "h").any(|other| other != id) {
-            return Err(Reason::invalid("an event can belong to only one group"));
+            return Err(PrefixedReason::invalid("an event can belong to only one group"));
         }
 
         let is_control = ROOM_CONTROL.contains(&kind);
@@ -185,7 +185,7 @@ impl Request<'_> {
             } else {
                 "events for a group"
             };
-            return Err(Reason::invalid(format!(
+            return Err(PrefixedReason::invalid(format!(
                 "this event is dated {} ago, and this relay refuses {subject} that are more than {} old",
                 duration(age),
                 duration(max_age)
@@ -194,7 +194,7 @@ impl Request<'_> {
 
         if is_control && event.json().len() > CONTROL_BYTES {
             let detail = format!("an event that changes a group may have {CONTROL_BYTES} bytes");
-            return Err(Reason::invalid(detail));
+            return Err(PrefixedReason::invalid(detail));
         }
         Ok(id)
     }
@@ -208,7 +208,7 @@ impl Request<'_> {
     }
 
     /// Decides about an event for a room that exists and is intact.
-    fn decide_in(&self, id: &str, room: &Room) -> Result<Edits, Reason> {
+    fn decide_in(&self, id: &str, room: &Room) -> Result<Edits, PrefixedReason> {
         let event = self.event;
         let kind = event.kind();
         let (needed, who) = match kind {
@@ -231,10 +231,10 @@ impl Request<'_> {
         };
 
         if self.rank(room) < needed {
-            return Err(Reason::restricted(format!("in this group, only {who}")));
+            return Err(PrefixedReason::restricted(format!("in this group, only {who}")));
         }
         if room.erased.contains(&event.id()) {
-            return Err(Reason::blocked("a moderator has deleted this event"));
+            return Err(PrefixedReason::blocked("a moderator has deleted this event"));
         }
 
         let edits = match kind {
@@ -256,7 +256,7 @@ impl Request<'_> {
             }
             _ if ROOM_CONTROL.contains(&kind) => {
                 let detail = format!("this relay does not know kind {kind} as a change of a group");
-                return Err(Reason::invalid(detail));
+                return Err(PrefixedReason::invalid(detail));
             }
             _ => return self.post(room).map(|()| Vec::new()),
         };
@@ -264,9 +264,9 @@ impl Request<'_> {
     }
 
     /// Checks an ordinary event, which changes nothing in the room.
-    fn post(&self, room: &Room) -> Result<(), Reason> {
+    fn post(&self, room: &Room) -> Result<(), PrefixedReason> {
         if !self.is_operator && room.has_removed(&self.event.pubkey()) {
-            return Err(Reason::restricted("you were removed from this group"));
+            return Err(PrefixedReason::restricted("you were removed from this group"));
         }
 
         let kind = self.event.kind();
@@ -283,7 +283,7 @@ impl Request<'_> {
             return Ok(());
         }
         let detail = format!("this group does not take events of kind {kind}");
-        Err(Reason::blocked(detail))
+        Err(PrefixedReason::blocked(detail))
     }
 
     /// Returns the edit of one person. Its date is the event's own, if the event is the newest 9000 or 9001
@@ -303,24 +303,26 @@ impl Request<'_> {
         )
     }
 
-    fn put_or_remove(&self, room: &Room) -> Result<Vec<Edit>, Reason> {
+    fn put_or_remove(&self, room: &Room) -> Result<Vec<Edit>, PrefixedReason> {
         let puts = self.event.kind() == PUT_USER;
         let mut named = BTreeMap::new();
         for tag in self.event.tags().filter(|tag| tag.name() == "p") {
             let Some(key) = tag.value().and_then(PublicKey::from_hex) else {
-                return Err(Reason::invalid("a `p` tag must have a public key in hexadecimal"));
+                return Err(PrefixedReason::invalid(
+                    "a `p` tag must have a public key in hexadecimal",
+                ));
             };
             let roles = tag.elements().skip(2).filter(|role| puts && !role.is_empty());
             named.insert(key, roles.map(str::to_owned).collect::<Vec<_>>());
         }
         if named.is_empty() {
-            return Err(Reason::invalid("name a member in a `p` tag"));
+            return Err(PrefixedReason::invalid("name a member in a `p` tag"));
         }
 
         let has_role =
             |(key, roles): (&PublicKey, &Vec<String>)| !roles.is_empty() || room.rank(key) > Rank::Member;
         if self.rank(room) < Rank::Admin && named.iter().any(has_role) {
-            return Err(Reason::restricted(
+            return Err(PrefixedReason::restricted(
                 "only admins may give roles, or change those who have one",
             ));
         }
@@ -338,7 +340,7 @@ impl Request<'_> {
     }
 
     /// Returns the edit that admits the author, or `None` if the request waits for a moderator.
-    fn join(&self, room: &Room) -> Result<Option<Edit>, Reason> {
+    fn join(&self, room: &Room) -> Result<Option<Edit>, PrefixedReason> {
         let key = self.event.pubkey();
         let is_invited = self
             .targets
@@ -352,13 +354,13 @@ impl Request<'_> {
                 // one.
                 let newest = self.targets.iter().max_by_key(|notice| notice.created_at());
                 if newest.is_some_and(|notice| notice.kind() == PUT_USER) {
-                    return Err(Reason::duplicate("you are already a member"));
+                    return Err(PrefixedReason::duplicate("you are already a member"));
                 }
                 return Ok(Some(self.person(room, key, Standing::Member, roles.clone())));
             }
             _ if self.is_operator => {}
             Some((Standing::Removed, _)) => {
-                return Err(Reason::restricted(
+                return Err(PrefixedReason::restricted(
                     "you were removed from this group; only a moderator can add you again",
                 ));
             }
@@ -370,7 +372,7 @@ impl Request<'_> {
 
     /// Fails unless a request to join a closed room is to be stored. A hidden room stores none, because that
     /// would show that the room exists.
-    fn keep_request(&self, room: &Room) -> Result<(), Reason> {
+    fn keep_request(&self, room: &Room) -> Result<(), PrefixedReason> {
         let is_waiting = |request: &&Arc<Event>| {
             let person = room.people.get(&request.pubkey());
             person.is_none_or(|person| person.dated < request.created_at())
@@ -378,7 +380,7 @@ impl Request<'_> {
         let mut waiting = self.targets.iter().filter(is_waiting);
 
         if room.is(Flag::Hidden) || waiting.clone().count() >= REQUESTS_MAX {
-            return Err(Reason::restricted(
+            return Err(PrefixedReason::restricted(
                 "this group is closed, and your request is not kept; join with a valid invite code",
             ));
         }
@@ -388,19 +390,19 @@ impl Request<'_> {
         Ok(())
     }
 
-    fn leave(&self, room: &Room) -> Result<Edit, Reason> {
+    fn leave(&self, room: &Room) -> Result<Edit, PrefixedReason> {
         let key = self.event.pubkey();
         if room.rank(&key) == Rank::Stranger {
-            return Err(Reason::duplicate("you are already not a member"));
+            return Err(PrefixedReason::duplicate("you are already not a member"));
         }
         keep_an_admin(room, |other| *other == key)?;
         Ok(self.person(room, key, Standing::Left, Vec::new()))
     }
 
-    fn invite(&self, room: &Room) -> Result<Vec<Edit>, Reason> {
+    fn invite(&self, room: &Room) -> Result<Vec<Edit>, PrefixedReason> {
         let Some(code) = values(self.event, "code").find(|code| (1..=ID_BYTES).contains(&code.len())) else {
             let detail = format!("an invite needs a `code` tag of 1 to {ID_BYTES} bytes");
-            return Err(Reason::invalid(detail));
+            return Err(PrefixedReason::invalid(detail));
         };
 
         let mut edits = Vec::new();
@@ -415,7 +417,7 @@ impl Request<'_> {
             edits.extend(ended.map(|id| Edit::Erase(id.to_string())));
             if edits.is_empty() {
                 let detail = format!("a group may have {INVITES_MAX} invites; delete some first");
-                return Err(Reason::blocked(detail));
+                return Err(PrefixedReason::blocked(detail));
             }
         }
 
@@ -424,7 +426,7 @@ impl Request<'_> {
     }
 
     /// Returns the edits with which a moderator deletes events of the room.
-    fn erase(&self, id: &str, room: &Room) -> Result<Vec<Edit>, Reason> {
+    fn erase(&self, id: &str, room: &Room) -> Result<Vec<Edit>, PrefixedReason> {
         let mut edits = Vec::new();
         for named in values(self.event, "e") {
             let is_target = |target: &&Arc<Event>| {
@@ -439,32 +441,32 @@ impl Request<'_> {
                         && (room.rank(&target.pubkey()) > Rank::Member
                             || matches!(target.kind(), PUT_USER | REMOVE_USER)) =>
                 {
-                    return Err(Reason::restricted(
+                    return Err(PrefixedReason::restricted(
                         "only admins may delete the events of those who have a role",
                     ));
                 }
                 None if !EventId::from_hex(named).is_some_and(is_known) => {
-                    return Err(Reason::invalid("this group has no such event"));
+                    return Err(PrefixedReason::invalid("this group has no such event"));
                 }
                 _ => edits.push(Edit::Erase(named.to_owned())),
             }
         }
 
         if edits.is_empty() {
-            return Err(Reason::invalid("name an event in an `e` tag"));
+            return Err(PrefixedReason::invalid("name an event in an `e` tag"));
         }
         Ok(edits)
     }
 
     /// Replaces the metadata, and moves the room to its new parent.
-    fn describe(&self, id: &str, room: &Room) -> Result<Edits, Reason> {
+    fn describe(&self, id: &str, room: &Room) -> Result<Edits, PrefixedReason> {
         let has = |name| self.event.tags().any(|tag| tag.name() == name);
         let mut metadata = metadata(self.event);
         let is_guarded = self.keeps_private && room.is(Flag::Private);
         let is_confirmed = is_guarded && take_confirmation(room, &mut metadata);
 
         if is_guarded && !has("private") && !has("public") && !is_confirmed {
-            return Err(Reason::restricted(format!(
+            return Err(PrefixedReason::restricted(format!(
                 "this edit would make the group's history public; keep the group private, or confirm by adding \
                  {CONFIRMATION} to its name, which the relay removes again"
             )));
@@ -473,7 +475,7 @@ impl Request<'_> {
         let children: Vec<_> = values(self.event, "child").map(str::to_owned).collect();
         let before = &room.about.children;
         if children.len() != before.len() || !before.iter().all(|child| children.contains(child)) {
-            return Err(Reason::invalid(
+            return Err(PrefixedReason::invalid(
                 "the `child` tags must name each of the group's subgroups once",
             ));
         }
@@ -481,7 +483,7 @@ impl Request<'_> {
         let mut parents = values(self.event, "parent").filter(|parent| !parent.is_empty());
         let parent = parents.next();
         if parents.next().is_some() {
-            return Err(Reason::invalid("a group can have only one parent"));
+            return Err(PrefixedReason::invalid("a group can have only one parent"));
         }
 
         let about = Description {
@@ -504,7 +506,7 @@ impl Request<'_> {
             .and_then(self.rooms)
             .is_some_and(|parent| parent.is(Flag::Hidden));
         if is_hidden && !before.is_empty() || !is_hidden && has_hidden_parent {
-            return Err(Reason::invalid(
+            return Err(PrefixedReason::invalid(
                 "the subgroups of a hidden group must be hidden too",
             ));
         }
@@ -524,10 +526,10 @@ impl Request<'_> {
     }
 
     /// Checks that the author may put the room `id` under `parent`, and that no cycle results.
-    fn check_parent(&self, id: &str, parent: &str) -> Result<(), Reason> {
+    fn check_parent(&self, id: &str, parent: &str) -> Result<(), PrefixedReason> {
         let room = (self.rooms)(parent).filter(|room| !room.about.is_deleted);
         if room.is_none_or(|room| self.rank(&room) < Rank::Admin) {
-            return Err(Reason::restricted(
+            return Err(PrefixedReason::restricted(
                 "the parent must be a group of which you are an admin",
             ));
         }
@@ -536,7 +538,7 @@ impl Request<'_> {
             (self.rooms)(id)?.about.parent.clone()
         });
         if ancestors.any(|ancestor| ancestor == id) {
-            return Err(Reason::invalid("a group cannot be its own ancestor"));
+            return Err(PrefixedReason::invalid("a group cannot be its own ancestor"));
         }
         Ok(())
     }
@@ -616,20 +618,20 @@ fn take_confirmation(room: &Room, metadata: &mut Tags) -> bool {
 }
 
 /// Fails if every admin is among those who lose their roles.
-fn keep_an_admin(room: &Room, loses_roles: impl Fn(&PublicKey) -> bool) -> Result<(), Reason> {
+fn keep_an_admin(room: &Room, loses_roles: impl Fn(&PublicKey) -> bool) -> Result<(), PrefixedReason> {
     let mut admins = room.admins().peekable();
     if admins.peek().is_some() && admins.all(loses_roles) {
-        return Err(Reason::restricted(
+        return Err(PrefixedReason::restricted(
             "the last admin must stay; appoint another one first, or delete the group",
         ));
     }
     Ok(())
 }
 
-fn check_capacity(room: &Room, newcomers: usize) -> Result<(), Reason> {
+fn check_capacity(room: &Room, newcomers: usize) -> Result<(), PrefixedReason> {
     if newcomers > 0 && room.people.size() + newcomers > PEOPLE_MAX {
         let detail = format!("a group may have {PEOPLE_MAX} present and former members");
-        return Err(Reason::blocked(detail));
+        return Err(PrefixedReason::blocked(detail));
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::{
     counters::Refusal,
     node::Node,
     policy::{Answer, OfferedEvent, Policy, Stage, Verdict},
-    reason::Reason,
+    reason::PrefixedReason,
     settings::is_withdrawal,
 };
 
@@ -202,7 +202,8 @@ impl Policy for TimelineReferences {
             .filter(|text| !text.is_empty())
             .map(|text| hex::decode(text.as_bytes().get(..8)?));
         let Some(mut missing) = prefixes.collect::<Option<Vec<Prefix>>>() else {
-            let reason = Reason::invalid("a `previous` tag must have the first 8 hexadecimal digits of ids");
+            let reason =
+                PrefixedReason::invalid("a `previous` tag must have the first 8 hexadecimal digits of ids");
             return Answer::refuse(Refusal::Policy, reason);
         };
 
@@ -217,8 +218,10 @@ impl Policy for TimelineReferences {
         Answer::Pending(Box::pin(async move {
             let reason = match previous.look_up(&id, &room, author, missing).await {
                 Ok(true) => return Verdict::Accept,
-                Ok(false) => Reason::invalid("a `previous` tag names an event that this relay does not have"),
-                Err(error) => Reason::failure(&error),
+                Ok(false) => {
+                    PrefixedReason::invalid("a `previous` tag names an event that this relay does not have")
+                }
+                Err(error) => PrefixedReason::failure(&error),
             };
             Verdict::refuse(Refusal::Policy, reason)
         }))

@@ -17,7 +17,7 @@ use crate::{
     handlers::{CLIENTS_ONLY, Handler as _},
     kinds::{REPORT, ROOM_CONTROL, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
     node::{AdmissionError, Node, Viewer, VisibilityRule},
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{Operator, Settings, has, is_withdrawal},
 };
 
@@ -240,7 +240,7 @@ impl VisibilityRule for RoomVisibility {
         })
     }
 
-    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), Reason>> {
+    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), PrefixedReason>> {
         let settings = node.settings();
         let kind = event.kind();
         if is_withdrawal(kind) || kind != ROOM_RECORD && !RoomHandler.wants(node, event) {
@@ -249,10 +249,10 @@ impl VisibilityRule for RoomVisibility {
 
         // The order of these changes is unknown, so they could contradict the state.
         if kind == ROOM_RECORD || ROOM_CONTROL.contains(&kind) || !settings.rules.has_rooms {
-            return Some(Err(Reason::blocked(CLIENTS_ONLY)));
+            return Some(Err(PrefixedReason::blocked(CLIENTS_ONLY)));
         }
         if room_of(event).is_some_and(|id| self.0.get(id).is_none()) {
-            return Some(Err(Reason::blocked(
+            return Some(Err(PrefixedReason::blocked(
                 "this relay lacks the event's room; `esker room move-in` makes it",
             )));
         }

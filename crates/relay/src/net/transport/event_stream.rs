@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{Incoming, Sink, Source, SourceError};
-use crate::{net::yield_budget::YieldBudget, reason::Reason};
+use crate::{net::yield_budget::YieldBudget, reason::PrefixedReason};
 
 /// The start of the session's one message, before the query.
 const REQUEST_PREFIX: &str = "[\"CHANGES\",\"changes\",";
@@ -47,7 +47,7 @@ pub(crate) struct EventStream {
     pub(crate) source: StreamSource,
     pub(crate) sink: StreamSink,
     /// Resolves at the first record, or with the reason for a refusal.
-    pub(crate) begun: oneshot::Receiver<Result<(), Reason>>,
+    pub(crate) begun: oneshot::Receiver<Result<(), PrefixedReason>>,
     pub(crate) body: StreamBody,
 }
 
@@ -111,7 +111,7 @@ impl Source for StreamSource {
 pub(crate) struct StreamSink {
     /// `None` after the end.
     chunks: Option<mpsc::Sender<Bytes>>,
-    begun_sender: Option<oneshot::Sender<Result<(), Reason>>>,
+    begun_sender: Option<oneshot::Sender<Result<(), PrefixedReason>>>,
     pings: Arc<Notify>,
     settings: EventStreamOptions,
     /// The charge for the chunks in flight.
@@ -172,8 +172,8 @@ impl StreamSink {
 
                 // Any other message is an error. Its reason is passed on only if the response has not begun.
                 if let Some(begun_sender) = self.begun_sender.take() {
-                    let reason = message[3].as_str().map(Reason::parse);
-                    let reason = reason.unwrap_or_else(|| Reason::error("the relay gave no reason"));
+                    let reason = message[3].as_str().map(PrefixedReason::parse);
+                    let reason = reason.unwrap_or_else(|| PrefixedReason::error("the relay gave no reason"));
                     let _ = begun_sender.send(Err(reason));
                 }
                 true

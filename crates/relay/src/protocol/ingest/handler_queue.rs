@@ -16,7 +16,7 @@ use super::{Accepted, answer_batch, count_outcome, insert};
 use crate::{
     handlers::{Handled, HandlerError, Handlers, Incoming, blamed},
     node::Node,
-    reason::Reason,
+    reason::PrefixedReason,
 };
 
 /// The most events without a handler that are inserted together.
@@ -138,7 +138,7 @@ async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Accepted>) {
 
 /// Answers the events of a turn that has failed. Clients see a handler's own errors, but not the database's.
 fn fail(node: &Node, events: Vec<Accepted>, error: &HandlerError) {
-    let reason = Reason::failure(&**error);
+    let reason = PrefixedReason::failure(&**error);
     let error = esker_coord_api::with_sources(&**error);
     tracing::warn!(error, events = events.len(), "a write turn failed");
 

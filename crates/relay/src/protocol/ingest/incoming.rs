@@ -18,7 +18,7 @@ use crate::{
     client::Client,
     policy::OfferedEvent,
     protocol::{fair_queue::Share, reply},
-    reason::Reason,
+    reason::PrefixedReason,
 };
 
 /// The state that the events of one connection share. It lives until the last of them is answered.
@@ -185,7 +185,7 @@ impl IncomingEvent {
     }
 
     /// Answers with `OK`.
-    pub(super) fn answer(mut self, id: EventId, accepted: bool, reason: &Reason) {
+    pub(super) fn answer(mut self, id: EventId, accepted: bool, reason: &PrefixedReason) {
         let Publisher { client, outbound, .. } = &*self.publisher;
         client.challenge_if_required(reason, outbound);
         self.send(&RelayMessage::Ok {
@@ -196,11 +196,11 @@ impl IncomingEvent {
     }
 
     /// Answers a text that is no event: with `OK` if it has a readable id, else with `NOTICE` (RELAY-02).
-    pub(super) fn refuse_malformed(mut self, reason: &Reason) {
+    pub(super) fn refuse_malformed(mut self, reason: &PrefixedReason) {
         self.refuse(reason);
     }
 
-    fn refuse(&mut self, reason: &Reason) {
+    fn refuse(&mut self, reason: &PrefixedReason) {
         match self.submitted_id.or_else(|| event::peek_id(&self.raw)) {
             Some(id) => self.send(&RelayMessage::Ok {
                 id,
@@ -230,7 +230,7 @@ impl IncomingEvent {
 impl Drop for IncomingEvent {
     fn drop(&mut self) {
         if !self.answered {
-            self.refuse(&Reason::error("the relay could not process this event"));
+            self.refuse(&PrefixedReason::error("the relay could not process this event"));
         }
         if self.is_delayed {
             self.publisher.delayed.pass(self.number);

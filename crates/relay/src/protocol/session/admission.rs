@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use super::{Session, SessionState, filters};
 use crate::{
     policy::{ReadRequest, ReadVerdict},
-    reason::Reason,
+    reason::PrefixedReason,
     settings::{has, may_gain_by_auth},
 };
 
@@ -33,7 +33,7 @@ impl SessionState {
 
 impl Session {
     /// Admits a `COUNT`, `CHANGES` or `NEG-OPEN`, and narrows its filters to what this client may read.
-    pub(super) async fn admit(&self, filters: &mut Vec<Filter>) -> Result<Admitted, Reason> {
+    pub(super) async fn admit(&self, filters: &mut Vec<Filter>) -> Result<Admitted, PrefixedReason> {
         let admitted = self.admit_filters(filters, false).await?;
 
         // Unlike a `REQ`, these requests have no `EOSE` that asks for a key (RELAY-207).
@@ -44,7 +44,7 @@ impl Session {
     }
 
     /// Admits a `REQ`. Any client may use one to wait for the messages of a signer or a wallet (RELAY-175).
-    pub(super) async fn admit_req(&self, filters: &mut Vec<Filter>) -> Result<Admitted, Reason> {
+    pub(super) async fn admit_req(&self, filters: &mut Vec<Filter>) -> Result<Admitted, PrefixedReason> {
         let mut admitted = self.admit_filters(filters, true).await?;
 
         // A read policy may have replaced the filters with ones that need the right to read after all.
@@ -69,7 +69,11 @@ impl Session {
             .set(bytes);
     }
 
-    async fn admit_filters(&self, filters: &mut Vec<Filter>, is_req: bool) -> Result<Admitted, Reason> {
+    async fn admit_filters(
+        &self,
+        filters: &mut Vec<Filter>,
+        is_req: bool,
+    ) -> Result<Admitted, PrefixedReason> {
         filters::check(filters, &self.relay.limits)?;
         // A change of the settings must end older requests before this one notes the count of revocations.
         self.review();
@@ -110,9 +114,9 @@ impl Session {
             match verdict {
                 Ok(ReadVerdict::Accept) => {}
                 Ok(ReadVerdict::Narrow(narrowed)) => *filters = narrowed,
-                Ok(ReadVerdict::Refuse(text)) => return Err(Reason::parse(text)),
+                Ok(ReadVerdict::Refuse(text)) => return Err(PrefixedReason::parse(text)),
                 Err(_) => {
-                    return Err(Reason::error(
+                    return Err(PrefixedReason::error(
                         "the relay could not check this request against its policies",
                     ));
                 }
@@ -133,27 +137,29 @@ impl Session {
             return Ok(admitted);
         };
         let detail = format!("these events are only for {whom} (NIP-42)");
-        Err(Reason::unauthorized(&self.client.keys(), detail))
+        Err(PrefixedReason::unauthorized(&self.client.keys(), detail))
     }
 
     /// True if the filters ask for nothing but rooms that this client may not read (RELAY-58).
-    async fn is_shut_out(&self, filters: &[Filter]) -> Result<bool, Reason> {
+    async fn is_shut_out(&self, filters: &[Filter]) -> Result<bool, PrefixedReason> {
         let node = &self.relay.node;
         if filters.is_empty() || !node.guards_events() {
             return Ok(false);
         }
         let is_shut_out = self.visibility().is_shut_out(filters).await;
-        is_shut_out.map_err(|error| Reason::failure(&error))
+        is_shut_out.map_err(|error| PrefixedReason::failure(&error))
     }
 
     /// Checks that nothing was revoked while a request waited.
-    pub(super) fn confirm(&self, admitted: Admitted) -> Result<(), Reason> {
+    pub(super) fn confirm(&self, admitted: Admitted) -> Result<(), PrefixedReason> {
         if self.lock().revocations_of(admitted.is_for_signer) == admitted.revocations {
             return Ok(());
         }
 
         let allowed = self.relay.node.settings().may_read(&self.client.keys(), &[]);
-        Err(allowed.err().unwrap_or_else(|| Reason::restricted(BANNED)))
+        Err(allowed
+            .err()
+            .unwrap_or_else(|| PrefixedReason::restricted(BANNED)))
     }
 
     /// Ends the requests for which the settings no longer give the client what they were admitted with.
@@ -163,7 +169,7 @@ impl Session {
         let mut state = self.lock();
         let reason = match allowed {
             Ok(access) if state.readers.iter().all(|key| has(access.keys(), key)) => return,
-            Ok(_) => Reason::restricted(BANNED),
+            Ok(_) => PrefixedReason::restricted(BANNED),
             Err(reason) => reason,
         };
         state.revocations += 1;

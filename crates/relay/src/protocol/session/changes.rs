@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use tokio::sync::{oneshot, watch};
 
 use super::{Session, filters, queries::PendingRead};
-use crate::{node::Visibility, reason::Reason};
+use crate::{node::Visibility, reason::PrefixedReason};
 
 const OTHER_EPOCH: &str =
     "the offset is from another store, or from before this store was restored; start over with since 0";
@@ -70,7 +70,7 @@ impl Session {
         }
     }
 
-    async fn open_changes(&self, id: &str, query: &[u8]) -> Result<(), Reason> {
+    async fn open_changes(&self, id: &str, query: &[u8]) -> Result<(), PrefixedReason> {
         let (filter, start) = parse(query)?;
         let mut filters = vec![filter];
         let admitted = self.admit(&mut filters).await?;
@@ -138,23 +138,23 @@ impl Session {
                 }
                 match refusal {
                     ChangesError::OtherEpoch => {
-                        self.refuse_changes(subscription.id(), &Reason::invalid(OTHER_EPOCH));
+                        self.refuse_changes(subscription.id(), &PrefixedReason::invalid(OTHER_EPOCH));
                     }
                     ChangesError::Failed(error) => {
                         self.note_failure(&error);
-                        self.send_changes_error(subscription.id(), &Reason::failure(&error));
+                        self.send_changes_error(subscription.id(), &PrefixedReason::failure(&error));
                     }
                 }
             }
         }
     }
 
-    pub(super) fn refuse_changes(&self, id: &str, reason: &Reason) {
+    pub(super) fn refuse_changes(&self, id: &str, reason: &PrefixedReason) {
         self.note_refusal(reason);
         self.send_changes_error(id, reason);
     }
 
-    fn send_changes_error(&self, id: &str, reason: &Reason) {
+    fn send_changes_error(&self, id: &str, reason: &PrefixedReason) {
         self.send(&RelayMessage::ChangesError(id, reason.message()));
     }
 }
@@ -230,34 +230,34 @@ impl ChangesRead {
 
 /// Reads the object of a CHANGES: a filter without `limit`, plus `epoch` and `live`. `since` is an offset, but
 /// `until` is still a time.
-fn parse(query: &[u8]) -> Result<(Filter, StartPosition), Reason> {
-    let mut fields: Map<String, Value> = serde_json::from_slice(query).map_err(Reason::invalid)?;
+fn parse(query: &[u8]) -> Result<(Filter, StartPosition), PrefixedReason> {
+    let mut fields: Map<String, Value> = serde_json::from_slice(query).map_err(PrefixedReason::invalid)?;
     let since = fields.remove("since").unwrap_or_else(|| 0.into());
     let epoch = fields.remove("epoch");
     let live = fields.remove("live").unwrap_or_else(|| false.into());
     if fields.contains_key("limit") {
-        return Err(Reason::invalid("`limit` is not supported in CHANGES"));
+        return Err(PrefixedReason::invalid("`limit` is not supported in CHANGES"));
     }
 
     let start = StartPosition {
-        since: since
-            .as_i64()
-            .filter(|since| *since >= 0)
-            .ok_or_else(|| Reason::invalid("`since` must be an offset from an earlier event or EOSE"))?,
+        since: since.as_i64().filter(|since| *since >= 0).ok_or_else(|| {
+            PrefixedReason::invalid("`since` must be an offset from an earlier event or EOSE")
+        })?,
         epoch: epoch
             .map(|epoch| {
                 let number = epoch.as_str().and_then(|text| u64::from_str_radix(text, 16).ok());
                 number.ok_or_else(|| {
-                    Reason::invalid("`epoch` must be the value from the relay's information document")
+                    PrefixedReason::invalid("`epoch` must be the value from the relay's information document")
                 })
             })
             .transpose()?,
         is_live: live
             .as_bool()
-            .ok_or_else(|| Reason::invalid("`live` must be true or false"))?,
+            .ok_or_else(|| PrefixedReason::invalid("`live` must be true or false"))?,
     };
 
-    let filter = Filter::parse(Value::Object(fields).to_string().as_bytes()).map_err(Reason::invalid)?;
+    let filter =
+        Filter::parse(Value::Object(fields).to_string().as_bytes()).map_err(PrefixedReason::invalid)?;
     Ok((filter, start))
 }
 

@@ -6,15 +6,15 @@ use esker_nostr::Filter;
 use crate::{
     kinds::{ROOM_CONTROL, ROOM_LISTS},
     limits::Limits,
-    reason::Reason,
+    reason::PrefixedReason,
 };
 
 /// Checks a request's filters against the limits.
-pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), Reason> {
+pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), PrefixedReason> {
     let max = limits.filters;
     let sent = filters.len();
     if sent > max {
-        return Err(Reason::invalid(format!(
+        return Err(PrefixedReason::invalid(format!(
             "too many filters: {sent}, the limit is {max}"
         )));
     }
@@ -22,13 +22,13 @@ pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), Reason> {
     let max = limits.filter_values;
     let sent: usize = filters.iter().map(values).sum();
     if sent > max {
-        return Err(Reason::invalid(format!(
+        return Err(PrefixedReason::invalid(format!(
             "too many filter values: {sent}, the limit is {max}"
         )));
     }
 
     for search in filters.iter().filter_map(|filter| filter.search.as_deref()) {
-        Expression::parse(search).map_err(Reason::invalid)?;
+        Expression::parse(search).map_err(PrefixedReason::invalid)?;
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use super::{Session, admission::Admitted, changes::ChangesRead, reconciliation::
 use crate::{
     net::yield_budget::{YIELD_AFTER, YieldBudget},
     protocol::query_permits::QueryPermit,
-    reason::Reason,
+    reason::PrefixedReason,
 };
 
 /// The part of the connection's yield budget that one page uses.
@@ -301,7 +301,10 @@ impl Session {
 
     fn failed(&self, id: &str, error: &Error) {
         self.note_failure(error);
-        self.send(&RelayMessage::Closed(id, Reason::failure(error).message()));
+        self.send(&RelayMessage::Closed(
+            id,
+            PrefixedReason::failure(error).message(),
+        ));
     }
 
     /// Counts and logs a query that failed.

@@ -10,7 +10,7 @@ use esker_nostr::{
 };
 
 use super::{Session, filters, queries::PendingRead};
-use crate::reason::Reason;
+use crate::reason::PrefixedReason;
 use matches::Matches;
 
 /// The maximum size of an answer in bytes, before hex encoding doubles it.
@@ -130,8 +130,10 @@ impl Session {
             if state.reconciliations.len() >= max {
                 drop(state);
                 let reason = match max {
-                    0 => Reason::blocked("this relay does not reconcile (NIP-77)"),
-                    _ => Reason::rate_limited(format!("too many reconciliations: {max} are already open")),
+                    0 => PrefixedReason::blocked("this relay does not reconcile (NIP-77)"),
+                    _ => PrefixedReason::rate_limited(format!(
+                        "too many reconciliations: {max} are already open"
+                    )),
                 };
                 return self.refuse_reconciliation(id, &reason);
             }
@@ -156,8 +158,8 @@ impl Session {
         let reason = {
             let mut state = self.lock();
             match state.reconciliations.get_mut(id).map(|open| open.waiting.take()) {
-                None => Reason::parse("closed: there is no such reconciliation"),
-                Some(None) => Reason::invalid("wait for the relay to answer the previous message"),
+                None => PrefixedReason::parse("closed: there is no such reconciliation"),
+                Some(None) => PrefixedReason::invalid("wait for the relay to answer the previous message"),
                 Some(Some(mut reconciliation)) => {
                     reconciliation.message = decode(message);
                     reconciliation.update_charge();
@@ -300,7 +302,7 @@ impl Session {
         match refusal {
             ReconciliationError::Closed => {}
             ReconciliationError::TooLarge(max) => {
-                let reason = Reason::blocked(format!(
+                let reason = PrefixedReason::blocked(format!(
                     "a reconciliation with this filter may cover at most {max} events; split it \
                      with since and until"
                 ));
@@ -308,21 +310,21 @@ impl Session {
                 self.send(&RelayMessage::NegErr(id, reason.message(), Some(*max)));
             }
             ReconciliationError::Failed(Error::Negentropy(error)) => {
-                self.refuse_reconciliation(id, &Reason::invalid(error));
+                self.refuse_reconciliation(id, &PrefixedReason::invalid(error));
             }
             ReconciliationError::Failed(error) => {
                 self.note_failure(error);
-                self.send_neg_err(id, &Reason::failure(error));
+                self.send_neg_err(id, &PrefixedReason::failure(error));
             }
         }
     }
 
-    pub(super) fn refuse_reconciliation(&self, id: &str, reason: &Reason) {
+    pub(super) fn refuse_reconciliation(&self, id: &str, reason: &PrefixedReason) {
         self.note_refusal(reason);
         self.send_neg_err(id, reason);
     }
 
-    fn send_neg_err(&self, id: &str, reason: &Reason) {
+    fn send_neg_err(&self, id: &str, reason: &PrefixedReason) {
         self.send(&RelayMessage::NegErr(id, reason.message(), None));
     }
 }
