@@ -17,6 +17,7 @@ pub enum BackupError {
     Folder(PathBuf, #[source] io::Error),
     #[error("cannot open {}", .0.display())]
     Open(PathBuf, #[source] esker_db_sqlite::Error),
+    /// A backup of `size` bytes would leave too few of the disk's `free` bytes.
     #[error("it would take {} of the {} that are free, which leaves the store little space to grow", bytes(*.size), bytes(*.free))]
     NoRoom { size: u64, free: u64 },
     #[error("cannot copy the uploaded files to {}", .0.display())]
@@ -33,10 +34,13 @@ pub enum BackupError {
     Damaged(String),
     #[error("cannot copy the backup")]
     Copy(#[source] esker_db_sqlite::Error),
+    /// The prepared copy still has commits in its write-ahead log, so it cannot replace the store.
     #[error("the restored store could not be written completely, so nothing was changed; is the disk full?")]
     Incomplete,
+    /// Other processes have the store open. The text names them.
     #[error("the store is in use by {0}; stop that first, or use --merge to bring back only what is missing")]
     InUse(String),
+    /// Wraps an error that happened before the restore replaced the store.
     #[error("nothing was changed")]
     Unchanged(#[source] Box<Self>),
     #[error(transparent)]

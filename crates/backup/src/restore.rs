@@ -4,6 +4,12 @@
 //! previous store has recorded since the backup: it repeats them in the copy. Only then does the copy replace the
 //! store (`staging.rs`).
 //!
+//! A *store* has two parts: the Nostr events, and *coordination* (job queues, streams and the relay's settings). A *job
+//! database* has only coordination. A `Relay` is a relay that is not running: a tuple of its event store, its
+//! coordination store and its configuration. A *merge* (`esker restore --merge`) adds what is missing from a backup to
+//! the present store, instead of replacing it. Merges are implemented elsewhere, and only open their sources through
+//! this file.
+//!
 //! # Invariants
 //!
 //! - The backup itself is never changed, and the previous store is kept under another name.
@@ -41,12 +47,15 @@ use crate::{
 pub struct Restorer {
     /// The store's file. Temporary copies are made beside it.
     pub file: PathBuf,
-    /// The options of the database handle, of the event store, and of its SQLite engine.
+    /// The options with which the store's database is opened.
     pub database: Options,
+    /// The options of the event store.
     pub events: esker_events_api::Options,
+    /// The settings of the event store's SQLite engine.
     pub rows: esker_events_sqlite::Settings,
+    /// The relay's configuration.
     pub rules: Rules,
-    /// The folder of the store's uploaded files, and the user to whom they must belong.
+    /// The folder of the store's uploaded files, and the id of the system user who must own them, if any.
     pub media: Option<(PathBuf, Option<u32>)>,
     pub mode: RestoreMode,
 }
@@ -54,7 +63,7 @@ pub struct Restorer {
 /// The operator's choices for a restore or a merge.
 #[derive(Clone, Copy)]
 pub struct RestoreMode {
-    /// Carries over later members and roles too (RELAY-163).
+    /// Also carries over the memberships and roles that were granted after the backup (RELAY-163).
     pub takes_grants: bool,
     /// Works on a temporary copy, and changes nothing (RELAY-167).
     pub is_dry_run: bool,
@@ -83,7 +92,7 @@ pub struct RestoreReport {
     pub has_only_jobs: bool,
     /// The problems of the backup.
     pub problems: Vec<String>,
-    /// The access rules of the backup that the relay may lack.
+    /// The limits on readers and writers that the backup records, and that the restored relay may lack (RELAY-164).
     pub missing_access: Vec<AccessRule>,
 }
 
@@ -129,6 +138,8 @@ impl Restorer {
 
         let unchanged = |error| BackupError::Unchanged(Box::new(error));
         let staged = self.stage(backup, options).await.map_err(unchanged)?;
+        // The note is a file beside the store that records the highest values of its counters. With it, the restored
+        // store does not hand out the same offsets again.
         staged.inherit_note(&self.file)?;
         let mut report = self.prepare(&staged.file, backup).await.map_err(unchanged)?;
 
@@ -167,12 +178,15 @@ impl Restorer {
         let target = self.open_copy(StagedCopy::empty(&self.file)?)?;
 
         let stores = |relay: &Relay| (Arc::clone(&relay.0), relay.1.clone());
+        // The source is treated as a backup, so the target records the copy's position and the source is not written. 0
+        // stands in for the backup's hash, and `false` leaves out the queues, streams and schedules of apps.
         let mut copy = copy_store(stores(relay), stores(&target.relay), CopySource::Backup(0), false).await?;
         while !copy.copy_events().await? {}
         copy.copy_state().await?;
         Ok(target)
     }
 
+    /// Opens a temporary copy for writing, which creates or upgrades its tables.
     fn open_copy(&self, copy: StagedCopy) -> Result<SourceStore> {
         let database = Database::open(&copy.file, self.database.clone(), &[COORDINATION, EVENTS])?;
         Ok(SourceStore {
@@ -204,6 +218,7 @@ impl Restorer {
     /// Prepares a copy that has no events, and so carries nothing over.
     async fn prepare_job_database(&self, copy: &Path) -> Result<RestoreReport> {
         let store = coordination(&Database::open(copy, self.database.clone(), &[COORDINATION])?);
+        // Ends the sessions and sign-in links that the backup contains.
         let rotated = rotate_sessions(&store).await;
         store.close().await;
         rotated?;
@@ -217,6 +232,7 @@ impl Restorer {
             let problem = "the backup is a job database, but the previous store was a relay's";
             report.problems.push(problem.into());
         } else {
+            // The restore undoes no decision if there is no previous store, or if no operator has changed its settings.
             report.has_only_jobs = !self.file.exists() || matches!(self.has_settings().await, Ok(false));
         }
         Ok(report)
@@ -247,6 +263,7 @@ impl Restorer {
 
         events.check_writable().await?;
         report.events = Some(events.stats().await?.events);
+        // Ends the sessions and sign-in links that the backup contains.
         rotate_sessions(coordination).await?;
         Ok(report)
     }
@@ -259,6 +276,8 @@ impl Restorer {
         Ok(!first?.is_empty())
     }
 
+    /// Returns `false` only if the file is known to lack the tables of `schema`. Other errors surface when it is
+    /// opened.
     fn has_tables(&self, path: &Path, schema: Schema) -> bool {
         !matches!(
             open_read_only(path, &self.database, &[schema]),
@@ -266,11 +285,13 @@ impl Restorer {
         )
     }
 
+    /// Opens the event store in `database`, and combines it with `coordination` and the configuration.
     fn relay(&self, coordination: Store, database: Database) -> Result<Relay> {
         let events = SqliteStore::on(database, self.events.clone(), &self.rows)?;
         Ok(Relay(Arc::new(events), coordination, self.rules.clone()))
     }
 
+    /// Fails if another process has the store open.
     fn ensure_unused(&self) -> Result<()> {
         other_processes(&self.file).map_or(Ok(()), |others| Err(BackupError::InUse(others)))
     }

@@ -3,6 +3,10 @@
 //! A backup is named `STORE-NUMBER-DATE-ID.db`, as in `esker-000012-2026-12-29-1a2b3c4d.db`. The folder is the only
 //! record: each round lists it to find out whether a backup is due, and which ones to remove.
 //!
+//! `ID` is a number that all copies of a store share. A backup with another id is *foreign*: it is of another store
+//! with the same file name, such as one that was lost. The *health report* is the relay's list of checks for operators,
+//! with one `Finding` for each. This file provides the finding about backups.
+//!
 //! # Invariants
 //!
 //! - Backups are ordered by their number, so a wrong clock cannot make a good one look like the oldest.
@@ -77,7 +81,7 @@ pub struct BackupSchedule {
 /// The state that the backup task, `repairs.rs` and the health report share.
 struct BackupService {
     schedule: BackupSchedule,
-    /// The beginning of each name.
+    /// The beginning of each backup's name: the store's file name without `.db`, and a hyphen.
     prefix: String,
     /// The store's id as it appears in the names, once it is read.
     id: OnceLock<String>,
@@ -93,6 +97,7 @@ struct BackupService {
 
 /// A file with the name of a backup.
 struct BackupFile {
+    /// The sequence number in the name. A later backup has a higher one.
     number: u64,
     store_id: String,
     /// False if its name has the id of another store.
@@ -100,6 +105,7 @@ struct BackupFile {
     /// The part of the name after the id, such as [`INTACT`].
     suffix: String,
     path: PathBuf,
+    /// The file's modification time.
     made: SystemTime,
 }
 
@@ -132,6 +138,8 @@ impl BackupSchedule {
         });
 
         let builder = builder.service(repairs::service(Arc::clone(&backups)));
+        // Of the relays that share a store, only the leader makes backups. `with_probe` adds a check to the health
+        // report.
         let reported = Arc::clone(&backups);
         let service = Service::on_leader("backups", move |node| {
             Arc::clone(&backups).run(node, database.clone())
@@ -143,6 +151,8 @@ impl BackupSchedule {
 impl BackupService {
     /// All files in the folder that are named like this store's backups, including unfinished ones.
     fn files(&self) -> io::Result<Vec<BackupFile>> {
+        // After the prefix come a number of at least six digits, a date, an id of eight hex digits, and the suffix.
+        // Until this store's id is read, every file counts as its own.
         let parse = |file: fs::DirEntry| {
             let name = file.file_name().into_string().ok()?;
             let (number, rest) = name
@@ -223,6 +233,7 @@ impl BackupService {
         }
 
         let number = self.list()?.first().map_or(1, |newest| newest.number + 1);
+        // `{today:.10}` keeps only the date of this timestamp.
         let today = time(Clock::system().now());
         let named = |suffix: &str| {
             self.schedule
@@ -230,7 +241,8 @@ impl BackupService {
                 .join(format!("{}{number:06}-{today:.10}-{id}{suffix}", self.prefix))
         };
 
-        // The copy stops when this future is dropped.
+        // The copy continues while its callback returns `true`. Dropping this future drops `running`, which stops the
+        // copy.
         let running = Arc::new(());
         let is_running = Arc::downgrade(&running);
         database
@@ -306,6 +318,8 @@ impl BackupService {
             duration(age.unwrap_or_default().as_secs().cast_signed())
         );
 
+        // The first match wins, so the most serious condition is reported. Damage stops being a problem once
+        // `repairs.rs` has seen the store repaired.
         let finding = match (self.failure.lock().as_ref(), &newest) {
             (Some(failure), _) => Level::Problem
                 .of(CHECK, format!("none was made: {}", failure.replace('\n', " ")))

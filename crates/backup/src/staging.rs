@@ -23,7 +23,7 @@ use tempfile::TempDir;
 
 use crate::{BackupError, Result};
 
-/// A verified copy of a backup. Dropping it removes the copy.
+/// A database file in a temporary folder beside the store. Dropping this value removes the folder.
 pub(super) struct StagedCopy {
     pub(super) file: PathBuf,
     _folder: TempDir,
@@ -53,6 +53,7 @@ impl StagedCopy {
             _ => BackupError::Open(backup.to_owned(), error),
         })?;
 
+        // The callback reports progress, and `true` means to continue.
         let copied = database.back_up(&staged.file, |_| true).await;
         database.close().await;
         copied.map_err(|error| match error {
@@ -63,8 +64,9 @@ impl StagedCopy {
         Ok(staged)
     }
 
-    /// Gives the copy the store's note (`-seen`), which records how far the store's counters have come. The copy's
-    /// counters then jump beyond those, even if the clock is wrong.
+    /// Gives the copy the store's *note*: the file `STORE-seen`, which records how far the store's counters, such as
+    /// offsets, have come. The copy's counters then skip past those values, even if the clock is wrong, so that none is
+    /// handed out twice.
     pub(super) fn inherit_note(&self, store: &Path) -> io::Result<()> {
         unless_missing(fs::copy(note_path(store), note_path(&self.file))).map(drop)
     }
@@ -78,6 +80,7 @@ impl StagedCopy {
         }
 
         // The restored store gets the owner and the permissions of the present one.
+        // `index` is SQLite's shared-memory index of the log.
         let [database, log, index] = store_files(store);
         let note = note_path(&self.file);
         if let Ok(present) = database.metadata() {
@@ -92,6 +95,8 @@ impl StagedCopy {
         }
         File::options().write(true).open(&staged)?.sync_all()?;
 
+        // Keep the present store, if there is one, under the first unused name `STORE.before-restore-N`. `flush_name`
+        // makes a change of the folder's entries durable.
         let is_free = |name: &PathBuf| {
             store_files(name)
                 .iter()

@@ -1,4 +1,7 @@
 //! The uploaded files, which follow their store through backups, restores and copies (RELAY-147).
+//!
+//! The event store only lists the uploaded files. Their contents are in a folder beside it, or in an object storage
+//! bucket.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +17,8 @@ pub enum Transfer {
     Copy,
     /// For a restore. The hashes of files are compared too.
     Restore,
-    /// Like a restore, but leaves disk space for the events of the running relay.
+    /// For `esker restore --merge`, which adds to a store that may be in use. Like `Restore`, but leaves disk space for
+    /// the relay's new events.
     Merge,
     /// Only counts the files that a restore or a merge would copy.
     DryRun,
@@ -55,6 +59,7 @@ pub async fn mirror(
     let mirror = FileMirror {
         folder: Folder {
             path: folder.to_owned(),
+            // A function that reports `None` turns the check of the free space off.
             free_space: if transfer == Transfer::Merge {
                 free_space
             } else {
@@ -80,6 +85,7 @@ pub async fn mirror(
     _user: Option<u32>,
     _transfer: Transfer,
 ) -> Result<FileCounts> {
+    // The store has one state entry with this key prefix for each uploaded file.
     let files = store
         .log()
         .states_after("media.file.".into(), String::new())

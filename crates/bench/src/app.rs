@@ -1,4 +1,8 @@
 //! `esker bench app`: users open an app again and again, while notes are written.
+//!
+//! A *first screen* is the set of requests that a Nostr app sends when it opens (`screen.rs`). Each relay is measured
+//! twice: with one connection, and with `--users` connections. The users' filters are made from the *corpus*, the
+//! events that the relay already has.
 
 mod screen;
 
@@ -103,7 +107,8 @@ impl ConnectionSettings {
             Socket::connect(&self.url).await?
         };
         if self.authenticates {
-            // A request for gift wraps needs a key, so the challenge comes before its answer.
+            // Provoke the relay's `AUTH` challenge: gift wraps (kind 1059) need authentication, so the challenge
+            // arrives before the answer to this request. The socket keeps the challenge for `authenticate`.
             socket
                 .send(&[br#"["REQ","first",{"ids":[],"kinds":[1059]}]"#])
                 .await?;
@@ -118,8 +123,10 @@ impl ConnectionSettings {
 
 /// The state that all measurements of one relay share.
 struct AppBench {
+    /// How each simulated user connects.
     visit: ConnectionSettings,
     pid: Option<u32>,
+    /// The duration of each measurement.
     time: Duration,
     users: Arc<[User]>,
     /// The number of the next screen, which also selects its user.
@@ -158,6 +165,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
 
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
     let holdings = CorpusSummary::read(&corpus)?;
+    // A fixed, arbitrary seed gives every run the same users.
     let mut random = Random::at(3, 3);
     let users: Arc<[User]> = (0..USERS).map(|_| User::new(&holdings, &mut random)).collect();
 
@@ -186,6 +194,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
             written: AtomicU64::new(0),
         };
 
+        // `write` publishes notes during both measurements, and returns only if it fails.
         columns.extend(tokio::select! {
             measured = async { anyhow::Ok([run.measure(1).await?, run.measure(args.users).await?]) } => measured?,
             Err(error) = run.write(args.notes) => return Err(error),
@@ -233,6 +242,7 @@ impl AppBench {
 
     /// Opens first screens on some connections, and returns the figures.
     async fn measure(&self, connections: u16) -> anyhow::Result<Value> {
+        // `None` stands for a browser, which opens a new connection for each screen.
         let mut sockets = Vec::new();
         for _ in 0..connections {
             sockets.push(if self.visit.is_browser {
@@ -260,6 +270,7 @@ impl AppBench {
             let visit = self.visit.clone();
             tasks.spawn(async move {
                 let mut tally = ScreenTotals::default();
+                // Open at least one screen, and stop when the time is over or the unused users run out.
                 while tally.screens == 0 || began.elapsed() < time && next.load(Ordering::Relaxed) < end {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     let opened = Instant::now();
@@ -291,6 +302,7 @@ impl AppBench {
 
         let took = began.elapsed();
         let now = self.cpu();
+        // The CPU milliseconds per screen of the relay (0) or of this process (1).
         let spent = |who: usize| {
             Some(measure::per(
                 now[who]?.saturating_sub(cpu[who]?),

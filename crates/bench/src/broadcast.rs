@@ -59,6 +59,7 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
         "`--connections` and `--messages` must be greater than 0"
     );
 
+    // Raise the relay's limit so that it admits all subscribers, the publisher and a few spare connections.
     let settings = [format!(
         "limits.connections={}",
         args.connections.max(20_000) + 10
@@ -96,6 +97,7 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
     let now = Clock::system().now();
     let events: Vec<_> = (0..args.messages)
         .map(|message| {
+            // Each repetition has at least 10 characters. The text is never cut below 10, so that it keeps a number.
             let text = format!("message {message} ").repeat(args.characters.div_ceil(10));
             author.sign::<&str>(1, now, &[], &text[..args.characters.clamp(10, text.len())])
         })
@@ -143,7 +145,8 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
 /// Counts the events that a connection receives, until the measurement ends.
 async fn count(mut socket: Socket, is_deflated: bool, deliveries: Arc<Deliveries>) -> anyhow::Result<()> {
     loop {
-        // A compressed message cannot be read here, but nothing else follows the end of the stored events.
+        // This socket does not inflate messages. After `EOSE` the relay sends only events, so each compressed message
+        // counts as one.
         let is_event = |message: &[u8]| is_deflated || Reply::of(message) == Reply::Event;
         let mut events = u64::from(is_event(socket.next().await?));
         while let Some(message) = socket.ready()? {

@@ -17,11 +17,13 @@ use crate::zlib::Zlib;
 /// One connection.
 pub(crate) struct Socket {
     stream: TcpStream,
+    /// The encoded frames that wait for the next flush.
     outgoing: Vec<u8>,
+    /// The received bytes. Those before `read` are parsed already.
     incoming: Vec<u8>,
     /// The start of the next frame in `incoming`.
     read: usize,
-    /// The frames so far of a message that has several.
+    /// The payload of a message that cannot be read in place, because it was compressed or has several frames.
     partial: Vec<u8>,
     /// The relay's latest `AUTH`.
     pub(crate) challenge: Vec<u8>,
@@ -35,7 +37,9 @@ pub(crate) struct Socket {
 pub(crate) const MESSAGE_FRAME: u8 = FIN | TEXT;
 /// The first byte of a compressed message in one frame (RFC 7692).
 pub(crate) const COMPRESSED_FRAME: u8 = FIN | 0x40 | TEXT;
+/// The bit that marks the last frame of a message.
 const FIN: u8 = 0x80;
+// The opcodes of frames (RFC 6455, section 5.2).
 const TEXT: u8 = 0x1;
 const CLOSE: u8 = 0x8;
 const PING: u8 = 0x9;
@@ -53,7 +57,8 @@ impl Socket {
         Ok(Self::handshake(url, "").await?.0)
     }
 
-    /// Connects and offers permessage-deflate. `None` if the relay declines it.
+    /// Connects and offers permessage-deflate. `None` if the relay declines it. The socket does not inflate, so the
+    /// caller receives the relay's messages as they were compressed.
     pub(crate) async fn connect_compressed(url: &str) -> anyhow::Result<Option<Self>> {
         let offer = "Sec-WebSocket-Extensions: permessage-deflate; client_no_context_takeover\r\n";
         let (socket, response) = Self::handshake(url, offer).await?;
@@ -131,7 +136,7 @@ impl Socket {
         self.stream
     }
 
-    /// Queues a text message for the next [`Socket::flush`].
+    /// Queues one text message, the concatenation of `parts`, for the next [`Socket::flush`].
     pub(crate) fn queue(&mut self, parts: &[&[u8]]) {
         match &mut self.zlib {
             Some(zlib) => write_frame(
@@ -156,7 +161,8 @@ impl Socket {
         self.flush().await
     }
 
-    /// The next text message. Dropping the future loses nothing.
+    /// Returns the next text message, and flushes the queued messages before it waits. Dropping the future loses no
+    /// received message.
     pub(crate) async fn next(&mut self) -> anyhow::Result<&[u8]> {
         loop {
             if let Some(found) = self.parse_frames()? {
@@ -245,6 +251,7 @@ impl Socket {
             let opcode = first & 0x0F;
 
             match opcode {
+                // The bit 0x40 (RSV1) marks a compressed message.
                 TEXT if first & 0x40 != 0
                     && let Some(zlib) = &mut self.zlib =>
                 {
@@ -260,6 +267,7 @@ impl Socket {
                     self.challenge = self.incoming[from..to].to_vec();
                 }
                 TEXT if last => return Ok(Some(MessageLocation::Whole(from, to))),
+                // A part of a fragmented message. Opcode 0 is a continuation frame.
                 TEXT | 0 => {
                     if opcode == TEXT {
                         self.partial.clear();
@@ -278,6 +286,7 @@ impl Socket {
                     write_frame(&mut self.outgoing, FIN | PONG, &[&payload]);
                 }
                 CLOSE => {
+                    // The reason follows a status code of two bytes.
                     let reason = String::from_utf8_lossy(self.incoming.get(from + 2..to).unwrap_or_default());
                     bail!("the relay closed the connection: {reason}");
                 }
@@ -291,6 +300,7 @@ impl Socket {
 pub(crate) fn write_frame(out: &mut Vec<u8>, first: u8, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.push(first);
+    // 0x80 marks the frame as masked, as a client's must be. 0x7E and 0x7F announce a length of 16 or 64 bits.
     match (u8::try_from(length), u16::try_from(length)) {
         (Ok(short @ ..126), _) => out.push(0x80 | short),
         (_, Ok(medium)) => {
@@ -302,6 +312,7 @@ pub(crate) fn write_frame(out: &mut Vec<u8>, first: u8, parts: &[&[u8]]) {
             out.extend((length as u64).to_be_bytes());
         }
     }
+    // A masking key of zeros leaves the payload unchanged.
     out.extend([0; 4]);
     for part in parts {
         out.extend_from_slice(part);
@@ -393,9 +404,11 @@ impl<'a> Reply<'a> {
         if text.starts_with(b"[\"EVENT\"") {
             Self::Event
         } else if text.starts_with(b"[\"OK\"") {
+            // Skip the five bytes of `["OK"`. The next quote opens the id, which has 64 hex digits.
             let Some(id) = after(&text[5..], b"\"").and_then(|rest| rest.get(..64)) else {
                 return Self::Other;
             };
+            // The boolean is within the ten bytes after the id's closing quote, which leaves room for white space.
             let accepted = after(&text[5..], b"\"").and_then(|rest| rest.get(65..75.min(rest.len())));
             Self::Ok {
                 id,

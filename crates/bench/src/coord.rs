@@ -1,4 +1,7 @@
 //! Shared parts of the measurements of a coordination store: the store, concurrent callers, and the table of figures.
+//!
+//! A *coordination store* holds job queues, streams and locks. `bench queue`, `bench stream` and `bench wake` measure
+//! it.
 
 use std::{
     path::PathBuf,
@@ -150,6 +153,7 @@ where
 /// The figures of a measurement, as a table and as JSON.
 pub(crate) struct Figures {
     rows: Table,
+    /// The rows of the table, as JSON.
     values: Vec<Value>,
     bar: ProgressBar,
 }
@@ -234,7 +238,7 @@ impl Figures {
         Ok(())
     }
 
-    /// Prints the figures, and writes them to the file of `--out`.
+    /// Prints the figures, and writes them to the file of `--out`. `bench` is the name of the subcommand.
     pub(crate) fn report(
         self,
         program: &dyn Program,

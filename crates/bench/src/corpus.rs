@@ -1,4 +1,8 @@
 //! A corpus of signed events that resembles the content of real relays. A seed gives the same corpus on every machine.
+//!
+//! Each event has its own random generator, made from the seed and the event's index, so the number of threads does not
+//! affect the result. Authors, hashtags and referenced notes follow Zipf's law (`Random::zipf`): a few are chosen very
+//! often. The sizes and percentages in this file only shape the data, and no code depends on their exact values.
 
 use std::{
     collections::HashMap,
@@ -124,6 +128,7 @@ fn write(program: &dyn Program, file: &Path, recipe: Recipe) -> anyhow::Result<b
     let bar = progress::count(Some(events), program.json());
     bar.set_message("generating the corpus");
 
+    // `false` refuses to overwrite an existing file.
     let mut output = Output::create(file, false).with_context(failed)?;
     let mut next = 0;
     while next < events && !program.is_interrupted() {
@@ -137,6 +142,7 @@ fn write(program: &dyn Program, file: &Path, recipe: Recipe) -> anyhow::Result<b
         bar.set_position(next);
     }
 
+    // An atomic output gets its name only in `finish`, so an interrupted run leaves no partial file.
     if next == events || !output.is_atomic() {
         output.finish().with_context(failed)?;
     }
@@ -163,11 +169,14 @@ struct EarlierNote {
 /// The authors, and the notes that they have written.
 struct CorpusGenerator {
     seed: u64,
+    /// The time of the first event, in Unix seconds.
     begin: i64,
     unsigned: bool,
+    /// The authors' keys, the busiest author first.
     people: Vec<Keys>,
     /// The index of each key in `people`.
     indexes: HashMap<PublicKey, usize>,
+    /// The notes of all earlier chunks, oldest first.
     notes: Vec<EarlierNote>,
 }
 
@@ -175,6 +184,7 @@ impl CorpusGenerator {
     fn new(recipe: Recipe) -> anyhow::Result<Self> {
         let begin = recipe.begin()?;
         let people: Vec<Keys> = (0..recipe.authors())
+            // The rotation keeps the seed out of the low bits, so that different seeds share no author.
             .map(|person| Keys::from_seed(recipe.seed.rotate_left(32) ^ person))
             .collect();
         Ok(Self {
@@ -209,6 +219,7 @@ impl CorpusGenerator {
         })
     }
 
+    /// Records the notes of a finished chunk, so that later events can refer to them.
     fn remember(&mut self, chunk: &[Event]) {
         let notes = chunk.iter().filter(|event| event.kind() == kind::TEXT_NOTE);
         self.notes.extend(notes.map(|event| EarlierNote {
@@ -224,11 +235,15 @@ type Tags = Vec<Vec<String>>;
 struct EventGenerator<'a> {
     generator: &'a CorpusGenerator,
     random: Random,
+    /// The author's index in `people`.
     person: usize,
     created_at: i64,
 }
 
-/// Kinds and their shares in per mille, which add up to 1,000.
+/// Nostr event kinds and their shares in per mille, which add up to 1,000.
+///
+/// In this order, they are: note, reaction, zap receipt, gift wrap, repost, profile, contact list, direct message,
+/// comment, relay list, app data, deletion request, follow set, article and report.
 const KINDS: [(u16, usize); 15] = [
     (1, 375),
     (7, 270),
@@ -248,6 +263,7 @@ const KINDS: [(u16, usize); 15] = [
 ];
 
 impl<'a> EventGenerator<'a> {
+    /// Chooses the author and the time of the event with this index.
     fn at(generator: &'a CorpusGenerator, index: u64) -> Self {
         let mut random = Random::at(generator.seed, index);
         let person = random.zipf(generator.people.len());
@@ -279,6 +295,7 @@ impl<'a> EventGenerator<'a> {
         )
     }
 
+    /// Draws a kind with the probabilities of `KINDS`.
     fn kind(&mut self) -> u16 {
         let mut left = self.random.below(1_000);
         for (kind, share) in KINDS {
@@ -290,6 +307,7 @@ impl<'a> EventGenerator<'a> {
         kind::TEXT_NOTE
     }
 
+    /// Returns the tags and the content for one of the `KINDS`.
     fn body(&mut self, kind: u16) -> (Tags, String) {
         match kind {
             0 => (vec![], self.profile()),
@@ -339,7 +357,8 @@ impl<'a> EventGenerator<'a> {
         (tags, content)
     }
 
-    /// The `e` and `p` tags for an earlier note, usually a recent one.
+    /// The `e` and `p` tags for an earlier note, usually a recent one. The `e` tag gets the marker `reply` only if
+    /// `marked` is `false`; reactions and zaps pass `true`.
     fn about_note(&mut self, marked: bool) -> Tags {
         let Some(note) = self.note_before() else {
             return vec![self.p(None)];
@@ -351,6 +370,7 @@ impl<'a> EventGenerator<'a> {
         vec![e, self.p(Some(note.author))]
     }
 
+    /// Picks a note of an earlier chunk, preferably a recent one. `None` if there is none yet.
     fn note_before(&mut self) -> Option<EarlierNote> {
         let notes = &self.generator.notes;
         (!notes.is_empty()).then(|| notes[notes.len() - 1 - self.random.zipf(notes.len())])
@@ -377,6 +397,7 @@ impl<'a> EventGenerator<'a> {
         vec!["p".into(), self.generator.people[person].public().to_string()]
     }
 
+    /// The `p` tags of a contact list: some of the `FAMOUS` authors, and a range of the other authors.
     fn contacts(&mut self) -> Tags {
         let count = match self.random.below(10) {
             0..4 => self.random.range(20, 150),
@@ -459,6 +480,7 @@ impl<'a> EventGenerator<'a> {
         }
     }
 
+    /// Made-up words, whose number is in `from..to`.
     fn words(&mut self, from: usize, to: usize) -> String {
         const SYLLABLES: [&str; 16] = [
             "ka", "lo", "mi", "ner", "sto", "ve", "rin", "a", "ta", "bel", "dor", "ü", "sh", "wen", "on", "é",
@@ -482,6 +504,7 @@ impl<'a> EventGenerator<'a> {
         let mut text = String::with_capacity(length);
         while text.len() < length {
             let mut bits = self.random.next();
+            // A letter takes 5 bits, so 64 random bits give 12 letters.
             for _ in 0..12.min(length - text.len()) {
                 text.push(char::from(
                     ALPHABET[usize::try_from(bits % 32).expect("below 32")],

@@ -36,7 +36,7 @@ pub(crate) struct FanoutArgs {
     messages: usize,
 }
 
-/// The key of an event, and the time at which a connection received it.
+/// The first 64 bits of an event's id, and the time at which a connection received the event.
 type Delivery = (u64, Instant);
 
 /// Runs the command.
@@ -47,6 +47,8 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
     );
 
     let each = args.subscriptions.div_ceil(args.connections);
+    // Raise the relay's limits as far as needed: `each` subscriptions on a connection, with 4 KiB for each, and a few
+    // spare connections. The lower bounds keep a small run from tightening the limits.
     let settings = [
         format!("limits.subscriptions={}", each.max(300)),
         format!("limits.subscription_bytes={}", (each * 4096).max(4 << 20)),
@@ -93,6 +95,7 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
     listeners.abort_all();
     relay.stop().await?;
 
+    // The growth of the relay's resident memory between two samples, in bytes per connection or subscription.
     let memory = |from: Option<Usage>, to: Option<Usage>, count: usize| {
         let (from, to) = from.zip(to)?;
         Some(measure::per(
@@ -144,6 +147,7 @@ async fn publish(
 ) -> anyhow::Result<Latencies> {
     let mut publisher = Socket::connect(url).await?;
     let mut latencies = Latencies::default();
+    // A fixed, arbitrary seed gives every run the same order of authors.
     let mut random = Random::at(2, 2);
     let now = Clock::system().now();
 

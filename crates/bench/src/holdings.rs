@@ -1,4 +1,6 @@
 //! The authors, notes and tags of a corpus, from which the benchmarks make their filters.
+//!
+//! A *corpus* is a file of Nostr events, one JSON object in each line, which the measured relay also stores.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -24,7 +26,7 @@ const HALF_A_YEAR: i64 = 183 * 86_400;
 pub(crate) struct CorpusSummary {
     /// Authors of notes, those with the most notes first.
     pub(crate) authors: Vec<PublicKey>,
-    /// The authors who wrote none of the newest notes.
+    /// The authors who wrote none of the newest tenth of the notes and reposts.
     pub(crate) silent: Vec<PublicKey>,
     /// Mentioned keys, the most frequent first.
     pub(crate) mentioned: Vec<String>,
@@ -52,6 +54,8 @@ pub(crate) fn uniform<T: Display>(random: &mut Random, from: &[T], count: usize)
     pick(from, count, |bound| random.below(bound))
 }
 
+/// Draws indexes with `index_below` until it has `count` different values. It makes only 20 draws for each wanted
+/// value, because `from` may be too short, or its last values too unlikely.
 fn pick<T: Display>(from: &[T], count: usize, mut index_below: impl FnMut(usize) -> usize) -> Vec<String> {
     let mut chosen = HashSet::new();
     let mut list = Vec::new();
@@ -72,6 +76,7 @@ impl CorpusSummary {
 
         let mut authors: HashMap<PublicKey, u64> = HashMap::new();
         let mut posts = Vec::new();
+        // For each of the tag names `e`, `p` and `t`, how often each value occurs in notes.
         let mut values: HashMap<char, HashMap<String, u64>> = HashMap::new();
         let mut words: HashMap<String, u64> = HashMap::new();
         let mut ids = Vec::new();
@@ -117,6 +122,7 @@ impl CorpusSummary {
             }
         }
 
+        // Some queries need three different values, such as three popular authors or three hashtags.
         let has_three = |name| values.get(name).is_some_and(|counts| counts.len() > 2);
         ensure!(
             authors.len() > 2 && ['e', 'p', 't'].iter().all(has_three),
@@ -151,6 +157,7 @@ impl CorpusSummary {
     pub(crate) fn recent_time(&self, random: &mut Random) -> i64 {
         let (oldest, newest) = self.times;
         let span = newest.saturating_sub(oldest).min(HALF_A_YEAR) + 1;
+        // The shift clears the sign bit, so that the remainder is not negative.
         newest - (random.next() >> 1).cast_signed() % span
     }
 

@@ -1,4 +1,7 @@
 //! `esker bench hostile`: the latency of a well-behaved client while others attack the relay from the same address.
+//!
+//! Each attack (`attack.rs`) runs in turn, while the well-behaved client (`visitor.rs`) times its own operations. The
+//! first row has no attack, and is the baseline.
 
 pub(crate) mod attack;
 pub(crate) mod ban;
@@ -98,6 +101,8 @@ pub(crate) async fn run(program: &dyn Program, args: HostileArgs) -> anyhow::Res
     for attack in std::iter::once(None).chain(attacks.into_iter().map(Some)) {
         let name = attack.map_or("idle", Attack::title);
         bar.set_message(name);
+        // `None` is the baseline. `PreparedAttack::new` returns `None` for an attack that needs compression, if the
+        // relay has none.
         let prepared = match attack {
             None => None,
             Some(attack) => match PreparedAttack::new(attack, &author, &relay.url).await? {
@@ -165,6 +170,7 @@ async fn publish(url: &str, author: &Keys, events: usize) -> anyhow::Result<()> 
     let now = Clock::system().now();
     let notes = (0..events).map(move |number| note(&author, now, number).json().clone());
     let lines = ingest::feed(notes)?;
+    // Each connection may have 100 unanswered events.
     let accepted = ingest::over_sockets(url, CONNECTIONS, 100, lines).await?.accepted;
     ensure!(
         accepted == events as u64,
@@ -223,6 +229,7 @@ impl AttackFigures {
         Ok(Self { observed, memory })
     }
 
+    /// The attack's row of the table, with the memory in MiB.
     fn cells(&self, name: &str) -> Vec<String> {
         let observed = &self.observed;
         let memory = self.memory.map_or("-".into(), |memory| {
@@ -241,6 +248,7 @@ impl AttackFigures {
         ]
     }
 
+    /// The attack's entry in the JSON report.
     fn figures(&self, name: &str) -> Value {
         let observed = &self.observed;
         json!({
@@ -255,11 +263,13 @@ impl AttackFigures {
     }
 }
 
+/// The relay's resident memory without mapped files, in bytes. `None` unless this program has started the relay.
 fn memory(relay: &Relay) -> Option<u64> {
     relay.usage().map(|usage| usage.anonymous)
 }
 
-/// Runs the well-behaved client on a thread of its own, so that the attackers do not delay it within this process.
+/// Runs the well-behaved client while `goes_on` returns `true`, and returns a receiver for its latencies. The client
+/// has a thread of its own, so that the attackers do not delay it within this process.
 fn visit(
     url: String,
     has_health_page: bool,

@@ -1,4 +1,8 @@
 //! `esker bench ingest`: publishes a corpus over several connections, each with several unanswered events.
+//!
+//! A *corpus* is a file of Nostr events, one JSON object in each line. A thread reads it in blocks of lines, and each
+//! connection takes the next block when it needs one. The *window* is the most events that a connection has sent
+//! without having received their `OK`.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -49,6 +53,7 @@ pub(crate) struct IngestArgs {
 #[derive(Default)]
 pub(crate) struct ReplyTotals {
     pub(crate) accepted: u64,
+    /// The number of refused events for each prefix of the reason, such as `invalid`.
     refused: BTreeMap<String, u64>,
     latencies: Latencies,
 }
@@ -202,7 +207,9 @@ async fn add_up(mut tasks: JoinSet<anyhow::Result<ReplyTotals>>) -> anyhow::Resu
 /// Publishes lines on one connection until there are none. At most `window` events are unanswered at a time.
 pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> anyhow::Result<ReplyTotals> {
     let mut tally = ReplyTotals::default();
+    // The time at which each unanswered event was queued, by the first 64 bits of its id.
     let mut unanswered: HashMap<u64, Instant> = HashMap::with_capacity(window);
+    // The rest of the current block, in reverse order, so that `pop` returns the next line.
     let mut waiting = Vec::new();
     let mut ended = false;
 
@@ -240,6 +247,7 @@ pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> 
 }
 
 impl ReplyTotals {
+    /// Counts an `OK` and its latency, and removes its event from `unanswered`. Ignores other messages.
     fn take(&mut self, message: &[u8], unanswered: &mut HashMap<u64, Instant>) {
         let Reply::Ok { id, accepted } = Reply::of(message) else {
             return;

@@ -73,6 +73,7 @@ pub(crate) fn report(
     table: &Table,
 ) -> anyhow::Result<()> {
     if let Some(path) = out {
+        // The file gets its name only when it is complete. `true` lets it replace an existing one.
         WholeFile::create(path, true)
             .and_then(|(whole, mut file)| writeln!(file, "{figures:#}").and_then(|()| whole.finish()))
             .with_context(|| format!("cannot write {}", path.display()))?;

@@ -1,6 +1,9 @@
 //! `esker bench query`: the time from REQ to EOSE for typical queries, sent by one connection and by several.
 //!
 //! A *shape* is one kind of query, such as a feed of 100 authors, with many filters of that kind.
+//!
+//! The filters are made from a *corpus*: a file of the events that the relay has. A *peer* is another relay with the
+//! same events, which is measured for comparison.
 
 mod fresh;
 mod interleaved;
@@ -58,12 +61,19 @@ pub(crate) struct QueryArgs {
 /// The figures of one relay for one kind of query.
 #[derive(serde::Serialize)]
 struct Figures {
+    /// The mean number of events in an answer.
     events: f64,
+    /// The mean size of an answer without compression, in KiB.
     kib: f64,
+    /// The mean size of an answer as it was received, in KiB.
     wire_kib: f64,
+    /// The median latency of the first use of each filter, before the relay's caches are warm.
     first_p50_ms: f64,
+    /// The median latency of repeated filters on one connection.
     p50_ms: f64,
+    /// The 99th percentile of the same latencies.
     p99_ms: f64,
+    /// The rate on `--connections` concurrent connections.
     queries_per_second: f64,
 }
 
@@ -109,7 +119,8 @@ fn select_shapes(
 ) -> anyhow::Result<(Vec<Shape>, Vec<&'static str>)> {
     let mut shapes = shapes::of(holdings, args.search, args.fresh);
 
-    // Many other relays do not support these, and some never answer them.
+    // Many other relays do not support reconciliation (NIP-77) or reading the change log, and some never answer such
+    // requests.
     let unusual = shapes::reconciliations(holdings)
         .into_iter()
         .chain([shapes::changes()]);

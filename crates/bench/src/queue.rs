@@ -1,4 +1,8 @@
 //! `esker bench queue`: the rates of enqueuing and claiming, and the latency of a claim among many other jobs.
+//!
+//! A worker *claims* a job to get it exclusively, and *acknowledges* it when it is done. Jobs with the same *serial
+//! key* run one after the other. A *fair* queue lets the keys take turns, and this file uses one key for each tenant
+//! (customer). The *depth* is the number of other jobs in the queue, which should not slow a claim down.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -58,12 +62,17 @@ const DAY: i64 = 86_400;
 /// The other jobs in the queue when a claim is timed.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum OtherJobs {
+    // They can be claimed now.
     Ready,
+    // They start in a day, and have a higher priority than the timed jobs.
     Delayed,
+    // Another worker has claimed them.
     Claimed,
+    // They wait for a serial key that a claimed job holds.
     Waiting,
     /// A tenth has the serial key of the timed jobs, and each other job has its own.
     Keyed,
+    // They have expired, and were marked as dead.
     Dead,
     /// They are one tenant's in a fair queue, and each timed job is a new tenant's.
     Tenant,
@@ -104,6 +113,7 @@ pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Resul
     Ok(())
 }
 
+/// Measures the rates of enqueuing, and of claiming with each of the `CLAIM_SIZES`.
 async fn rates(
     figures: &mut Figures,
     measured: &MeasuredStore,
@@ -133,6 +143,7 @@ async fn rates(
     Ok(())
 }
 
+/// Lets each worker claim and acknowledge `n` jobs at a time, until the time is over or the queue is empty.
 async fn claim(queue: &Queue, workers: usize, n: i64, time: Duration) -> anyhow::Result<Throughput> {
     let queue = queue.clone();
     coord::repeat(workers, time, move |worker| {
@@ -157,7 +168,8 @@ async fn time_claims(queue: &Queue, others: OtherJobs, time: Duration) -> anyhow
         return time_tenants(queue, time).await;
     }
 
-    // If the other jobs are ready, the timed claims may take some. These jobs replace them.
+    // Add one job for each timed claim. If the other jobs are ready, the claims may take those instead, and the added
+    // jobs then keep the depth constant.
     let is_keyed = matches!(others, OtherJobs::Keyed);
     fill(
         queue,
@@ -199,6 +211,7 @@ async fn time_tenants(queue: &Queue, time: Duration) -> anyhow::Result<Latencies
     queue.configure(SettingsChange::new().fair(true)).await?;
     let began = Instant::now();
     let mut latencies = Latencies::default();
+    // Each new tenant takes up to two claims: one for its own job, and one for the large tenant's.
     for _ in (0..TIMED_CLAIMS / 2).take_while(|_| began.elapsed() < time) {
         let id = queue
             .enqueue(NewJob::new("new").serial(coord::unique("tenant"), 1))
@@ -264,6 +277,7 @@ impl OtherJobs {
             Self::Delayed => |job| job.start(Start::After(DAY)).priority(1),
             Self::Waiting => with_hot_key,
             Self::Tenant => |job| job.serial("large", 1),
+            // The higher priority makes `put_to_sleep` run these jobs before any other ready job.
             Self::Asleep => |job| job.priority(1),
             Self::Keyed => |job| job.serial(coord::unique("key"), 1),
             Self::Dead => |job| job.expires_after(0),
@@ -298,6 +312,7 @@ impl OtherJobs {
     }
 }
 
+/// Gives a job the *hot* serial key, which many jobs share and only one can hold, and a priority above the default.
 fn with_hot_key(job: NewJob) -> NewJob {
     job.serial("key", 1).priority(1)
 }
@@ -311,6 +326,7 @@ fn queue(measured: &MeasuredStore) -> anyhow::Result<Queue> {
     Ok(measured.store.queue(&coord::unique("queue"), options)?)
 }
 
+/// Enqueues `count` jobs in batches, and applies `options` to each.
 async fn fill(queue: &Queue, count: usize, options: fn(NewJob) -> NewJob) -> anyhow::Result<()> {
     const BATCH: usize = 1_000;
     for size in coord::batch_sizes(count, BATCH) {

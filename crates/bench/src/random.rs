@@ -7,6 +7,7 @@ pub(crate) struct Random(u64);
 impl Random {
     /// The generator for a seed and a position. Neighbouring positions give unrelated numbers.
     pub(crate) fn at(seed: u64, position: u64) -> Self {
+        // Multiplying by a large odd constant spreads neighbouring positions over all 64 bits.
         let mut random = Self(seed ^ position.wrapping_mul(0xD129_0B26_69AE_7C4D));
         random.0 = random.next();
         random
@@ -23,6 +24,7 @@ impl Random {
 
     /// A number below `bound`, which must not be 0.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
+        // The high half of this product scales the number to `0..bound` without a division.
         let wide = u128::from(self.next()) * bound as u128;
         usize::try_from(wide >> 64).expect("less than `bound`")
     }
@@ -39,7 +41,8 @@ impl Random {
 
     /// A rank below `bound`. Rank r has a probability of about 1/(r+1), like real authors and hashtags (Zipf's law).
     pub(crate) fn zipf(&mut self, bound: usize) -> usize {
-        // All octaves of ranks are equally likely. Floating point could differ between machines.
+        // Octave k has the 2^k ranks from 2^k - 1. Choosing an octave uniformly, and then a rank in it, approximates
+        // the law with integers. Floating point could differ between machines.
         let octaves = usize::try_from(bound.ilog2()).expect("a small number") + 1;
         let octave = self.below(octaves);
         let from = (1 << octave) - 1;

@@ -27,13 +27,16 @@ pub(crate) struct Target {
 pub(crate) struct Relay {
     /// Its address.
     pub(crate) url: String,
+    /// `None` for a relay that the user has named by its URL.
     started: Option<RelayProcess>,
 }
 
 /// A relay that this program has started.
 struct RelayProcess {
     process: Child,
+    /// The URL or path of its store.
     store: String,
+    /// The configuration keys that the benchmark sets, each as `key=value`.
     settings: Vec<String>,
     // Deleted with this value.
     _folder: Option<tempfile::TempDir>,
@@ -56,6 +59,7 @@ impl Relay {
         }
 
         let (store, folder) = choose_store(program)?;
+        // Only a new store has a temporary folder.
         if let (Some(corpus), Some(_)) = (corpus, &folder) {
             load(program, &store, corpus).await?;
         }
@@ -68,6 +72,7 @@ impl Relay {
         Self::serve(program, store.clone(), settings.clone(), None).await
     }
 
+    /// Starts `esker serve` on a free port, and reads its URL from the first line of its output.
     async fn serve(
         program: &dyn Program,
         store: String,

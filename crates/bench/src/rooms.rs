@@ -1,4 +1,7 @@
 //! `esker bench rooms`: chat in private rooms, beside plain notes on the same relay.
+//!
+//! A *room* is a NIP-29 group. A *message* is a chat event in a room, and a *note* is a public event of the same size.
+//! The difference between their figures is the cost of the room's access checks.
 
 use std::{
     sync::Arc,
@@ -52,12 +55,16 @@ pub(crate) struct RoomsArgs {
 
 /// The rooms of one run, and their members.
 struct Community {
+    /// The prefix of the rooms' ids, which differs between runs.
     name: String,
+    /// The keys of all people. If there are fewer people than memberships, a person is in several rooms.
     keys: Vec<Keys>,
+    /// The number of members of each room.
     members: usize,
 }
 
 impl Community {
+    /// The keys of a room's member. Member 0 creates the room.
     fn member(&self, room: usize, number: usize) -> &Keys {
         &self.keys[(room * self.members + number) % self.keys.len()]
     }
@@ -66,6 +73,7 @@ impl Community {
         format!("{}-{room}", self.name)
     }
 
+    /// A message or a note by the room's member `author`. `number` makes its text unique.
     fn event(&self, kind: u16, room: usize, author: usize, number: usize) -> Event {
         let tag = vec![if kind == CHAT { "h" } else { "t" }.to_owned(), self.id(room)];
         let text = format!("Message {number}, of about the length that people type in a chat.");
@@ -73,6 +81,7 @@ impl Community {
             .sign(kind, Clock::system().now(), &[tag], &text)
     }
 
+    /// Creates the rooms (kind 9007), and then adds their members (kind 9000), at most 500 in each event.
     async fn create(&self, url: &str, rooms: usize) -> anyhow::Result<()> {
         let now = Clock::system().now();
         let h = |room| vec!["h".to_owned(), self.id(room)];
@@ -100,7 +109,8 @@ impl Community {
         let mut sockets = Vec::new();
         for number in 0..self.members {
             let mut socket = Socket::connect(url).await?;
-            // The relay sends its challenge before it refuses a stranger.
+            // Provoke the `AUTH` challenge, which the relay sends before it refuses an unauthenticated request for a
+            // private room.
             let stranger = json!(["REQ", "room", { "#h": [self.id(0)] }]);
             socket.send(&[stranger.to_string().as_bytes()]).await?;
             socket.answer("answer").await?;
@@ -128,6 +138,7 @@ pub(crate) async fn run(program: &dyn Program, args: RoomsArgs) -> anyhow::Resul
     ];
     let relay = Relay::start(program, &args.target, &settings, None).await?;
 
+    // One key for each membership, but at most 10,000 unless a single room needs more.
     let people = (args.rooms * args.members).min(args.members.max(10_000)) as u64;
     let community = Community {
         name: format!("bench-{}", Clock::system().now()),
@@ -144,6 +155,7 @@ pub(crate) async fn run(program: &dyn Program, args: RoomsArgs) -> anyhow::Resul
     let mut random = Random::at(3, 3);
     let mut times = [Duration::ZERO; 2];
     for round in 0..ROUNDS {
+        // `sort` is the index into `kinds` and `times`.
         for sort in [round % 2, 1 - round % 2] {
             let event = |number| {
                 community.event(
@@ -196,6 +208,8 @@ pub(crate) async fn run(program: &dyn Program, args: RoomsArgs) -> anyhow::Resul
 
 /// Publishes events that must all be accepted, and returns the time that it took.
 async fn publish(url: &str, events: Vec<Event>) -> anyhow::Result<Duration> {
+    // `ingest::publish` takes blocks of events from a shared channel. Fill it first, so that only publishing is timed.
+    // Eight connections then publish, each with up to 100 unanswered events.
     let (sender, receiver) = mpsc::channel(events.len() + 1);
     for block in events.chunks(64) {
         sender

@@ -1,4 +1,12 @@
 //! Typical queries of clients, made from the events of a corpus.
+//!
+//! A *corpus* is a file of the Nostr events that the measured relay has. `holdings` lists its authors, notes and tags,
+//! the most frequent first. `skewed` picks values with a preference for the frequent ones, as real clients do, and
+//! `uniform` picks without a preference. `silent` are the authors without recent posts, whose events lie behind many
+//! newer ones.
+//!
+//! The filters use these event kinds: 0 profile, 1 note, 3 contact list, 6 and 16 repost, 7 reaction, 1111 comment,
+//! 9735 zap.
 
 use serde_json::{Value, json};
 
@@ -156,14 +164,14 @@ fn wide(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
                 chosen.map(|(author, name)| (author.to_string(), name)).unzip();
             json!({ "authors": authors, "#d": names, "kinds": [ARTICLE] })
         }),
-        // As Damus asks.
+        // The Nostr app Damus sends this request.
         shape("feed of 300 authors and five hashtags", &|random| {
             json!([
                 { "authors": skewed(random, authors, 300), "kinds": [1, 6, 7, ARTICLE], "limit": 500 },
                 { "#t": skewed(random, hashtags, 5), "limit": 100 },
             ])
         }),
-        // As Jumble asks for each note on the screen.
+        // The Nostr app Jumble sends this request for each note on the screen.
         shape("reactions, reposts and zaps of a note", &|random| {
             let note = skewed(random, threads, 1);
             json!([
@@ -216,6 +224,7 @@ fn scattered(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
     ]
 }
 
+/// `COUNT` requests (NIP-45) about the `POPULAR` busiest authors.
 fn counts(holdings: &CorpusSummary) -> [Shape; 2] {
     let count = |name, make: fn(String) -> Value| Shape {
         name,
@@ -265,6 +274,7 @@ pub(crate) fn changes() -> Shape {
 
 /// Searches for the 100 most relevant events (NIP-50). A search is left out if the corpus has too few words for it.
 fn searches(words: &[String]) -> impl Iterator<Item = Shape> {
+    // Each search names its words by their ranks in `words`, which has the most frequent first.
     let searches: [(_, &[usize]); 3] = [
         ("search for the most frequent word", &[0]),
         ("search for the 50th", &[49]),

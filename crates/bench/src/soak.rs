@@ -1,4 +1,11 @@
 //! `esker bench soak`: two relays on one store under mixed load, of which one is killed again and again.
+//!
+//! The relay `stays` runs all the time, and is watched for leaks of memory and files. The relay `dies` gets a new port
+//! at each restart, so clients read their relay's URL from a `watch` channel.
+//!
+//! Three readers must each receive every accepted event exactly once. Two are *followers*, one for each relay: they
+//! read its change log with `CHANGES`, and resume at their last offset after a lost connection. The third is an
+//! ordinary subscription on `stays`.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -52,6 +59,7 @@ pub(crate) struct SoakArgs {
     deaths: u64,
 }
 
+/// The number of publishing clients. Half of them use each relay.
 const WRITERS: u32 = 4;
 
 /// The attacks that go on all the time.
@@ -76,15 +84,17 @@ const QUERY_PAUSE: Duration = Duration::from_millis(50);
 /// The time in which the last events must arrive.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The growth between the first and the last third of the time that counts as noise.
+/// The growth of memory between the first and the last third of the time that counts as noise, in bytes.
 const MEMORY_NOISE: u64 = 64 << 20;
+/// The same tolerance for the number of open files.
 const FILES_NOISE: usize = 50;
 
 /// The events that clients have seen, by the beginning of their ids.
 #[derive(Default)]
 struct EventLedger {
     accepted: Mutex<HashSet<u64>>,
-    /// The number of times that each event has arrived: at the follower of each relay, and at the subscription.
+    /// How often each event has arrived at each reader: the followers of `stays` (0) and `dies` (1), and the
+    /// subscription (2).
     received: [Mutex<HashMap<u64, u32>>; 3],
     queries: AtomicU64,
     /// Tells the writers to stop.
@@ -92,7 +102,7 @@ struct EventLedger {
 }
 
 impl EventLedger {
-    /// The number of accepted events that a follower has not received yet.
+    /// The number of accepted events that have not arrived yet, summed over the three readers.
     fn missing(&self) -> usize {
         let accepted = self.accepted.lock();
         let missing = |received: &Mutex<HashMap<u64, u32>>| {
@@ -105,7 +115,7 @@ impl EventLedger {
         self.received.iter().map(missing).sum()
     }
 
-    /// The number of events that a follower has received more than once.
+    /// The number of events that have arrived more than once, summed over the three readers.
     fn doubled(&self) -> usize {
         let doubled = |received: &Mutex<HashMap<u64, u32>>| {
             received.lock().values().filter(|times| **times > 1).count()
@@ -113,6 +123,7 @@ impl EventLedger {
         self.received.iter().map(doubled).sum()
     }
 
+    /// Counts the arrival of an event at the reader with this index in `received`.
     fn record(&self, follower: usize, event: &Value) -> anyhow::Result<()> {
         let key = event_key(event.to_string().as_bytes()).context("an event without an id")?;
         *self.received[follower].lock().entry(key).or_default() += 1;
@@ -202,6 +213,8 @@ pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result
     report(program, &args, &ledger, killed, &samples)
 }
 
+/// Prints the figures, and fails if events were lost or repeated, or if the relay leaks. Each of the `samples` has the
+/// bytes of memory and the number of open files of `stays` in one second.
 fn report(
     program: &dyn Program,
     args: &SoakArgs,
@@ -306,6 +319,7 @@ async fn follow(url: watch::Receiver<String>, ledger: Arc<EventLedger>, follower
     }
 }
 
+/// Reads the change log on one connection until that fails. `since` keeps the last offset for the next connection.
 async fn receive(
     url: &watch::Receiver<String>,
     ledger: &EventLedger,
@@ -318,6 +332,7 @@ async fn receive(
     socket.send(&[request.as_bytes()]).await?;
     loop {
         let message: Value = serde_json::from_slice(socket.next().await?)?;
+        // An event arrives as `["CHANGES", subscription, "EVENT", offset, event]`.
         if let Some(offset) = message[3].as_u64() {
             *since = offset;
         }
@@ -344,6 +359,7 @@ async fn query(url: watch::Receiver<String>, ledger: Arc<EventLedger>) {
     }
 }
 
+/// Sends the `QUERIES` in turn on one connection, until that fails.
 async fn ask(url: &watch::Receiver<String>, ledger: &EventLedger) -> anyhow::Result<()> {
     let url = url.borrow().clone();
     let mut socket = Socket::connect(&url).await?;

@@ -1,4 +1,6 @@
 //! `esker bench stream`: the rates of publishing and reading, and the latency to a subscriber.
+//!
+//! A *stream* is a durable, append-only log in the store. An event's *offset* is its position in that log.
 
 use std::{
     sync::{
@@ -35,6 +37,7 @@ pub(crate) struct StreamArgs {
     messages: usize,
 }
 
+/// The time limit for an event to reach the subscriber.
 const EVENT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs the command.
@@ -76,6 +79,7 @@ async fn read(stream: &Stream, load: &LoadArgs, time: Duration, figures: &mut Fi
     let stream = stream.clone();
     let offset = Arc::new(AtomicI64::new(0));
     let limit = i64::try_from(load.batch)?;
+    // A single caller reads page after page, and starts over at the end of the stream.
     let work = coord::repeat(1, time, move |_| {
         let stream = stream.clone();
         let offset = Arc::clone(&offset);
@@ -93,7 +97,8 @@ async fn read(stream: &Stream, load: &LoadArgs, time: Duration, figures: &mut Fi
     Ok(())
 }
 
-/// Subscribes from the first event, then times single events.
+/// Measures the rate at which a new subscriber reads the `stored` events. Then publishes `messages` events one by one,
+/// and times each until the subscriber has it.
 async fn follow(
     stream: &Stream,
     stored: usize,
@@ -144,6 +149,7 @@ async fn follow(
     Ok(())
 }
 
+/// Returns a new, empty stream.
 fn stream(measured: &MeasuredStore) -> anyhow::Result<Stream> {
     Ok(measured.store.stream(&coord::unique("stream"))?)
 }

@@ -22,6 +22,7 @@ impl Usage {
         let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
         // Fields 14 and 15 are the processor time, in hundredths of a second. The name in parentheses may have spaces.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        // `fields` begins with field 3, so fields 14 (user time) and 15 (system time) have the indexes 11 and 12.
         let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
 
         let kib = |name: &str| -> Option<u64> {

@@ -1,4 +1,8 @@
 //! `esker bench wake`: the latency of a wake in another process, and the processor time of idle listeners.
+//!
+//! `Store::notify` sends a notification on a named channel. Each listener of that channel, in any process, then gets a
+//! *wake*: a hint to read again, which may be lost or repeated. For the latency, this program starts itself with
+//! `--listen`. That process prints the time of each wake, on a clock that both processes share.
 
 use std::{io::Write as _, path::PathBuf, process::Stdio, time::Duration};
 
@@ -178,6 +182,7 @@ async fn idle(store: &Store, listeners: usize, time: Duration) -> anyhow::Result
     let after = store.counters();
 
     let share = processor_time()?.saturating_sub(used).as_secs_f64() / idled.as_secs_f64();
+    // The store's counters are running totals of its operations, by name, and always in the same order.
     let counted = before.iter().zip(after).map(|((name, before), (_, after))| {
         let rate = measure::rate(after - before, idled);
         ((*name).to_owned(), json!(rate))

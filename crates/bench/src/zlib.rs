@@ -6,8 +6,10 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 /// The end of each flush, which messages leave out.
 const TAIL: [u8; 4] = [0, 0, 0xFF, 0xFF];
 
-/// Compresses the client's messages and decompresses the relay's. It keeps the context of the relay's messages but not
-/// that of the client's, which is valid for any answer to the client's offer.
+/// Compresses the client's messages and decompresses the relay's.
+///
+/// A relay's message may refer to its earlier ones, so the inflater keeps its history. The client's messages never do
+/// (`FlushCompress::Full`), which is valid whatever parameters the relay has chosen in the handshake.
 pub(crate) struct Zlib {
     deflater: Compress,
     inflater: Decompress,
@@ -16,13 +18,16 @@ pub(crate) struct Zlib {
 impl Zlib {
     pub(crate) fn new() -> Self {
         Self {
-            // The lowest level that writes the same kind of blocks as a browser.
+            // Level 2 is the lowest that writes the same kind of blocks as a browser. `false` means raw deflate,
+            // without a zlib header.
             deflater: Compress::new(Compression::new(2), false),
             inflater: Decompress::new(false),
         }
     }
 
+    /// Compresses one message, and removes the `TAIL`.
     pub(crate) fn deflate(&mut self, message: &[u8]) -> Vec<u8> {
+        // `compress_vec` does not grow the vector, so reserve enough for data that does not compress.
         let mut deflated = Vec::with_capacity(message.len() * 9 / 8 + 64);
         let done = self
             .deflater
@@ -35,6 +40,7 @@ impl Zlib {
         deflated
     }
 
+    /// Decompresses one message into `message`, replacing its contents. Fails if it exceeds `max` bytes.
     pub(crate) fn inflate(
         &mut self,
         deflated: &[u8],
@@ -43,6 +49,7 @@ impl Zlib {
     ) -> anyhow::Result<()> {
         message.clear();
         for mut rest in [deflated, &TAIL] {
+            // A full buffer means that the inflater may have more output, even if all input is consumed.
             while !rest.is_empty() || message.len() == message.capacity() {
                 message.reserve(4096);
                 let read_before = self.inflater.total_in();

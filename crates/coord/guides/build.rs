@@ -2,24 +2,31 @@
 //!
 //! A block with `#[tokio::main]` or `#[tokio::test]` is a whole program. The other blocks of a page are
 //! fragments, which run in order in one function, with the `store` and `worker` of `src/scaffold.rs`.
+//!
+//! An `output` block shows what the example before it prints. Each generated test calls `check` with a program's name
+//! and expected output.
 
 use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
 const GUIDES: &str = "../../../docs/jobs";
 const ENTRY_POINT: &str = "#[tokio::main]\nasync fn ";
 
+/// One `rust` block of a guide.
 struct Example {
+    /// The line of its opening fence, counted from 1.
     line: usize,
     code: String,
     /// The `output` blocks between the code and the next example or heading.
     output: String,
 }
 
+/// A whole example, or all fragments of one page.
 struct Program {
     name: String,
     /// The items of a module with a function `run`.
     code: String,
     output: String,
+    /// `true` if it runs a worker, and so does not exit by itself.
     runs_until_signal: bool,
 }
 
@@ -48,6 +55,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn parse_examples(page: &str, markdown: &str) -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
+    // The index of the first example under the current heading. An `output` block never belongs to an earlier one.
     let mut section_start = 0;
 
     let mut lines = markdown.lines().zip(1..);
@@ -84,6 +92,7 @@ fn parse_examples(page: &str, markdown: &str) -> Vec<Example> {
     examples
 }
 
+/// Adds a function `run` that calls the example's entry point.
 fn whole_program(page: &str, Example { line, code, output }: Example) -> Program {
     let (_, signature) = code.split_once(ENTRY_POINT).expect("a whole program");
     let (function, _) = signature.split_once('(').expect("a function has parentheses");
@@ -95,12 +104,14 @@ fn whole_program(page: &str, Example { line, code, output }: Example) -> Program
     }
 }
 
+/// Joins a page's fragments into one program, which runs the enqueued jobs after each fragment.
 fn join_fragments(page: &str, fragments: &[Example]) -> Program {
     let body: String = fragments
         .iter()
         .flat_map(|example| [example.code.as_str(), "run_jobs(&worker, &clock).await?;\n"])
         .collect();
     let output: String = fragments.iter().map(|example| example.output.as_str()).collect();
+    // The guide's output has one such message for each job that is meant to die.
     let dead_jobs = output.matches("is dead").count();
 
     let code = format!(
@@ -122,6 +133,7 @@ fn join_fragments(page: &str, fragments: &[Example]) -> Program {
     }
 }
 
+/// Writes a module for each program and the table `PROGRAMS` to `examples.rs`, and a test for each to `tests.rs`.
 fn write_sources(programs: &[Program]) -> Result<(), Box<dyn Error>> {
     let mut examples = String::new();
     let mut table = String::new();

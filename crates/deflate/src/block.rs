@@ -4,6 +4,10 @@
 //! would take longer than the rest. So a short message gets the best of a few prepared tables.
 //!
 //! A *repeat* is what RFC 1951 calls a length and distance pair, and a *literal* is a byte that is written as it is.
+//!
+//! The input is a list of `Token`s from the search in `context.rs`. A *table* gives each symbol a Huffman code, and
+//! includes the block header that describes those codes. A symbol's *weight* is its expected frequency. Lengths and
+//! distances are written as a *class*, which has a code, and *extra bits*, which select a value within the class.
 
 use std::{ops::RangeInclusive, sync::LazyLock};
 
@@ -16,19 +20,20 @@ const SYMBOLS: usize = 286;
 /// The symbol that ends a block.
 const END: usize = 256;
 
-/// The longest code, so that four fit into one write.
+/// The longest code in bits, so that four codes fit into the 56 bits of one `BitWriter::put`.
 const CODE_MAX: u8 = 14;
 
-/// The lengths of the codes for distances. Most repeats are from an earlier event.
+/// The code length of each distance class, the same in all tables. Long distances get the short codes, because most
+/// repeats are from an earlier event.
 const DISTANCE_LENGTHS: [u8; 30] = [
     7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4,
 ];
 
-/// The order in which a header has the codes for its own symbols.
+/// The order in which a header lists the code lengths of its own 19 symbols, as RFC 1951 fixes it.
 const HEADER_ORDER: [usize; 19] = [16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15];
 
-/// The weight of each symbol of a prepared table: hexadecimal digits, other lower-case letters, upper-case letters, and bytes outside
-/// ASCII. The last table can write any message.
+/// One row for each prepared table, with the weights of hexadecimal digits, other lower-case letters, upper-case
+/// letters, and bytes outside ASCII. Only the last table has a code for every byte, so it can write any message.
 const MIXES: [[u32; 4]; 8] = [
     [4000, 8, 8, 0],
     [1500, 60, 8, 0],
@@ -43,14 +48,16 @@ const MIXES: [[u32; 4]; 8] = [
 /// Bytes that are written as they are, and then a repeat of earlier ones.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Token {
+    /// The number of literals before the repeat.
     pub(crate) literals: usize,
     /// From 3 to [`REPEAT_MAX`], or 0 in the last token.
     pub(crate) length: usize,
+    /// How many bytes before the repeat its earlier copy begins.
     pub(crate) distance: usize,
 }
 
-/// Appends a message without the last four bytes of its flush (RFC 7692, 7.2.1). With at least `own_table_from` literals, a table of
-/// its own is tried too.
+/// Appends the compressed message to `out`, without the last four bytes of its flush (RFC 7692, 7.2.1). If the message
+/// has at least `own_table_from` symbols, a table is built for it, and competes with the prepared ones.
 pub(crate) fn write(message: &[u8], tokens: &[Token], own_table_from: usize, out: &mut Vec<u8>) {
     let prepared = &*PREPARED;
     if tokens.iter().map(|token| token.literals + 1).sum::<usize>() < own_table_from {
@@ -90,6 +97,7 @@ impl Token {
             0 => (END, Code::NONE),
             REPEAT_MAX => (SYMBOLS - 1, Code::NONE),
             length => {
+                // Lengths begin at 3, and have four classes for each power of two.
                 let (class, extra) = class_of(length - 3, 2);
                 (END + 1 + class, extra)
             }
@@ -156,7 +164,9 @@ impl BitWriter<'_> {
 /// The codes of a block, and the header that describes them.
 struct Table {
     codes: [Code; SYMBOLS],
+    /// The whole bytes of the header.
     header: Vec<u8>,
+    /// The header's last bits, which do not fill a byte.
     header_rest: Code,
 }
 
@@ -175,6 +185,7 @@ impl Table {
         for (symbol, _) in &runs {
             counts[*symbol] += 1;
         }
+        // `own` has the codes of the header's symbols. Their lengths must fit into three bits.
         let own = codes(&code_lengths(&counts, 7));
         let own_listed = HEADER_ORDER
             .iter()
@@ -189,6 +200,7 @@ impl Table {
             rest: Code::new(0b100, 3),
         };
 
+        // HLIT, HDIST and HCLEN: the number of code lengths in each of the three lists, less its minimum.
         writer.put(Code::new(listed - 257, 5));
         writer.put(Code::new(DISTANCE_LENGTHS.len() - 1, 5));
         writer.put(Code::new(own_listed - 4, 4));
@@ -206,7 +218,7 @@ impl Table {
         }
     }
 
-    /// The bits of a symbol. One without a code costs more than any message has.
+    /// The length of a symbol's code. A symbol without a code costs `u16::MAX`, which rules out this table.
     fn cost(&self, symbol: usize) -> u16 {
         match self.codes[symbol].length {
             0 => u16::MAX,
@@ -232,7 +244,8 @@ impl Table {
         out.extend_from_slice(&self.header);
         let written = out.len();
 
-        // A literal takes at most two bytes, and a repeat five.
+        // A literal takes at most two bytes, and a repeat five. The last 16 bytes are for the flush and `BitWriter`'s
+        // slack.
         out.resize(
             written + tokens.iter().map(|token| 2 * token.literals + 5).sum::<usize>() + 16,
             0,
@@ -257,6 +270,7 @@ impl Table {
             let (symbol, extra) = token.symbol();
             let mut code = self.codes[symbol].then(extra);
             if token.length > 0 {
+                // Distances begin at 1, and have two classes for each power of two.
                 let (class, extra) = class_of(token.distance - 1, 1);
                 code = code.then(distances[class]).then(extra);
             }
@@ -315,6 +329,9 @@ fn weights([hex, lower, upper, beyond]: [u32; 4]) -> [u32; SYMBOLS] {
     let mut weights = [0; SYMBOLS];
     let text = lower.max(40);
     let mut set = |symbols: RangeInclusive<usize>, weight: u32| weights[symbols].fill(weight);
+    // Later ranges override earlier ones. In order: control characters, printable ASCII, space to `"`, `,` to `/`,
+    // digits, `A` to `Z`, `a` to `f`, `g` to `z`, UTF-8 continuation bytes, UTF-8 lead bytes, and the end and length
+    // symbols. Only the last row of `MIXES` has `beyond > 15`.
     set(0x00..=0x7F, u32::from(beyond > 15));
     set(0x20..=0x7E, 6);
     set(0x20..=0x22, text);
@@ -338,7 +355,7 @@ fn code_lengths<const N: usize>(weights: &[u32; N], max: u8) -> [u8; N] {
         .filter(|(weight, _)| *weight > 0)
         .collect();
     if let [(_, only)] = leaves[..] {
-        // A set of codes must be complete.
+        // A Huffman tree needs two leaves, so add a dummy symbol: 0, or 1 if the only symbol is 0.
         leaves.push((0, usize::from(only == 0)));
     }
     leaves.sort_unstable();
@@ -367,7 +384,9 @@ fn depths(mut weights: Vec<u64>) -> Vec<u8> {
     let leaves = weights.len();
     let mut parents = vec![0; 2 * leaves - 1];
 
-    // Inner nodes arise in ascending order too, so the lightest node is the first free one of either kind.
+    // Each parent joins the two lightest nodes that have no parent yet. Inner nodes arise in ascending order too, so
+    // the lightest node is either the next leaf or the next inner node. `inner == parent` means that no inner node is
+    // free.
     let mut leaf = 0;
     let mut inner = leaves;
     for parent in leaves..parents.len() {
@@ -407,6 +426,7 @@ fn codes<const N: usize>(lengths: &[u8; N]) -> [Code; N] {
         length => {
             let code = next[usize::from(length)];
             next[usize::from(length)] += 1;
+            // Huffman codes are written with their highest bit first, unlike all other fields.
             Code::new((code.reverse_bits() >> (16 - length)).into(), length.into())
         }
     })
@@ -419,6 +439,8 @@ fn runs(lengths: &[u8]) -> Vec<(usize, Code)> {
         let length = usize::from(run[0]);
         let mut listed = 0;
         while listed < run.len() {
+            // Symbol 18 stands for 11 to 138 zeros, 17 for 3 to 10 zeros, and 16 for 3 to 6 repeats of the previous
+            // length.
             let (count, symbol, extra) = match run.len() - listed {
                 left @ 11.. if length == 0 => (left.min(138), 18, Code::new(left.min(138) - 11, 7)),
                 left @ 3.. if length == 0 => (left, 17, Code::new(left - 3, 3)),

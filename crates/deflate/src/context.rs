@@ -3,7 +3,15 @@
 //! A hash table remembers the last two positions of each five bytes. To save time, a fast search only probes it at the
 //! beginnings of words, and a thorough one anywhere outside hexadecimal digits.
 //!
-//! A private message never repeats an earlier one, except for the fixed parts of an event, which no stranger can choose.
+//! The result is a list of tokens, each some literal bytes and then a repeat, which `block.rs` encodes.
+//!
+//! A *private* message is one that strangers must not read. If it were compressed against text that a stranger has
+//! written, its size would reveal whether the two match, as in the CRIME attack. So it takes from earlier messages only
+//! the *fixed parts* of an event, which no stranger can choose: the start of the message, the field names and the
+//! author's key.
+//!
+//! An *index* is an offset into `Context::history`. A *position* counts all bytes since the context was created, modulo
+//! 2^32, and so stays valid when old history is dropped.
 
 use std::{collections::VecDeque, hint::select_unpredictable, ops::Range};
 
@@ -18,10 +26,10 @@ const REPEAT_MIN: usize = 5;
 /// The size of the hash table.
 const SLOTS: usize = 1 << 13;
 
-/// The bytes whose positions to probe are listed at once.
+/// The search lists the places to probe for this many bytes at a time, so that each offset fits into a `u8`.
 const STRETCH: usize = 256;
 
-/// The number of literals from which a message is worth a table of its own.
+/// The number of literals from which a message is worth a Huffman table of its own, instead of a prepared one.
 const OWN_TABLE_FROM: usize = 2048;
 
 /// The text between the fields of an event's canonical JSON.
@@ -56,13 +64,16 @@ impl Manner {
 
 /// The compression state of one connection: the end of what its client has inflated.
 pub struct Context {
+    /// The latest uncompressed messages, one after the other. The current message is at the end.
     history: Vec<u8>,
-    /// The number of bytes before `history`, modulo 2^32. Positions count from there, so forgetting needs no clearing of the table.
+    /// The position of the first byte of `history`. Stale entries of the hash table point before it, and need no
+    /// clearing.
     forgotten: u32,
     /// For each hash of [`REPEAT_MIN`] bytes, the last two positions that had it.
     positions: Box<[[u32; 2]; SLOTS]>,
     /// The fixed parts of the private events in `history`, each with its position and its length.
     parts: VecDeque<(u32, usize)>,
+    /// The tokens of the current message.
     tokens: Vec<Token>,
     /// The end of the last token in `history`.
     parsed: usize,
@@ -87,7 +98,8 @@ impl Context {
         self.keep_last(0);
     }
 
-    /// Appends a deflated message. If it is an event, the parts are its head, its JSON and its tail.
+    /// Appends a compressed message to `out`. The message is the concatenation of `parts`. For an event, these are the
+    /// head, such as `["EVENT","sub",`, the event's JSON, and the closing bracket.
     pub fn deflate(&mut self, parts: [&[u8]; 3], manner: Manner, out: &mut Vec<u8>) {
         let start = self.history.len();
         for part in parts {
@@ -106,18 +118,22 @@ impl Context {
                     self.repeat_whole(event.author..key, manner);
                     self.repeat_whole(event.time..time, manner);
                 }
+                // The time, tags and content are compared only with themselves.
                 self.find_repeats(time..event.signature, time, manner);
                 self.repeat_whole(event.signature..event.signature + BEFORE_SIGNATURE.len(), manner);
             }
             Some(event) => self.find_repeats(start..event.signature + BEFORE_SIGNATURE.len(), 0, manner),
             None => self.find_repeats(start..end, start, manner),
         }
+        // The last token has the remaining literals, and no repeat.
         self.push(end, 0, 0);
 
         let own_table_from = if manner.is_thorough { 0 } else { OWN_TABLE_FROM };
         block::write(&self.history[start..], &self.tokens, own_table_from, out);
         self.tokens.clear();
 
+        // Trim the history only at twice the window, so that it is rarely moved. Also free what a large message has
+        // allocated.
         if end > 2 * WINDOW_MAX {
             self.keep_last(WINDOW_MAX);
             self.history.shrink_to(3 * WINDOW_MAX);
@@ -152,7 +168,8 @@ impl Context {
         self.parsed = at + length;
     }
 
-    /// Repeats a fixed part of an event, if an earlier event has the same one.
+    /// Adds a token for a fixed part if an earlier private event within the window has the same one, and returns
+    /// whether it did. In both cases it remembers the part for later events.
     fn repeat_whole(&mut self, part: Range<usize>, manner: Manner) -> bool {
         let here = self.position(part.start);
         let text = &self.history[part.clone()];
@@ -183,6 +200,7 @@ impl Context {
 
         let mut starts = [0; STRETCH];
         for first in (range.start..end).step_by(STRETCH) {
+            // Each pair of neighbouring bytes decides whether to probe at its second byte.
             let stretch = &text[first..=end.min(first + STRETCH)];
             let count = if manner.is_thorough {
                 list_matching_pairs(stretch, &mut starts, |one, next| !(IS_HEX[one] & IS_HEX[next]))
@@ -210,12 +228,15 @@ impl Context {
         let slot = &mut self.positions[slot_of(word)];
         let before = *slot;
         *slot = [here, before[0]];
+        // An earlier repeat covers this place already.
         if at < self.parsed {
             return;
         }
 
         // Compare eight bytes with both candidates. Branches here could not be predicted, and would take most of the time.
         let reach = window.min(at - earliest);
+        // Each candidate becomes its number of matching bytes and its distance. One that is out of reach matches 0
+        // bytes.
         let [near, far] = before.map(|position| {
             let back = here.wrapping_sub(position) as usize;
             let back = select_unpredictable(back <= reach, back, 0);
@@ -259,6 +280,7 @@ struct Layout {
 impl Layout {
     /// `None` unless the JSON is that of an event. It begins at `start`.
     fn of(json: &[u8], start: usize) -> Option<Self> {
+        // The id and the key have 64 hexadecimal digits. The signature has 128, and is the last field.
         let author = BEFORE_ID.len() + 64;
         let time = author + BEFORE_AUTHOR.len() + 64;
         let signature = json
@@ -281,18 +303,22 @@ impl Layout {
     }
 }
 
+/// The eight bytes at `at` as a little-endian number, or 0 if fewer are left.
 fn word_at(text: &[u8], at: usize) -> u64 {
     text[at..]
         .first_chunk()
         .map_or(0, |word| u64::from_le_bytes(*word))
 }
 
+/// The slot of the hash table for the first `REPEAT_MIN` bytes of a word. The shift drops the other bytes, and the top
+/// bits of the product are the hash (Fibonacci hashing).
 fn slot_of(word: u64) -> usize {
     let hash = (word << (64 - 8 * REPEAT_MIN)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     (hash >> 48) as usize / ((1 << 16) / SLOTS)
 }
 
-/// Lists the pairs of neighbouring bytes that pass a test, without a branch, and returns their number.
+/// Writes to `found` the offset of each pair of neighbouring bytes that passes `test`, and returns their number. To
+/// avoid a branch, it writes every offset, but advances only after a match.
 #[expect(clippy::cast_possible_truncation, reason = "a stretch has 256 pairs")]
 fn list_matching_pairs(
     stretch: &[u8],

@@ -2,6 +2,9 @@
 //! (RELAY-193).
 //!
 //! They are only warnings, because a private authority or a forwarded port can make such a configuration work.
+//!
+//! With `tls.acme`, the relay gets its certificate by itself, through the ACME protocol. A `Finding` is one line of the
+//! report of `esker doctor`: what was found, and a remedy.
 
 use esker_jobs::commands::doctor::{Check, Finding};
 

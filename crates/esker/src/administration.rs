@@ -2,6 +2,10 @@
 //!
 //! A *change* is one numbered edit of the settings by an operator, such as a ban. It is in force once it is stored.
 //! Hiding, restoring or deleting the events that it affects takes longer, and is called *carrying it out*.
+//!
+//! The *entry* of a change is its target, such as a key, and its `Subject` is the kind of that target. A *room* is a
+//! NIP-29 group, whose state is stored as events called *records*. A *job database* is a store that has queues but no
+//! tables for events. The *coordination* store holds the relay's settings, beside queues and locks.
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
@@ -33,12 +37,14 @@ const UNLISTED: &str = "the change is no longer listed";
 
 /// The settings of the configured store, as a command sees them.
 pub(crate) struct Settings {
+    /// Reads and changes the settings directly in the store, whether or not a relay is running.
     pub(crate) relay: Administration,
     /// Print JSON instead of text.
     pub(crate) json: bool,
 }
 
-/// True if the configuration or the store has rooms, or replies that are held for one.
+/// True if the configuration or the store has rooms, or the store has a *held* reply: one that is hidden because its
+/// missing parent may belong to a private room.
 pub(crate) async fn has_rooms(config: &Config, events: &dyn EventStore) -> anyhow::Result<bool> {
     Ok(config.rooms.enabled || has_records(events).await? || held::count(events, 1).await? > 0)
 }
@@ -85,8 +91,9 @@ pub(crate) fn relay(config: &Config, store: &OpenStore) -> anyhow::Result<Relay>
 
 /// Chooses the access for a change that may be a relay's first, and so may have to create the store.
 ///
-/// A refused command must leave no new store behind (RELAY-80). So `trial` first makes the change on an empty store
-/// in memory.
+/// A refused command must leave no new store behind (RELAY-80). So `trial` first makes the change on an empty store in
+/// memory. The result is `Access::Announce`, which creates a missing store and says so, or `Access::Change`, which
+/// needs an existing one.
 pub(crate) async fn access_after(
     config: &Config,
     trial: impl AsyncFnOnce(&Administration) -> anyhow::Result<()>,
@@ -107,6 +114,7 @@ pub(crate) async fn access_after(
     let events = Arc::new(MemoryStore::open(Options::default()));
     let coordination = esker_coord::open("memory:").await?;
     let empty = Administration::open(events, coordination, policies::rules(config)).await?;
+    // A store without a file, such as one on PostgreSQL, may exist and accept what the empty one has refused.
     match (trial(&empty).await, file) {
         (Ok(()), _) => Ok(Access::Announce),
         (Err(error), _) if is_jobs_only => Err(error),
@@ -161,7 +169,7 @@ async fn run_on(
             return Ok(Exit::Done);
         }
 
-        // The user has interrupted the command, so a relay must be able to finish its changes.
+        // The user has interrupted the command. Give up the leadership, so that a relay can carry out the rest at once.
         settings.relay.resign().await;
         for number in settings.relay.pending() {
             eprintln!(
@@ -197,7 +205,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Waits until the events of all changes up to this one are moved.
+    /// Waits until all changes up to number `last` are carried out.
     pub(crate) async fn carry_out(&self, last: i64) -> anyhow::Result<()> {
         let notice = async {
             tokio::time::sleep(WAIT_NOTICE_DELAY).await;
@@ -317,6 +325,7 @@ fn effect(made: &Listed) -> Option<&'static str> {
 pub(crate) fn sentence(made: &Listed, files: u64) -> String {
     let mut sentence = format!("{} {}", made.verb, entry_of(&made.change, files));
     if made.change.subject == Subject::Right && made.change.value.is_none() {
+        // A right without a value is revoked, so `shown`'s "RIGHT to HOLDER" becomes "RIGHT from HOLDER".
         sentence = sentence.replacen(" to ", " from ", 1);
     }
     if let Some(until) = made.until {
@@ -328,6 +337,7 @@ pub(crate) fn sentence(made: &Listed, files: u64) -> String {
         let _ = write!(sentence, " ({})", printable(value.text()));
     }
 
+    // `events` is `None` until the change is carried out. A deferred change waits for free space in the store.
     let _ = match (effect(made), made.events) {
         (Some("restored"), _) if made.is_deferred => {
             write!(sentence, "; the store is full, so its events come back later")

@@ -11,7 +11,8 @@ use esker_relay::{
 
 use crate::{config::Config, store::backup_folder};
 
-/// Adds the service that makes backups, if they are enabled. Otherwise the health report may say why there are none.
+/// Adds the background task that makes backups, if they are enabled. Otherwise it may add a fixed finding to the
+/// relay's health report, which says why there are none. `database` is `None` if the store is not a SQLite file.
 pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>) -> Builder {
     let finding = match database {
         Some(database) if config.backup.enabled => {

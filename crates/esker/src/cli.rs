@@ -135,7 +135,7 @@ enum Command {
     Completions(completions::Completions),
 }
 
-/// The definition of the command line.
+/// The definition of the command line, with help text that is at most 100 columns wide.
 pub(crate) fn definition() -> clap::Command {
     groups::apply(Cli::command(), 100)
 }
@@ -148,6 +148,7 @@ impl Cli {
             return completions::run(args, definition());
         }
 
+        // Flags that override a configuration key, each as the flag's name, the key and the value.
         let mut flags = Vec::new();
         flags.extend(global.store.map(|value| ("--store".to_owned(), "store", value)));
         if let Command::Serve(args) = &command {
@@ -169,7 +170,9 @@ impl Cli {
             return init::run(args, sources, global.json);
         }
 
-        // The service names its file itself, and `bench` and `import-config` do not use the service's store.
+        // If root runs a command on a machine with Esker's package, use the configuration, variables and store of the
+        // package's systemd service. `serve` is exempt, because the service passes its file itself. `bench` and
+        // `import-config` do not use the service's store.
         if !matches!(
             command,
             Command::Serve(_) | Command::Bench(_) | Command::ImportConfig(_)
@@ -215,7 +218,8 @@ impl Command {
         }
     }
 
-    /// Each command's future is boxed: the runtime has several loops that poll it, and each would contain all commands.
+    /// Returns the future of the chosen command. It is boxed, because the runtime polls it in several places, and the
+    /// compiler would otherwise copy the code of all commands into each.
     fn run(self, context: Context, matches: &ArgMatches) -> LocalBoxFuture<'_, anyhow::Result<Exit>> {
         match self {
             Self::Serve(_) => Box::pin(serve::run(context)),

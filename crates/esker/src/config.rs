@@ -4,6 +4,9 @@
 //! - [`keys`] declares every key, and [`sections`] has the macro for that.
 //! - [`Values`] holds a valid value for each key by its name. Files, variables and flags are read into it.
 //! - [`Config`] has the same values as typed fields, which the commands use.
+//!
+//! A key is *chosen* if anything but Esker's default sets it. "The service" is the systemd service of the installed
+//! package, whose configuration root's commands use too.
 
 mod checks;
 mod conflicts;
@@ -157,6 +160,7 @@ struct Problems(Vec<String>);
 impl Config {
     /// Fills the typed fields from values that have passed the checks of their keys.
     fn new(values: Values) -> Self {
+        // Going through JSON lets serde fill the section structs by their field names.
         let fields = serde_json::from_value(values.to_fields());
         Self {
             origins: Origins::of(&values),
@@ -264,7 +268,7 @@ impl Config {
             .map(PublicUrl::parse)
     }
 
-    /// `relay.url`, unless it is unset or unusual.
+    /// `relay.url`, unless it is unset or `PublicUrl::parse` refuses it.
     pub(crate) fn public_url(&self) -> Option<PublicUrl> {
         self.parsed_url()?.ok()
     }
@@ -292,8 +296,10 @@ impl Config {
         self.file.as_deref()
     }
 
-    /// Resolves a configured path. In the service's configuration, a relative path that does not exist here is relative to
-    /// the service's working folder, unless a flag has set it.
+    /// Resolves a configured path, whose key has this `origin`.
+    ///
+    /// If the command uses the service's configuration, a relative path that does not exist in the current folder is
+    /// relative to the service's working folder. A path from a flag is never changed.
     pub(crate) fn locate(&self, origin: &Origin, path: PathBuf) -> PathBuf {
         let is_flag = matches!(origin, Origin::Flag(_));
         match &self.service_folder {
@@ -302,7 +308,8 @@ impl Config {
         }
     }
 
-    /// The folder in which a relay with a value of this origin probably runs: the service's, or that of the file.
+    /// The folder in which the relay probably runs: the service's, or else that of the configuration file. Returns
+    /// `None` if `origin` is a flag or a variable, which the relay need not share with this command.
     pub(crate) fn home_of(&self, origin: &Origin) -> Option<&Path> {
         let home = self.service_folder.as_deref().or_else(|| self.file()?.parent());
         home.filter(|_| matches!(origin, Origin::Default | Origin::File(..)))
@@ -340,6 +347,7 @@ impl Problems {
         if self.0.is_empty() {
             Ok(())
         } else {
+            // The indentation aligns further lines with the text after `error: `.
             Err(Usage(self.0.join("\n       ")))
         }
     }
@@ -349,7 +357,9 @@ impl Problems {
         // The name may be right, but without its section or in a wrong one.
         let (section, bare) = name.rsplit_once('.').unwrap_or(("", name));
         let namesakes = keys.iter().filter(|key| key.section_and_name().1 == bare);
-        // A misspelt section is the likeliest mistake, and then a top-level key below a section's heading.
+        // Among the keys with the same last part, the smallest rank wins, and `false` is smaller. So a key whose
+        // section resembles the given one comes first, then a key without a section, and then the smallest edit
+        // distance.
         let rank = |key: &&Key| {
             let is_misspelt = nearest(section, [key.section_and_name().0.to_owned()].into_iter()).is_some();
             (

@@ -14,7 +14,7 @@ use crate::{
 pub(crate) struct Context {
     /// The effective configuration.
     pub(crate) config: Config,
-    /// The origins of the configuration.
+    /// The file and flags from which the configuration was loaded, so that it can be loaded again.
     pub(crate) sources: Sources,
     /// Print JSON instead of text.
     pub(crate) json: bool,

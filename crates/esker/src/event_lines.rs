@@ -1,6 +1,10 @@
 //! Writes the events that match filters, one on each line: as JSON lines, or as an array if the file's name ends with `.json`.
 //!
 //! `query` and `export` share this. To save what it can from a damaged store, it falls back from the indexes to the change log.
+//!
+//! A query returns events in the order of their `Position`: the newest first, so that a greater position comes later.
+//! The change log has all events in the order of arrival, and needs no index. After a fallback, the events up to the
+//! last written position are skipped.
 
 use std::{io, path::Path, time::Duration};
 
@@ -48,11 +52,13 @@ pub(crate) async fn write(
     let failed = || format!("cannot write {}", file.display());
     let mut output = EventWriter::create(file).with_context(failed)?;
     let mut events = 0;
+    // The position of the last event that was written.
     let mut last = None;
     let mut pages = Pages::Query(Pager::new(Query::new(filters.clone()).with_limits(PAGE)));
 
     loop {
         if context.interrupt.is_set() {
+            // An unfinished file is discarded. A pipe has already received its lines.
             if output.output.is_atomic() {
                 eprintln!("stopped, so {} was not written", file.display());
                 events = 0;
@@ -115,9 +121,11 @@ fn unwritten_matches(
     filters: &[Filter],
     written: Option<Position>,
 ) -> anyhow::Result<Vec<Bytes>> {
+    // The log cannot continue, for example after a restore or a fail-over.
     let Tailed::Changes(changes) = page else {
         bail!("the store has gone back meanwhile");
     };
+    // If the query wrote nothing, `written` is `None`, which is less than every `Some`.
     let wanted = |change| match change {
         Change::Accepted(Accepted { event, .. })
             if Some(position(&*event)) > written && filters.iter().any(|filter| filter.matches(&*event)) =>
@@ -132,14 +140,17 @@ fn unwritten_matches(
 /// Writes events as lines, or as the lines of one JSON array.
 struct EventWriter {
     output: Output,
-    /// The last line of an array. Its end depends on whether another follows.
+    /// The last line of an array, which is held back until it is known whether it needs a comma. `None` for JSON
+    /// lines.
     unfinished: Option<Vec<u8>>,
 }
 
 impl EventWriter {
     fn create(file: &Path) -> io::Result<Self> {
+        // The second value is the file's extension, without that of a compression.
         let is_array = lines::format_of_name(file)?.1 == "json";
         Ok(Self {
+            // `true` allows replacing an existing file.
             output: Output::create(file, true)?,
             unfinished: is_array.then(|| b"[".to_vec()),
         })

@@ -32,6 +32,7 @@ pub(crate) fn parse<S: AsRef<str>>(texts: &[S]) -> Result<Vec<Filter>, Usage> {
 
 fn parse_one(text: &str) -> Result<Filter, Usage> {
     let refuse = |reason| Usage(format!("the filter {text} is invalid: {reason}"));
+    // The text is rewritten only if an id or a key needs decoding. Otherwise the parser sees what the user wrote.
     let mut decoded = text.to_owned();
     if let Ok(mut fields @ Value::Object(_)) = serde_json::from_str(text)
         && decode_ids(&mut fields).map_err(refuse)?

@@ -7,16 +7,19 @@ use esker_relay::internal::{Finding, Level};
 
 use crate::{config::Config, store, table::bytes};
 
+/// The name of this check in the report.
 const CHECK: &str = "free space";
 
 /// The path at which a relay's files grow.
 pub(crate) struct FreeSpace {
     /// What is stored there, for the finding.
     what: &'static str,
+    /// `None` if the relay keeps no files on this machine.
     path: Option<PathBuf>,
 }
 
 impl FreeSpace {
+    /// Chooses the path to watch: the SQLite file, or for other stores the folder of the search index.
     pub(crate) fn of(config: &Config, location: &Location) -> Self {
         let (what, path) = match location {
             Location::Sqlite { path, .. } => ("the store", Some(path.clone())),

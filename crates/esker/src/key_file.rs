@@ -26,6 +26,7 @@ pub(crate) fn read(path: &str) -> Result<Keys, String> {
     let text = text.trim().trim_matches('"');
     let text = text.strip_prefix("nostr:").unwrap_or(text);
     nip19::secret_key(text).ok_or_else(|| {
+        // The first five characters tell the usual mistakes apart: `npub1…` and `ncryptsec1…`.
         let hint = match text.get(..5).unwrap_or_default() {
             "npub1" => "; it has a public key",
             "ncryp" => "; it has an encrypted key, which must be decrypted first",

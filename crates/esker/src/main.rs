@@ -48,6 +48,7 @@ fn main() -> ExitCode {
 
 fn run() -> ExitCode {
     let ended = cli::Cli::run(&program::parse(cli::definition()));
+    // If root has created files in another user's store, give them to that user, even after an error.
     store::restore_owners();
     // A change that the relay refuses is the user's mistake, and gets that exit code.
     program::finish(ended.map_err(|error| match error.downcast_ref() {

@@ -65,6 +65,7 @@ pub(crate) fn add(builder: Builder, config: &Config, main: &Config) -> Result<Bu
         return Ok(builder);
     }
 
+    // Several nodes can serve a store on PostgreSQL, so its files need a bucket or a folder that all of them see.
     let is_shared = media.s3_url.is_some() || media.folder_is_shared && media.folder.is_some();
     if matches!(store::configured(config)?, esker_coord::Location::Postgres(_)) && !is_shared {
         return Err(Usage(
@@ -97,6 +98,9 @@ pub(crate) fn add(builder: Builder, config: &Config, main: &Config) -> Result<Bu
 ///
 /// Without `media.enabled`, only their records are checked: the command probably lacks the relay's configuration,
 /// and would report every file as missing.
+///
+/// With `check.signatures`, each file's content is read, and not only its size. `sets_aside` gives up the files whose
+/// bytes or records are lost.
 pub(crate) async fn check(
     config: &Config,
     relay: &Administration,

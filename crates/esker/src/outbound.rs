@@ -1,4 +1,6 @@
 //! The connector that `[outbound]` describes (RELAY-91).
+//!
+//! A `Connector` opens Esker's connections to other servers, either directly or through the configured proxy.
 
 use std::env;
 

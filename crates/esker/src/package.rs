@@ -1,5 +1,8 @@
 //! The installed package. Root's commands use the configuration, variables and store of its service
 //! (RELAY-82).
+//!
+//! "The service" is the systemd unit that the package installs to run the relay. Without this module,
+//! `sudo esker stats` would look for a store in the current folder instead of the relay's.
 
 mod environment;
 
@@ -54,16 +57,19 @@ pub(crate) fn join_service(sources: &mut Sources) -> anyhow::Result<()> {
     }
 
     let mut variables = variables();
+    // The user's own `ESKER_STORE` names another store than the service's.
     if env::var("ESKER_STORE").is_ok_and(|own| variables.get("ESKER_STORE") != Some(&own)) {
         return Ok(());
     }
 
     let folder = Path::new(FOLDER);
+    // A store in the current folder takes precedence, unless the user has named the service's file.
     if sources.file.is_none() && Path::new("esker.db").exists() && !is_same(Path::new("."), folder) {
         eprintln!("note: using ./esker.db; for the service's store, add `--config {CONFIGURATION}`");
         return Ok(());
     }
 
+    // The user's own variables override the service's. After the restart below all are set, so it happens only once.
     variables.retain(|name, _| env::var_os(name).is_none());
     if !variables.is_empty() {
         // PostgreSQL's parameters come from the environment, which safe Rust cannot change. So the program starts again.
@@ -83,7 +89,8 @@ pub(crate) fn join_service(sources: &mut Sources) -> anyhow::Result<()> {
 /// The service's variables, as far as they concern Esker.
 fn variables() -> BTreeMap<String, String> {
     let text = fs::read_to_string(ENVIRONMENT).unwrap_or_else(|error| {
-        // A process of the service has them already.
+        // A process of the service has the variables already, and needs no warning. systemd sets `STATE_DIRECTORY`
+        // for it.
         let is_service = env::var_os("STATE_DIRECTORY").is_some_and(|folder| folder == FOLDER);
         if error.kind() != io::ErrorKind::NotFound && !is_service {
             eprintln!("warning: cannot read {ENVIRONMENT}, so the service may have other settings: {error}");

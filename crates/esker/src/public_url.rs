@@ -101,7 +101,8 @@ impl PublicUrl {
                 .is_ok_and(|address: IpAddr| address.is_loopback())
     }
 
-    /// True if a public certificate authority could issue a certificate for it.
+    /// True if the relay could get a certificate from a public authority: the URL is `wss://` on port 443, and its
+    /// host is a name with a dot that is not an onion address.
     pub(crate) fn suits_authority(&self) -> bool {
         let is_public = self.host.contains('.') && self.host.rsplit('.').next() != Some("onion");
         self.can_be_ordered() && self.port == 443 && is_public
@@ -118,7 +119,8 @@ impl PublicUrl {
             .is_some_and(|domain| !PRIVATE_DOMAINS.contains(&domain))
     }
 
-    /// True if any certificate authority, even a private one, could issue a certificate for it.
+    /// True if a certificate for the URL can be ordered (ACME) from some authority, even a private one: the URL is
+    /// `wss://`, and its host is a name.
     pub(crate) fn can_be_ordered(&self) -> bool {
         self.is_encrypted && self.name().parse::<IpAddr>().is_err()
     }

@@ -1,4 +1,7 @@
 //! The quarantine of an event store: counts and deletes the events that bans hide, and lists damaged ones.
+//!
+//! A ban or a bulk removal first moves its events to the quarantine, where they are hidden but can be restored. A
+//! *case* has the events of one such action, and a `Held` is one event in it. A store need not have a quarantine.
 
 use esker_events_api::{
     Error, EventStore, PageLimits,
@@ -35,7 +38,7 @@ pub(crate) async fn delete(
             .is_some_and(|event| filters.iter().any(|filter| filter.matches(&event)))
     };
 
-    // A case holds the events of one ban or removal.
+    // Read each case page by page. Releasing an event to `Nowhere` deletes it.
     let mut deleted = 0;
     for case in quarantine.cases().await? {
         let mut after = 0;

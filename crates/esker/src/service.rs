@@ -53,6 +53,7 @@ impl StartReporter {
                 report(began.elapsed());
                 was_slow = true;
             }
+            // `Started` only clears the status text that the reports have set. `finish` sends `Ready`.
             if was_slow {
                 notify_systemd(ServiceState::Started);
             }

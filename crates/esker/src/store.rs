@@ -5,6 +5,9 @@
 //! components, and an [`Access`], which says whether the store may be changed or created.
 //!
 //! A command adds no tables that its purpose does not need, because the database may be an app's ([`jobs_only`]).
+//!
+//! Such a *job database* has only the tables of coordination. "The service" is the systemd service of the installed
+//! package, which runs as its own user.
 
 pub(crate) mod jobs_only;
 mod memory;
@@ -95,7 +98,7 @@ pub(crate) async fn open_settings(config: &Config, access: Access) -> anyhow::Re
     open_at(config, &location, Purpose::Administration, access).await
 }
 
-/// True for a SQLite file that no program has used as a live store (DB-30).
+/// True for a backup: a SQLite file that no program has used as a live store (DB-30).
 pub(crate) fn is_backup(location: &Location) -> bool {
     matches!(location, Location::Sqlite { path, .. } if esker_db_sqlite::internal::is_backup(path))
 }
@@ -191,8 +194,11 @@ pub(crate) async fn open_at(
         Location::Sqlite { path, .. } => service::opening(path),
         _ => service::step("connecting to the database, or migrating it"),
     }
+    // If root opens another user's store, `restore_owners` later gives the new files to that user.
     owner::note(location, search_folder(config, location));
 
+    // A command that only reads, or only changes existing events, must not add the tables of events to a job
+    // database. It gets an empty event store in memory instead.
     let only_reads = matches!(access, Access::Read | Access::Inspect);
     let adds_no_events = only_reads || (purpose, access) == (Purpose::Events, Access::Change);
     if purpose != Purpose::Coordination
@@ -203,9 +209,10 @@ pub(crate) async fn open_at(
     }
 
     let mut store = open_engine(config, location, purpose, access).await?;
-    // The service may start while this command fills a new store.
+    // Give the new files to their owner at once, because the service may start while this command fills the store.
     restore_owners();
 
+    // Record the optional indexes that the configuration asks for. A relay builds the missing ones in the background.
     if let Some(events) = store.events.as_ref().filter(|_| access.creates()) {
         service::step("preparing the indexes");
         events.set_indexes(config.indexes()).await?;
@@ -214,6 +221,7 @@ pub(crate) async fn open_at(
         }
     }
 
+    // Wrap the event store in one that also answers full-text searches.
     if let Some(events) = store.events.take_if(|_| config.search.enabled) {
         let budget = options::events(config, purpose).query_budget;
         let mut folder = search_folder(config, location);
@@ -318,7 +326,7 @@ async fn open_postgres(
     })
 }
 
-/// Opens a file for a copy of everything in it, whatever the versions of its tables.
+/// Opens a SQLite file as it is, without checking or upgrading the versions of its tables, as a backup needs.
 pub(crate) fn open_whole(config: &Config, location: Location) -> anyhow::Result<Database> {
     let Location::Sqlite {
         path,

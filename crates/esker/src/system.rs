@@ -1,4 +1,7 @@
 //! Everything that depends on the operating system. `--cfg esker_portable` makes Linux take the paths of macOS.
+//!
+//! Each function has one version for each platform, and the re-exports below select it: from `linux` or `portable`,
+//! and from `unix` or `windows`.
 
 #[cfg(all(target_os = "linux", not(esker_portable)))]
 mod linux;
@@ -33,8 +36,10 @@ pub(crate) const RESERVED_FILES: u64 = 32;
 pub(crate) enum ServiceState<'a> {
     /// It needs more time to start, for this reason.
     Starting(&'a str),
-    /// The reason for the delay has passed.
+    /// The reason for the delay has passed, which clears the status text. The relay may not be ready yet.
     Started,
+    /// The relay accepts connections.
     Ready,
+    /// The relay is shutting down.
     Stopping,
 }

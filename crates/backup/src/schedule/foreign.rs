@@ -1,6 +1,8 @@
 //! Chooses the backup that the health report names among those of other stores (RELAY-165).
 //!
-//! A relay that has lost its store starts with an empty one, and backs that up too. So the newest backup may be the worst one.
+//! A relay that has lost its store starts with an empty one, which has a new id, and backs that up too. An operator who
+//! restores the newest backup would then get the empty store. So the health report, the relay's list of checks for
+//! operators, points to the largest backup whose store id differs from the present one.
 
 use std::path::{Path, PathBuf};
 

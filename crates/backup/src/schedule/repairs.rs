@@ -1,7 +1,11 @@
 //! Clears the health report's alarms about the newest backup once the store is repaired (RELAY-173).
 //!
 //! There are two alarms: the backup has damaged events, or it lacks uploaded files. Making a new backup would clear
-//! them too, but could push out the backup from which the operator is about to merge.
+//! them too, but could push out the older backup from which the operator is about to repair the store (`esker restore
+//! --merge`).
+//!
+//! The health report reads both alarms from the shared `BackupService`. Setting `repaired_after` to the number of the
+//! damaged backup clears the first, and resetting `lacks_files` clears the second.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -18,17 +22,20 @@ use crate::{
     uploads::{Transfer, add_media, media_folder, mirror},
 };
 
+/// The shortest pause between two rounds of `watch`.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The pause between two rounds is this many times as long as the check of the uploaded files took.
 const REST_FACTOR: u32 = 20;
 
+/// Returns the background task that runs `watch` in every relay process.
 pub(super) fn service(backups: Arc<BackupService>) -> Service {
     Service::on_every_node("backup alarms", move |node| {
         watch(Arc::clone(&backups), Arc::clone(node.store()))
     })
 }
 
+/// Returns the newest finished backup of this store.
 fn newest(backups: &BackupService) -> Option<BackupFile> {
     backups.list().ok()?.into_iter().find(|backup| backup.is_own)
 }
@@ -44,6 +51,7 @@ async fn watch(backups: Arc<BackupService>, store: Arc<dyn EventStore>) -> Resul
     loop {
         let mut pause = MIN_PAUSE;
         if let Some(backup) = newest(&backups) {
+            // A store knows only of the damage that it has read, so read all events once for each damaged backup.
             if backup.suffix == DAMAGED && scanned_for != Some(backup.number) {
                 read_all_events(&*store).await?;
                 scanned_for = Some(backup.number);
@@ -64,6 +72,7 @@ async fn watch(backups: Arc<BackupService>, store: Arc<dyn EventStore>) -> Resul
     }
 }
 
+/// Returns `true` if the store has met damaged events. `quarantine` is its optional interface that lists them.
 async fn has_damage(store: &dyn EventStore) -> Result<bool> {
     match store.quarantine() {
         Some(quarantine) => Ok(!quarantine.damaged().await?.is_empty()),
@@ -73,6 +82,7 @@ async fn has_damage(store: &dyn EventStore) -> Result<bool> {
 
 /// Gives a backup the files that it lacks, as soon as the store lacks none.
 async fn complete_files(backups: &BackupService, backup: &BackupFile, store: &dyn EventStore) -> Result<()> {
+    // Without sources, `mirror` copies nothing, and only counts the files that are missing from the store's folder.
     if backups.lacks_files.load(Relaxed)
         && let Some(folder) = &backups.schedule.media
         && mirror(store, &[], folder, None, Transfer::Copy).await?.missing == 0

@@ -1,4 +1,7 @@
 //! The requests of an app's first screen. Later ones depend on the answers to earlier ones.
+//!
+//! The screen loads in three rounds: the user's own lists; the feed; and then the profiles and reactions for that feed,
+//! together with the user's notifications. The filters use the Nostr event kinds that real apps ask for.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +16,15 @@ use crate::{
 
 /// The filters that a user's app knows when it opens.
 pub(super) struct User {
+    /// The user's profile, contact list, mute list and relay list.
     lists: String,
+    /// The newest posts of the authors that the user follows.
     feed: String,
+    /// The replies, reposts, reactions and zaps that mention the user.
     notifications: String,
 }
 
-/// The notes of a feed and their authors, each in quotes.
+/// The ids of a feed's notes and the keys of their authors, each as a JSON string with its quotes.
 #[derive(Default)]
 struct FeedContents {
     notes: BTreeSet<Vec<u8>>,
@@ -28,7 +34,9 @@ struct FeedContents {
 /// The subscriptions of one screen. They stay open until it is complete.
 struct Screen<'s> {
     socket: &'s mut Socket,
+    /// The screen's number. Its subscription ids have the form `NUMBER:INDEX`.
     number: usize,
+    /// The number of subscriptions that were opened.
     subscriptions: usize,
     /// The number of subscriptions that have had their `EOSE`.
     answered: usize,
@@ -36,12 +44,14 @@ struct Screen<'s> {
 }
 
 impl User {
+    /// Makes a random user of the corpus, who follows 50 to 800 authors, preferably busy ones.
     pub(super) fn new(holdings: &CorpusSummary, random: &mut Random) -> Self {
         let own = [holdings.authors[random.below(holdings.authors.len())].to_string()];
         let follows = random.range(50, 801);
         let mut feed = json!({
             "authors": skewed(random, &holdings.authors, follows), "kinds": [1, 6, 16, 20, 1111, ARTICLE], "limit": 100,
         });
+        // Half of the users have scrolled back in their feed.
         if random.percent(50) {
             feed["until"] = holdings.recent_time(random).into();
         }
@@ -88,8 +98,10 @@ fn filter(start: &str, values: BTreeSet<Vec<u8>>) -> Vec<u8> {
 }
 
 impl FeedContents {
+    /// Records the id and the author of an `EVENT` message, without parsing its JSON.
     fn add(&mut self, event: &[u8]) -> anyhow::Result<()> {
         let field = |name: &[u8]| {
+            // 64 hex digits and two quotes.
             let value = after(event, name).and_then(|rest| rest.trim_ascii_start().get(..66));
             value
                 .map(<[u8]>::to_vec)
@@ -102,6 +114,7 @@ impl FeedContents {
 }
 
 impl Screen<'_> {
+    /// Queues a `REQ`, which the next `read` sends.
     fn subscribe(&mut self, filter: &[u8]) {
         let start = format!("[\"REQ\",\"{}:{}\",", self.number, self.subscriptions);
         self.socket.queue(&[start.as_bytes(), filter, b"]"]);

@@ -1,4 +1,7 @@
 //! The attacks, each as the bytes that a connection sends.
+//!
+//! `esker bench hostile` and `esker bench soak` send them to a relay, to measure how well it keeps serving other
+//! clients.
 
 use clap::ValueEnum;
 use esker_events_api::Clock;
@@ -62,11 +65,14 @@ impl Attack {
         }
     }
 
+    /// Returns the WebSocket frames that one round of the attack sends. `author` signs its events.
     fn bytes(self, author: &Keys) -> Vec<u8> {
         let now = Clock::system().now();
 
         match self {
             Self::Req => messages([r#"["REQ","a",{}]"#]),
+            // The ids repeat with different periods, so some `REQ`s replace an open subscription and others open a new
+            // one.
             Self::Churn => messages((0..100).flat_map(|number| {
                 let request = format!(r#"["REQ","{}",{{"limit":1}}]"#, number % 10);
                 [request, format!(r#"["CLOSE","{}"]"#, number % 7)]
@@ -79,6 +85,8 @@ impl Attack {
                 bytes
             }
             Self::Duplicates => messages([event_message(note(author, now, 0).json())]),
+            // Numbers from the top of the range keep these notes apart from the stored ones, which would count as
+            // duplicates.
             Self::Signatures => messages(
                 (0..100).map(|number| event_message(&forged(&note(author, now, usize::MAX - number)))),
             ),
@@ -100,6 +108,7 @@ impl Attack {
                 bytes.pop();
                 bytes
             }
+            // 14,000 keys of 67 bytes keep each message just below 1 MiB.
             Self::Filters => messages((0..3).map(|number| {
                 let authors: Vec<_> = (0..14_000)
                     .map(|author| format!("\"{:064x}\"", number * 100_000 + author))
@@ -107,6 +116,7 @@ impl Attack {
                 format!(r#"["REQ","{number}",{{"authors":[{}]}}]"#, authors.join(","))
             })),
             Self::Vanish => {
+                // Kind 62 asks a relay to delete all events of the author (NIP-62).
                 let request = author.sign(62, now, &[vec!["relay", "ALL_RELAYS"]], "");
                 messages([event_message(request.json())])
             }
@@ -135,6 +145,7 @@ impl PreparedAttack {
         Ok(Some(Self { attack, bytes }))
     }
 
+    /// Opens a WebSocket, and returns its raw stream. `None` if the relay declines compression that the attack needs.
     async fn connect(&self, url: &str) -> anyhow::Result<Option<TcpStream>> {
         let socket = if self.attack == Attack::Deflate {
             Socket::connect_compressed(url).await?
@@ -219,6 +230,7 @@ fn event_message(event: &[u8]) -> Vec<u8> {
     [b"[\"EVENT\",", event, b"]"].concat()
 }
 
+/// Encodes each text as one WebSocket frame.
 fn messages<T: AsRef<[u8]>>(texts: impl IntoIterator<Item = T>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for text in texts {
@@ -233,7 +245,7 @@ fn deflate(message: &[u8]) -> Vec<u8> {
     Compress::new(Compression::best(), false)
         .compress_vec(message, &mut bytes, FlushCompress::Sync)
         .expect("the output has space");
-    // The end of each flush is left out.
+    // The RFC leaves out the four bytes `00 00 FF FF` that end each flush.
     bytes.truncate(bytes.len() - 4);
     bytes
 }

@@ -1,4 +1,7 @@
 //! `esker bench ban`: the latency of a well-behaved client while a ban hides many events, and while its undo restores them.
+//!
+//! `esker ban` moves an author's events out of sight, and `esker undo` brings them back. Meanwhile `visit` runs a
+//! client that publishes and queries on its own thread.
 
 use std::{
     path::PathBuf,
@@ -46,12 +49,14 @@ pub(crate) async fn run(program: &dyn Program, args: BanArgs) -> anyhow::Result<
 
     let mut rows = table::new(["", "seconds", "publish", "query", "failed"]);
     let mut figures = Vec::new();
+    // The argument of the next command: the author's key for `ban`, and then the number of that change for `undo`.
     let mut argument = author.public().to_string();
     for phase in ["idle", "ban", "undo"] {
         // The client runs until `running` is dropped.
         let running = Arc::new(());
         let began = Instant::now();
         let watched = Arc::downgrade(&running);
+        // `false` leaves out the requests for `/healthz`.
         let visiting = visit(relay.url.clone(), false, move || watched.strong_count() > 0)?;
 
         if phase == "idle" {

@@ -1,4 +1,6 @@
 //! The well-behaved client: it publishes, queries and connects at an ordinary rate, and times each operation.
+//!
+//! `esker bench hostile` and `esker bench ban` run it to see how much their load slows down an ordinary user.
 
 use std::time::{Duration, Instant};
 
@@ -93,7 +95,8 @@ impl ClientLatencies {
     }
 }
 
-/// Waits for an operation and adds its latency. An operation that exceeds the time limit counts with that limit.
+/// Waits for an operation and adds its latency. An operation that times out counts as failed, with the time limit as
+/// its latency. One that returns an error counts as failed, without a latency.
 async fn timed<T>(
     latencies: &mut Latencies,
     failed: &mut u64,

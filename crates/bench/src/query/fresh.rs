@@ -1,4 +1,8 @@
 //! `esker bench query --fresh`: compares relays on filters that are sent only once.
+//!
+//! A filter that is sent only once cannot be answered from a cache of its earlier result. A *shape* is one kind of
+//! query, such as a feed of 100 authors, with many filters of that kind. The first relay is the baseline for the
+//! others.
 
 use std::collections::HashSet;
 
@@ -62,7 +66,8 @@ pub(super) async fn compare(
     Ok((figures, skipped, rows))
 }
 
-/// Sends each distinct filter to every relay. The relay that goes first rotates.
+/// Sends each distinct filter to every relay, and returns the totals in the order of `urls`. The relay that goes first
+/// rotates, so that the order favours none.
 async fn ask_round_robin(
     urls: &[&String],
     shape: &Shape,

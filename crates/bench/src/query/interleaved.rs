@@ -1,4 +1,8 @@
 //! Sends one kind of query to relays in interleaved rounds, so that a change in the machine's speed affects all alike.
+//!
+//! A `Shape` is one kind of query with its filters. Its measurement has three phases: each filter once, repeated
+//! filters on one connection, and repeated filters on many. Each phase is split into rounds, and every relay runs a
+//! round before any relay runs the next.
 
 use std::{
     sync::{
@@ -38,6 +42,7 @@ pub(super) async fn measure(
     let firsts = shape
         .filters
         .chunks(shape.filters.len().div_ceil(ROUNDS as usize).max(1));
+    // Each timed round ends at a cumulative time, so a round that overruns shortens the next.
     let ends = (1..=ROUNDS).map(|number| time / ROUNDS * number);
 
     for round in firsts
@@ -85,10 +90,12 @@ struct RelayMeasurement {
     url: String,
     shape: Arc<Shape>,
     is_browser: bool,
-    /// The bytes on the wire of each filter's first answer.
+    /// The total bytes on the wire up to the end of the `First` rounds.
     received: u64,
     sockets: Vec<Socket>,
+    /// The index of the next filter, which all connections share.
     next: Arc<AtomicUsize>,
+    /// The totals of the `First` rounds. `alone` and `together` have those of the other two kinds.
     first: QueryTotals,
     alone: QueryTotals,
     together: QueryTotals,
@@ -109,6 +116,7 @@ impl RelayMeasurement {
         }
     }
 
+    /// Runs one round, and adds its results to the totals of its kind.
     async fn run(&mut self, round: QueryRound<'_>) -> anyhow::Result<()> {
         let connections = if let QueryRound::Together(_, connections) = round {
             connections
@@ -130,6 +138,7 @@ impl RelayMeasurement {
             QueryRound::Alone(end) => (&mut self.alone, end),
             QueryRound::Together(end, _) => (&mut self.together, end),
         };
+        // Skip the round if earlier ones have used up its time.
         let Some(time) = end.checked_sub(total.took) else {
             return Ok(());
         };
@@ -187,7 +196,9 @@ pub(super) struct QueryTotals {
     pub(super) latencies: Latencies,
     pub(super) queries: u64,
     pub(super) events: u64,
+    /// The size of the answers without compression.
     bytes: u64,
+    /// The total duration of the timed rounds.
     took: Duration,
 }
 
@@ -195,6 +206,7 @@ pub(super) struct QueryTotals {
 const FINGERPRINT: &str = "6100000100000000000000000000000000000000";
 
 impl QueryTotals {
+    /// Sends a filter in the shape's type of request, awaits the answer, and adds it to the totals.
     pub(super) async fn ask(
         &mut self,
         socket: &mut Socket,
@@ -244,7 +256,7 @@ impl QueryTotals {
         Ok(())
     }
 
-    /// Sends a CHANGES that has no events, and awaits its end.
+    /// Sends a `CHANGES`, which reads the relay's change log, and awaits its `EOSE`. The filter must match no event.
     async fn changes(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
         let began = Instant::now();
         socket

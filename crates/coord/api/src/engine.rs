@@ -1,4 +1,17 @@
 //! The interface of an engine. The types of this crate check names, options and payloads before they call it.
+//!
+//! An *engine* is the storage backend of a `Store`, such as SQLite, PostgreSQL or memory. Ids such as `CX-08` name
+//! rules in `docs/contracts/coordination.md`.
+//!
+//! A *stream* is an append-only log, in which each event has an *offset*. A *consumer* is a named reader that saves its
+//! offset. A *wake* is a hint on a channel to read again, which may be lost or repeated.
+//!
+//! A *claim* is a worker's exclusive hold on a job until a deadline. It is *valid* until it ends or expires. A *dead*
+//! job has failed for good or expired, and a *redrive* makes it pending again. A *step* is a named part of a job whose
+//! result is saved. A queue's *journal* is a stream of its jobs' changes.
+//!
+//! A *fence* is a lock's fencing token, which increases with each new holder. A *boundary* is a time at which a
+//! schedule is due. Times and durations of type `i64` are in seconds.
 
 mod derived_calls;
 pub(crate) mod fallback;
@@ -14,7 +27,7 @@ use crate::{
     queues::extras::FullJob,
 };
 
-/// The answer of an engine that was written before an operation existed.
+/// Returns the error for an operation that an engine does not implement. `what` completes "this engine cannot".
 pub(crate) fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
     let reason = format!("this engine cannot {what}");
     Box::pin(async { Err(Error::database(reason, Outcome::Aborted)) })
@@ -191,8 +204,8 @@ pub trait Engine: Any + Send + Sync {
     /// Begins a transaction (CT-01).
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>>;
 
-    /// Continues a transaction that another component has begun on this engine's database handle. `None` if it is of another
-    /// handle.
+    /// Continues a transaction that another component, such as the event store, has begun on this engine's database
+    /// handle. Returns `None` if `held` belongs to another handle.
     fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
         let _ = held;
         None
@@ -210,8 +223,11 @@ pub trait Engine: Any + Send + Sync {
         Box::pin(async { Err(Error::database(reason, Outcome::Aborted)) })
     }
 
-    /// Like [`claim`](Self::claim), for a worker. In a queue that [isolates](QueueSettings::isolate), a last attempt that follows an
-    /// expired claim or a crash of its whole worker ends the result, and `true` says so (CJ-21).
+    /// Like [`claim`](Self::claim), but stops after the first *suspect*: a job that is on its last attempt after an
+    /// expired claim or a crash of its whole worker, and so may have caused that crash.
+    ///
+    /// The flag is `true` if the last returned job is a suspect, which the worker then runs alone (CJ-21). Only a queue
+    /// that [isolates](QueueSettings::isolate) has suspects.
     fn claim_marked(
         &self,
         queue: Name,
@@ -233,8 +249,8 @@ pub trait Engine: Any + Send + Sync {
         lacking("snooze jobs")
     }
 
-    /// Changes the [`Gate`](crate::Gate) of a queue, wakes the queue and [`channels::taken`](crate::wakes::channels::taken), and returns
-    /// its settings (CQ-11).
+    /// Changes the settings in a queue's [`Gate`](crate::Gate), which enforces its pause and its limits. Wakes the
+    /// queue and [`channels::taken`](crate::wakes::channels::taken), and returns the new settings (CQ-11).
     fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
         let _ = (queue, change);
         lacking("configure queues")
@@ -269,7 +285,7 @@ pub trait Engine: Any + Send + Sync {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// Returns Esker's own engines with their internal calls.
+    /// Returns this engine with its internal calls if it is one of Esker's own, and otherwise `None`.
     #[doc(hidden)]
     fn into_full(self: Arc<Self>) -> Option<Arc<dyn FullEngine>> {
         None
@@ -339,7 +355,8 @@ pub trait EngineEffects: Send {
         lacking("keep steps")
     }
 
-    /// Like [`enqueue`](Self::enqueue), with all options.
+    /// Like [`enqueue`](Self::enqueue), with the options that only Esker's engines store, such as a tenant. The default
+    /// refuses a job that has any.
     #[doc(hidden)]
     fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         match jobs.into_iter().map(FullJob::into_plain).collect() {

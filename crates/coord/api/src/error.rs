@@ -101,8 +101,9 @@ pub enum Error {
         /// The name of the consumer.
         consumer: String,
     },
-    /// A schedule runner is no longer the leader. [`Store::run_schedules`](crate::Store::run_schedules) does not return this, but
-    /// stands by (CD-02).
+    /// A schedule runner is no longer the leader, the one process that fires the schedules.
+    /// [`Store::run_schedules`](crate::Store::run_schedules) does not return this, but waits to become the leader again
+    /// (CD-02).
     #[error("another runner is the scheduler leader")]
     LeadershipLost,
     /// The store was closed, or its database is gone.
@@ -164,6 +165,7 @@ impl Error {
         Self::option("the transaction", reason)
     }
 
+    /// Creates an `InvalidOption` error.
     pub(crate) fn option(option: &'static str, reason: impl Into<String>) -> Self {
         Self::InvalidOption {
             option,
@@ -172,6 +174,7 @@ impl Error {
     }
 }
 
+/// Returns the message of `Error::Database`.
 fn failed(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Aborted => "the database failed",

@@ -6,8 +6,8 @@
 //! This crate decides names, options, back-off and the times of schedules in plain functions. An [`Engine`] only
 //! stores.
 //!
-//! The crate has no database driver (CX-01), and needs tokio only for background tasks, such as a worker. Such ids
-//! refer to the rules in `docs/contracts/coordination.md`.
+//! The crate has no database driver (CX-01), and needs tokio only for background tasks, such as a worker. Ids such as
+//! `CX-01` refer to the rules in `docs/contracts/coordination.md`.
 //!
 //! # Code map
 //!
@@ -197,10 +197,12 @@ pub mod internal {
 
     /// Like [`Store::inspect`](crate::Store::inspect), at a cost that does not grow with the streams (CI-22).
     pub async fn inspect_without_streams(store: &crate::Store) -> crate::Result<crate::Inspection> {
+        // `true` includes the job counts of the queues.
         store.0.outline(true).await
     }
 
-    /// Returns the queue for workers that start a process for each job, and isolate nothing (CJ-21).
+    /// Returns a handle whose workers do not run a job alone after a crash (CJ-21). This is for workers that start a
+    /// process for each job, where a crash cannot harm other jobs.
     pub fn without_isolation(mut queue: crate::Queue) -> crate::Queue {
         queue.isolates = false;
         queue

@@ -6,7 +6,7 @@ use esker_db_api::RESERVED;
 
 use crate::{Error, Result};
 
-/// The most bytes of a shared name.
+/// The most bytes of a `Name`.
 const LONGEST: usize = 200;
 
 /// The validated name of a channel, stream, queue, outbox, lock or schedule.
@@ -27,6 +27,7 @@ impl Name {
         Self::check(key, 2048, "a key must not be longer than 2048 bytes")
     }
 
+    /// Applies the rules of names, with a limit of `longest` bytes. `too_long` is the reason given beyond that limit.
     fn check(name: &str, longest: usize, too_long: &'static str) -> Result<()> {
         if name.starts_with(RESERVED) {
             return Err(Error::ReservedName {
@@ -61,17 +62,18 @@ impl Name {
         Self(format!("{RESERVED}{rest}").into())
     }
 
-    /// Returns the name of the stream that holds a queue's journal (CJ-15).
+    /// Returns the name of a queue's journal: the stream that records its jobs' changes of state (CJ-15).
     pub fn journal(queue: &Self) -> Self {
         Self::reserved(&format!("journal:{queue}"))
     }
 
-    /// The lock of the schedules' leader (CD-02).
+    /// The name of the lock that elects the one process that fires the schedules (CD-02).
     pub(crate) fn scheduler() -> Self {
         Self::reserved("scheduler")
     }
 
-    /// The lock of the replica that runs a consumer (CS-14). The escapes keep different pairs of names apart.
+    /// The name of the lock that lets only one process at a time run a stream's consumer (CS-14). The escapes keep
+    /// different pairs of names apart.
     pub(crate) fn consumer_lock(stream: &str, consumer: &str) -> Self {
         let consumer = consumer
             .replace('%', "%25")
@@ -113,6 +115,7 @@ impl LocalName {
     }
 }
 
+// Lets both kinds of name be printed and borrowed as strings.
 macro_rules! text {
     ($($name:ident)*) => {$(
         impl fmt::Display for $name {

@@ -6,6 +6,10 @@
 //! 2. `replay.rs`: the state of one run, and the order in which it gets its saved answers. It does not call the worker.
 //! 3. `calls.rs`: the methods of [`Attempt`](crate::Attempt) with which a handler runs steps, waits and spawns.
 //! 4. `retries.rs`: steps with their own attempts and saved errors, for all languages. `typed_run.rs` gives them to Rust.
+//!
+//! A *step* is a named value that is stored with a job, such as the result of some work, a timer or a signal. Each
+//! *run* of the job starts its handler from the top, and saved steps return their values at once: this is a *replay*. A
+//! value that the handler gets from a step is an *answer*.
 
 pub(crate) mod calls;
 pub(crate) mod engine;

@@ -1,4 +1,4 @@
-//! The commands that `esker-jobs` and `esker` share.
+//! The commands that both programs have: `esker-jobs`, and `esker`, which also contains the Nostr relay.
 
 pub mod completions;
 mod connect;
@@ -40,6 +40,7 @@ impl JobCommand {
     /// Runs the command. Its future is boxed, so that it is compiled here, and not again in each program.
     pub fn run(self, context: Context, matches: &ArgMatches) -> LocalBoxFuture<'_, anyhow::Result<Exit>> {
         Box::pin(async move {
+            // Check the arguments on a store in memory first, so that an invalid command creates no database.
             trial::run(matches).await?;
 
             match self {

@@ -81,7 +81,8 @@ fn hint(command: Option<&str>, word: &str, has_relay: bool) -> Option<&'static s
     })
 }
 
-/// Warns of a `--store` that was probably meant for Esker, but stands after `--exec`.
+/// Warns of a `--store` that was probably meant for Esker, but stands after `--exec`, which takes all later arguments.
+/// There is no warning if a second `--store` or `ESKER_STORE` names Esker's store.
 pub(crate) fn warn_of_swallowed_store(exec: &[OsString]) {
     let is_store = |word: &OsString| word.to_string_lossy().split('=').next() == Some("--store");
     let count = std::env::args_os().filter(is_store).count();

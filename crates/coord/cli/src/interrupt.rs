@@ -20,6 +20,7 @@ use crate::{
 /// The request of the user or the system to stop.
 #[derive(Clone)]
 pub struct Interrupt {
+    /// The first signal, once it has arrived.
     received: watch::Receiver<Option<Signal>>,
     ignores_ctrl_c: Arc<AtomicBool>,
 }
@@ -52,6 +53,8 @@ impl Interrupt {
             }
 
             next().await;
+
+            // `exit` runs no destructors, so the child processes are killed first.
             Program::kill_all::<()>(|| std::process::exit(Exit::Interrupted.code().into()));
         });
         Ok(interrupt)

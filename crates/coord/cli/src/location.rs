@@ -11,6 +11,7 @@ pub fn parse(text: &str) -> Result<Location, Usage> {
     match Location::of(text) {
         Ok(location) => {
             if let Location::Sqlite { options, .. } = &location {
+                // This only validates the options.
                 esker_db_sqlite::Options::default()
                     .set_from_url(options)
                     .map_err(Usage)?;
@@ -28,6 +29,8 @@ pub fn anchored(text: &str, folder: &Path) -> Option<String> {
         return None;
     };
     let path = path.is_relative().then(|| folder.join(&path))?;
+
+    // In a URL, `%` begins an escape and `?` begins the options, so both are escaped.
     let path = path.to_str()?.replace('%', "%25").replace('?', "%3F");
     let mark = if options.is_empty() { "" } else { "?" };
     Some(format!("sqlite:{path}{mark}{options}"))

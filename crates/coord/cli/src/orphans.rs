@@ -1,4 +1,7 @@
-//! A container's first process inherits the orphans of tasks, and must reap them (WORK-29).
+//! Reaps orphaned processes when a worker runs as a container's first process (WORK-29).
+//!
+//! A job's program may start processes that outlive it. PID 1 inherits those, and they stay zombies until it waits for
+//! them.
 
 use std::{io, time::Duration};
 
@@ -9,7 +12,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The least time between two scans of the process table.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reaps orphans from now on, if this process or its parent is PID 1. That parent may be Node, which cannot.
+/// Reaps orphans from now on, if this process or its parent is PID 1. That parent may be Node, which cannot reap them,
+/// so this process then becomes a subreaper and inherits them instead.
 pub(crate) fn start_reaping() -> io::Result<()> {
     let inherits_orphans = getpid().is_init()
         || (getppid().is_some_and(Pid::is_init) && set_child_subreaper(Some(getpid())).is_ok());

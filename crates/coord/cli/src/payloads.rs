@@ -104,6 +104,7 @@ fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool
             }
         };
 
+        // Send the batch. Stop if the receiver is gone, or if the input has ended or failed.
         if (!batch.is_empty() && batches.blocking_send(Ok(batch)).is_err()) || end.is_some() {
             if let Some(Err(error)) = end {
                 let _ = batches.blocking_send(Err(error));

@@ -1,4 +1,5 @@
-//! The start and the end of both programs.
+//! The start and the end of both programs: `esker-jobs`, and `esker`, which also has the Nostr relay. This module
+//! parses the command line, runs the command on a tokio runtime, and turns its result into an exit code.
 
 use std::{pin::Pin, process::ExitCode, sync::OnceLock};
 

@@ -5,7 +5,8 @@ use std::io::{self, Write};
 pub use esker_support::redact::url as redact_url;
 use esker_support::{redact, text::without_secret_keys};
 
-/// Standard error. Each write must be a whole message.
+/// A writer to standard error that removes secrets, and puts the running program's name into quoted commands. Each
+/// write must be a whole message, because a secret that is split between writes would not be recognised.
 pub struct Stderr;
 
 impl Write for Stderr {
@@ -19,7 +20,7 @@ impl Write for Stderr {
     }
 }
 
-/// A message without secret keys, the passwords in its URLs, and the queries of relays' URLs.
+/// Returns a message without Nostr secret keys, the passwords in its URLs, and the queries of relays' URLs.
 pub fn hide(message: &str) -> String {
     let words = message.split_inclusive(|letter: char| letter.is_whitespace() || letter == '"');
     // A URL without a query keeps its path, because the path of the relay's own URL is public.
@@ -35,6 +36,8 @@ pub fn hide(message: &str) -> String {
 
 /// A URL without its password. Other texts stay as they are.
 pub fn without_password(text: &str) -> String {
+    // Split after the scheme's colon, so that the next colon is the one before a password. A mistyped PostgreSQL URL
+    // may lack `://`, and a list of libpq keywords has no scheme at all.
     let scheme_end = text.find("://").or_else(|| text.find("postgres"));
     let Some((scheme, rest)) = scheme_end
         .map(|end| text.split_at(end + 1))
@@ -51,6 +54,7 @@ pub fn without_password(text: &str) -> String {
 
     // The form `password=…`, in a query or among libpq's keywords.
     if let Some(start) = rest.find("password=").map(|name| name + "password=".len()) {
+        // The password ends at the next `&`, or else before the punctuation that closes the text.
         let end = rest[start..].find('&').map(|end| start + end);
         let word_end = rest
             .trim_end_matches([' ', '\n', '"', '`', '\'', ':'])

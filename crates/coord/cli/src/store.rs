@@ -1,4 +1,7 @@
-//! Commands on queues, streams, locks and schedules: opening their store, and waiting out failures of its database.
+//! Opens the store for a command, and waits out failures of its database.
+//!
+//! The store is the SQLite file or PostgreSQL database with the queues, streams, locks and schedules. The program
+//! `esker` also uses the public functions for the store of its Nostr relay.
 
 mod waiting;
 
@@ -24,7 +27,8 @@ use crate::{
 /// The way in which a command uses the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Read a store that exists, also on a read-only file system. An empty answer from a mistyped path would mislead.
+    /// Read a store, also on a read-only file system. It must exist, because an empty result for a mistyped path would
+    /// mislead.
     Read,
     /// Read a store that exists, with a handle that can take locks and save positions. A backup is opened as a temporary copy.
     Inspect,
@@ -86,7 +90,7 @@ pub(crate) async fn open(context: &Context, access: Access, clock: Option<Clock>
     Ok(store)
 }
 
-/// The coordination store in an open file.
+/// Wraps an open SQLite file as a store. `read_budget` is the time limit for reads, and `None` selects a default.
 pub fn on_file(database: Database, clock: Option<Clock>, read_budget: Option<Duration>) -> Store {
     let usual = Settings::default();
     let read_budget = read_budget.unwrap_or(usual.read_budget);
@@ -116,6 +120,8 @@ pub fn open_file(
     let read_budget = options.set_from_url(url_options).map_err(Usage)?;
 
     let is_new = !path.exists();
+
+    // With `migrate=false` in the URL, outdated tables are an error instead of being upgraded.
     let opened = ensure_migrated(path, url_options, schemas).and_then(|()| match access {
         Access::Read => open_for_reading(path, options, schemas),
         Access::Inspect => open_sparing_backup(path, options, schemas),
@@ -195,7 +201,7 @@ pub(crate) async fn run_when_available(
 
     let exit = work(&store).await;
 
-    // Closing waits for the calls under way, which a silent server would let take most of a minute (CJ-39).
+    // Closing waits for the running queries, which can take most of a minute if PostgreSQL is unresponsive (CJ-39).
     if store.kind() != "postgres" {
         store.close().await;
     } else if tokio::time::timeout(CLOSE_TIMEOUT, store.close()).await.is_err() {

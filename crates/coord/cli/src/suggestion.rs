@@ -1,7 +1,8 @@
 //! Suggestions for mistyped names.
 
-/// Returns the valid name nearest to a mistyped one, unless more than a third of it differs. Of equally near names, one that
-/// completes the text wins: `allow` means `allowed`, not `all`.
+/// Returns the valid name with the smallest edit distance from a mistyped one. The distance may be at most one plus a
+/// third of the valid name's length. Of equally near names, one that completes the text wins: `allow` means `allowed`,
+/// not `all`.
 pub fn nearest(name: &str, valid: impl Iterator<Item = String>) -> Option<String> {
     valid
         .map(|candidate| (strsim::damerau_levenshtein(name, &candidate), candidate))

@@ -1,5 +1,7 @@
-//! Tries the arguments of a coordination command on a store in memory, so that a refused command creates no
-//! real one (RELAY-80).
+//! Validates a command's arguments by trying them on a store in memory (RELAY-80).
+//!
+//! Some commands, such as `queue enqueue`, create their database if it is missing. Without this trial, a command that
+//! the store then refuses would leave an empty database behind.
 
 use clap::{ArgMatches, FromArgMatches as _};
 use esker_coord::{CancellationToken, NewEvent, NewJob, Payload, Repeat, WorkOptions};
@@ -27,6 +29,8 @@ pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
                 concurrency: required("concurrency").parse().unwrap_or(1),
                 ..WorkOptions::default()
             };
+
+            // A worker that is already stopped validates its options, and returns at once.
             let stop = CancellationToken::new();
             stop.cancel();
             let queue = open().await?.inspected_queue(required("queue"))?;

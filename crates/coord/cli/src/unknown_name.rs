@@ -2,12 +2,13 @@
 
 use crate::{output::printable, suggestion::nearest};
 
-/// No queue, stream or other thing of the store has this name.
+/// The error for a name that the store does not have. `kind` is a noun such as "queue" or "stream".
 #[derive(Debug, thiserror::Error)]
 #[error("no {kind} `{}` in the store; {existing}", printable(.name))]
 pub(crate) struct UnknownName {
     kind: &'static str,
     name: String,
+    /// The end of the message: a similar name, or a list of the names that exist.
     existing: String,
 }
 

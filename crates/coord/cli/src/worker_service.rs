@@ -1,4 +1,6 @@
-//! What both worker commands do around their jobs: they open the store, and serve metrics and health probes (CI-13).
+//! What `esker worker` and `esker queue work` share: they open the store, and serve metrics and health probes (CI-13).
+//!
+//! `/healthz` succeeds while the process lives. `/readyz` succeeds only while the worker can take a job.
 
 use std::{
     future::pending,
@@ -37,6 +39,7 @@ const NOT_OPEN: &str = "waiting for the database\n";
 /// The state of a worker, as its probes see it.
 pub(crate) struct WorkerService {
     stop: CancellationToken,
+    /// Set once the database is available.
     opened: OnceLock<(Store, Metrics)>,
     is_working: AtomicBool,
 }
@@ -78,7 +81,8 @@ impl WorkerService {
             },
         ));
 
-        // By itself, the wait for the database ends only at a signal.
+        // The wait for the database ends only at Ctrl-C or SIGTERM, but `stop` has other causes too, such as SIGHUP.
+        // Once the store is open, `work` handles the stop, so this future then never resolves.
         let stopped_while_waiting = async {
             self.stop.cancelled().await;
             if self.opened.get().is_some() {
@@ -106,6 +110,7 @@ impl WorkerService {
             return Err("starting\n");
         }
 
+        // Any small read shows that the database answers, so the list of workers is discarded.
         match timeout(PROBE_TIMEOUT, engine(store).registered_workers()).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err("the database does not answer\n"),

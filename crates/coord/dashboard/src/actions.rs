@@ -1,4 +1,7 @@
-//! The handler for form submissions: all that an operator does.
+//! The handler for the dashboard's forms, with which an operator changes queues, jobs, streams and schedules.
+//!
+//! To *retry* a dead (permanently failed) job is what the API calls a *redrive*. A *question* is a confirmation page,
+//! whose URL has the parameter `ask`. A *signal* is a value for a job that waits at a named *step*.
 
 use axum::{
     body::Bytes,
@@ -48,12 +51,14 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
     let step = form.get("step").unwrap_or_default();
     let queue = || store.inspected_queue(name);
 
+    // This action first shows a question if the retry needs one, such as after a workflow has refunded a payment.
     if action == "retry_or_ask"
         && let Some(question) = retry::question_link(&queue()?, job).await?
     {
         return Ok(question);
     }
 
+    // Without a job's id, "retry" and "delete" apply to all dead jobs of the queue.
     match (action, job) {
         ("pause", None) => queue()?.pause().await?,
         ("resume", None) => queue()?.resume().await?,

@@ -3,6 +3,8 @@
 //!
 //! The request waits for the first few slices. If more follow, it redirects to a page that shows the progress.
 //! Only this process knows that progress.
+//!
+//! These buttons change all dead jobs of a queue. They do so in *slices*, each of which is one transaction.
 
 use std::{
     collections::VecDeque,
@@ -35,6 +37,7 @@ pub(crate) enum BulkState {
 
 #[derive(Clone, Default)]
 struct BulkProgress {
+    /// The number of slices that are committed.
     slices: usize,
     changed: u64,
     /// The counts, as a sentence.
@@ -51,6 +54,8 @@ pub(crate) async fn start(
 ) -> Result<BulkState, Problem> {
     let (sender, mut receiver) = watch::channel(BulkProgress::default());
     let work = run(verb, operation, sender);
+
+    // Without a tokio runtime nothing can be spawned, so the request does all the work.
     match Handle::try_current() {
         Ok(runtime) => drop(runtime.spawn(work)),
         Err(_) => work.await,
@@ -114,6 +119,7 @@ fn summary(verb: &str, operation: &BulkOperation) -> String {
 
 /// Keeps the progress of a long operation, and returns the id for its link.
 fn remember(progress: watch::Receiver<BulkProgress>) -> String {
+    // Each `RandomState` has random keys, so its hash of a constant is a random number.
     let id = format!("{:016x}", RandomState::new().hash_one(0));
     let mut operations = LONG_OPERATIONS.lock().unwrap_or_else(PoisonError::into_inner);
     operations.push_front((id.clone(), progress));

@@ -1,6 +1,7 @@
 //! Bar charts in SVG, and the charts of a queue's activity.
 //!
-//! Activity is a list of minutes, each given as the number of minutes before the current one.
+//! The argument `minutes` is a list of pairs: how many minutes ago, and the `Activity` of that minute. An `Activity`
+//! counts the runs that were done and that failed, and has the longest time that a job waited for a worker.
 
 use std::ops::Range;
 
@@ -9,8 +10,9 @@ use maud::{Markup, html};
 
 use crate::page::{duration, number};
 
-/// The minutes that a sparkline covers, and those of each of its bars.
+/// The minutes that a sparkline covers.
 pub(crate) const SPARKLINE_MINUTES: i64 = 60;
+/// The minutes that each bar of a sparkline covers.
 const SPARKLINE_BAR_MINUTES: i64 = 2;
 
 /// One bar of a chart.
@@ -73,7 +75,7 @@ fn round_up(most: u64) -> u64 {
     most.max(1).next_multiple_of(step)
 }
 
-/// Sums the activity of the minutes that are so long ago.
+/// Sums the activity of the minutes whose age is in the range `ago`.
 pub(crate) fn total(minutes: &[(i64, Activity)], ago: Range<i64>) -> Activity {
     let mut sum = Activity::default();
     for (_, activity) in minutes.iter().filter(|(minute, _)| ago.contains(minute)) {

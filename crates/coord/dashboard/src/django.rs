@@ -1,4 +1,7 @@
 //! Tells Django's tasks apart. They share queues, so only a job's payload names its task (WORK-22).
+//!
+//! Esker's Python package writes such a payload as `{"task":"PATH","args":[…],…}`. `SHORT` is the most bytes of a text
+//! in a table.
 
 use maud::{Markup, html};
 
@@ -22,7 +25,8 @@ pub(crate) fn task_link(payload: &[u8]) -> Markup {
     html! { div { a href={ "?" (query) } { (task) } } }
 }
 
-/// Splits a payload, as the Python package writes it, into the task's path and the other members.
+/// Splits the payload of a Django task into the task's path and the remaining JSON members, without parsing it. Returns
+/// `None` for any other payload, and for a path that is too long to show.
 fn split_call(payload: &[u8]) -> Option<(&str, &str)> {
     let members = payload.strip_prefix(br#"{"task":""#)?.strip_suffix(b"}")?;
     let (task, arguments) = std::str::from_utf8(members).ok()?.split_once("\",")?;

@@ -1,4 +1,10 @@
-//! The page of a job, and the questions before something is lost.
+//! The dashboard's page of a job, and the *questions*: pages that ask for confirmation before a job is changed for
+//! good.
+//!
+//! A *step* is a named value that a job has saved. A *replay warning* says that the code did not match the saved steps
+//! when the job resumed. A *dead* job has failed permanently, and a retry, which the API calls a *redrive*, makes it
+//! pending again. `button` takes a label, and then the action that its form posts. `SHORT` and `LONG` are limits in
+//! bytes.
 
 use axum::http::StatusCode;
 use esker_coord_api::{
@@ -96,6 +102,8 @@ fn fatal_error(error: &str, steps: &[StepHistory]) -> Markup {
 }
 
 /// The question before a job is cancelled or retried, or before all dead jobs are deleted or retried.
+///
+/// `job` is `None` for all dead jobs. In the query, `ask=retry` selects a retry, and `step` a retry from that step.
 pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Result<View, Problem> {
     let name = queue.name();
     let from = query.get("step");
@@ -132,6 +140,8 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
 
     let payload = html! { pre { (excerpt(found.payload.as_bytes(), 10 * SHORT)) } };
     let back = link(name, &[("job", &id)]);
+
+    // Offer to cancel the children too if any is live, or is dead and so may have live descendants.
     let has_children = queue
         .steps(id)
         .await?
@@ -165,6 +175,7 @@ pub(crate) fn job_button(details: &JobDetails) -> Markup {
     }
 }
 
+/// The job's state as a coloured label.
 fn badge(list: JobList) -> Markup {
     html! { span.badge.good[list == JobList::Done].bad[list == JobList::In(Phase::Dead)] { (list.as_str()) } }
 }
@@ -211,6 +222,7 @@ fn fields(details: &JobDetails) -> Markup {
     }
 }
 
+/// The table of the job's changes of state. A `#` marks the heading of a numeric column.
 fn history(changes: &[JobChange]) -> Markup {
     let rows = html! {
         @for change in changes {

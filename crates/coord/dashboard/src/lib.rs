@@ -50,12 +50,13 @@ pub mod internal {
         page::{Problem, SCRIPT, STYLE, View},
     };
 
-    /// The page that a URL's query names.
+    /// Renders the page that a URL's query names.
     pub async fn show(store: &esker_coord_api::Store, query: &str) -> Result<View, Problem> {
         crate::show(store, query).await
     }
 }
 
+/// Answers a GET request with a page, or with the refresh script for `?script`.
 async fn page(State(store): State<Store>, uri: Uri) -> Response {
     match uri.query().unwrap_or_default() {
         "script" => ([(CONTENT_TYPE, "text/javascript; charset=utf-8")], page::SCRIPT).into_response(),
@@ -77,11 +78,13 @@ async fn show(store: &Store, query: &str) -> Result<View, Problem> {
     }
 
     match (query.get("queue"), query.number("job")?) {
+        // `ask` names an action that the operator must confirm first.
         (Some(queue), job) if query.get("ask").is_some() => {
             job::ask(&store.inspected_queue(queue)?, job, &query).await
         }
         (Some(queue), Some(job)) => job::show(&store.inspected_queue(queue)?, job).await,
         (Some(queue), None) => queue::show(store, queue, &query).await,
+        // `false` skips counting all jobs. The overview makes its own, bounded counts.
         (None, _) => overview::show(store, &engine(store).outline(false).await?).await,
     }
 }

@@ -1,4 +1,6 @@
 //! The depth and the age of queues, and the lag of consumers, in the text format of Prometheus (CI-07, CI-23).
+//!
+//! A worker can also record the outcomes and durations of its own jobs here, through `JobMetrics`.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +34,8 @@ pub fn metrics<S: Clone + Send + Sync + 'static>(store: Store) -> Router<S> {
     Metrics::new(store).route()
 }
 
-/// The metrics of a store, and those of a worker that has no recorder. Clones share them.
+/// The metrics of a store, and the job metrics of a worker whose application has installed no recorder for the
+/// `metrics` crate. Clones share them.
 #[derive(Clone)]
 pub struct Metrics(Arc<MetricsState>);
 
@@ -40,14 +43,16 @@ struct MetricsState {
     store: Store,
     /// The last text of the store's metrics, and when it expires.
     store_cache: tokio::sync::Mutex<(String, Instant)>,
-    /// By queue.
+    /// The runs of jobs in this process, by queue.
     runs: Mutex<BTreeMap<String, QueueRuns>>,
 }
 
 /// The outcomes of a queue's jobs in this worker.
 #[derive(Default)]
 struct QueueRuns {
+    /// The number of runs with each result.
     results: BTreeMap<&'static str, u64>,
+    /// The times from a job's due time to the start of its handler.
     waits: Histogram,
     durations: Histogram,
 }
@@ -89,6 +94,7 @@ impl Metrics {
 }
 
 async fn page(State(Metrics(shared)): State<Metrics>) -> Result<impl IntoResponse, Problem> {
+    // The lock is held during the counting, so that concurrent requests share one count.
     let mut cached = shared.store_cache.lock().await;
     let began = Instant::now();
     if began >= cached.1 {
@@ -136,6 +142,7 @@ async fn store_metrics(store: &Store) -> esker_coord_api::Result<String> {
     let queues = inspect_without_streams(store).await?.queues;
     let controls = store.controls().await?;
     let names = queues.iter().map(|queue| Name::trusted(queue.name.as_str()));
+    // The waits of jobs that a worker has refused. They are scheduled for another try, so they do not count as ready.
     let waits = worker_waits(store, names.collect()).await?;
 
     let mut text = String::new();
@@ -172,6 +179,7 @@ async fn store_metrics(store: &Store) -> esker_coord_api::Result<String> {
     Ok(text)
 }
 
+/// Appends the lag and the failures of these consumers.
 fn append_consumers(consumers: &[ConsumerStatus], text: &mut String) {
     if consumers.is_empty() {
         return;

@@ -8,6 +8,7 @@ use esker_coord_api::{Store, internal::old_snapshot};
 use esker_support::prometheus::MetricFamily;
 use maud::{Markup, html};
 
+/// A warning that names the snapshot's holder and the remedy. It is empty if there is no old snapshot.
 pub(crate) async fn notice(store: &Store) -> Markup {
     let Ok(Some(snapshot)) = old_snapshot(store).await else {
         return html! {};
@@ -27,6 +28,7 @@ pub(crate) async fn notice(store: &Store) -> Markup {
     }
 }
 
+/// Appends the snapshot's age, counted in transactions, to the text of the metrics.
 pub(crate) async fn append_metric(store: &Store, text: &mut String) {
     if let Ok(Some(snapshot)) = old_snapshot(store).await {
         let help = "The age of a snapshot that has blocked vacuums for long.";

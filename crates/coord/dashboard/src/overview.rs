@@ -1,4 +1,7 @@
 //! The first page: queues, workers, schedules, streams and locks.
+//!
+//! A table heading that begins with `#` marks a column of numbers. A lock's *fence* is its fencing token, which
+//! increases with each new holder. A worker's *slots* are the number of jobs that it can run at once.
 
 use esker_coord_api::{
     Controls, Inspection, Store,
@@ -16,7 +19,8 @@ use crate::{
 /// The most locks on the page. An app may hold one for each of its users.
 const SHOWN_LOCKS: usize = 100;
 
-/// The first page. The streams and the numbers of jobs in `found` are not used.
+/// Renders the first page. It takes the queues' names, the schedules and the locks from `found`, and reads the
+/// streams and the numbers of jobs itself.
 pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
     let controls = store.controls().await?;
     let live = live_workers(store).await?;
@@ -52,6 +56,7 @@ fn workers(live: &[LiveWorker]) -> Markup {
     )
 }
 
+/// The table of schedules, with a warning if no process runs them. `controls` says which are paused.
 fn schedules(found: &Inspection, controls: &Controls) -> Markup {
     let rows = html! {
         @for schedule in &found.schedules {

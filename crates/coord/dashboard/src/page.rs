@@ -10,6 +10,7 @@ use esker_coord_api::{Error, Outbox};
 pub(crate) use esker_support::format::{duration, number};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
+/// Allows only inline styles and the dashboard's own script, requests and forms. Other sites cannot frame a page.
 const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; img-src data:; \
     form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
@@ -50,7 +51,7 @@ impl Query {
     }
 }
 
-/// A request that cannot be served, and the reason for its sender.
+/// A request that cannot be served: the HTTP status, and the message to show.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Problem(pub StatusCode, pub String);
@@ -94,7 +95,7 @@ impl IntoResponse for Problem {
 pub struct View {
     /// Its heading.
     pub title: String,
-    /// The rest.
+    /// The content below the heading.
     pub body: Markup,
 }
 
@@ -106,7 +107,8 @@ impl View {
         }
     }
 
-    /// A page that keeps itself up to date.
+    /// A page that keeps itself up to date. The script reloads the element `data-refresh`, and shows `data-stale` if
+    /// that fails.
     pub(crate) fn refreshing(title: impl Into<String>, body: &Markup) -> Self {
         Self::new(
             title,
@@ -151,6 +153,7 @@ fn page(title: &str, body: &Markup) -> Response {
 
 /// The relative link to a queue's page, with more fields.
 pub(crate) fn link(queue: &str, more: &[(&str, &dyn Display)]) -> String {
+    // The 1 says that the query begins after the `?`.
     let mut query = form_urlencoded::Serializer::for_suffix("?".to_owned(), 1);
     query.append_pair("queue", queue);
     query
@@ -158,7 +161,7 @@ pub(crate) fn link(queue: &str, more: &[(&str, &dyn Display)]) -> String {
         .finish()
 }
 
-/// A button that does an action, and then shows the same page.
+/// A button that posts an action, and then shows the same page. `name` is the queue or schedule that it acts on.
 pub(crate) fn button(label: &str, action: &str, name: &str, job: Option<i64>) -> Markup {
     action_form(
         name,
@@ -178,7 +181,8 @@ pub(crate) fn action_form(name: &str, job: Option<i64>, fields: &Markup) -> Mark
     }
 }
 
-/// A page that asks before an action that cannot be undone.
+/// A page that asks before an action that cannot be undone. `what` explains the action, and `back` is the link that
+/// leaves without it.
 pub(crate) fn question(title: &str, what: &Markup, buttons: &Markup, back: &str) -> View {
     View::new(
         title,
@@ -218,6 +222,7 @@ pub(crate) fn queue_name(queue: &str) -> String {
     Outbox::of_queue_name(queue).map_or_else(|| queue.to_owned(), |outbox| format!("{outbox} (outbox)"))
 }
 
+/// Formats unix seconds in UTC. `i64::MAX` is shown as "never", without a zone.
 pub(crate) fn time(seconds: i64) -> String {
     let zone = if seconds == i64::MAX { "" } else { " UTC" };
     esker_support::format::time(seconds) + zone

@@ -1,4 +1,7 @@
 //! The page of a queue, and the results of a search.
+//!
+//! A queue's jobs are shown in *lists*, one for each state. A *scan* has the ids at the start of a list. It is *cut*
+//! if the list goes on beyond `MAX_SCANNED` jobs, which bounds the cost of a page.
 
 use axum::http::StatusCode;
 use esker_coord_api::{
@@ -49,6 +52,7 @@ pub(crate) fn pause_button(queue: &str, settings: QueueSettings) -> Markup {
 /// A page of a queue's jobs in one state, by default the first that has any.
 pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<View, Problem> {
     let queue = store.inspected_queue(name)?;
+    // Only the names are needed, so `false` skips counting the jobs.
     let queues = engine(store).outline(false).await?.queues;
     if queues.iter().all(|queue| queue.name != name) {
         return Err(Problem(
@@ -60,10 +64,12 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
     let scans = scan_all(&queue).await?;
     let settings = queue.settings().await?;
     let held_back = queue_reasons(&queue).await?;
+    // The ready jobs are the first list.
     let (_, ready) = &scans[0];
     let (shown, scan) = choose_list(&scans, query.get("state"))?;
     let is_dead = *shown == JobList::In(Phase::Dead);
 
+    // One page of jobs. An id beyond `PER_PAGE` shows that a next page exists.
     let ids = ids_after(&queue, *shown, scan, query.number("after")?.unwrap_or(0)).await?;
     let mut rows = Vec::new();
     for id in ids.iter().take(PER_PAGE) {
@@ -76,6 +82,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
 
     let (engine, stored_name) = engine_of(&queue);
     let workers = live_workers(store).await?;
+    // A job that a worker has refused, and that waits for one that can run it.
     let wait = worker_waits(store, vec![stored_name.clone()]).await?.remove(name);
 
     let is_day = query.get("span") == Some("day");
@@ -191,7 +198,8 @@ fn jobs_table(rows: &[Markup], none: &str) -> Markup {
     )
 }
 
-/// The row of a job, unless it is gone by now. `held_back` has the reasons why its queue holds back ready jobs.
+/// The row of a job, which is empty if the job is gone. `held_back` has the reasons why its queue holds back ready
+/// jobs. `names_queue` adds the job's queue and state, for search results.
 async fn row(queue: &Queue, id: i64, held_back: &[Reason], names_queue: bool) -> Result<Markup, Problem> {
     let (engine, name) = engine_of(queue);
     let Some(details) = engine.job_details(name, id).await? else {

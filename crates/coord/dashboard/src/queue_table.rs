@@ -39,6 +39,7 @@ const DONE_LEGEND: &str = "The column Done counts the done jobs that a queue kee
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Concern {
     NoWorker,
+    /// A worker could not run some jobs, which wait for another worker.
     Refused,
     Failing,
     DeadJobs,
@@ -76,6 +77,7 @@ pub(crate) fn lacks_worker(
     !settings.paused && ready.jobs > 0 && is_unserved(queue, workers)
 }
 
+/// Renders a row for each queue in `found`. `controls` has the queues' settings.
 pub(crate) async fn queue_table(
     store: &Store,
     found: &Inspection,
@@ -92,6 +94,7 @@ pub(crate) async fn queue_table(
     let mut activity = engine(store).recent_activity(names, SPARKLINE_MINUTES).await?;
 
     let mut rows = Vec::new();
+    // `counts` is flat: for each queue in turn, one count for each list of jobs (ready, scheduled and so on).
     for (queue, counts) in found.queues.iter().zip(counts.chunks(JobList::ALL.len())) {
         let summary = QueueSummary {
             name: &queue.name,
@@ -104,7 +107,8 @@ pub(crate) async fn queue_table(
         rows.push((concerns.first().copied(), summary.row(&concerns)));
     }
 
-    // No count takes part in the order, so that the rows stay in place while the page refreshes.
+    // Queues are sorted by their most urgent concern, and those without one come last. No count takes part in the
+    // order, so that the rows stay in place while the page refreshes.
     rows.sort_by_key(|(worst, _)| (worst.is_none(), *worst));
     let rows = html! { @for (_, row) in &rows { (row) } };
     let discards_done_jobs = |name| controls.of_queue(name).keep_done_s.is_none();
@@ -116,11 +120,14 @@ pub(crate) async fn queue_table(
     })
 }
 
+/// The data for one queue's row.
 struct QueueSummary<'a> {
     name: &'a str,
     settings: QueueSettings,
+    /// The size of each list. A count that `is_cut` stopped at a limit, and may be too low.
     counts: Vec<(JobList, JobCount)>,
     has_refused_jobs: bool,
+    /// The counts of runs in recent minutes, each with its age in minutes.
     activity: Vec<(i64, Activity)>,
 }
 
@@ -130,9 +137,11 @@ impl QueueSummary<'_> {
         found.expect("each list was counted").1
     }
 
+    /// The concerns that apply, the most urgent first.
     fn concerns(&self, workers: &[LiveWorker]) -> Vec<Concern> {
         let ready = self.jobs(Phase::Ready);
         let has_no_worker = lacks_worker(self.name, self.settings, ready, workers);
+        // A missing worker or a pause explains a long wait, and has its own badge.
         let is_behind = ready.oldest_ready_s >= Some(LONG_WAIT_S) && !has_no_worker && !self.settings.paused;
 
         let Activity { done, failed, .. } = total(&self.activity, 0..FAILING_MINUTES);

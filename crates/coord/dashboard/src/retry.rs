@@ -1,4 +1,7 @@
-//! The questions before a retry that may do harm (CI-16).
+//! The confirmation pages, called *questions*, before a retry of dead jobs that may do harm (CI-16).
+//!
+//! A workflow saves the result of each step, and a retry repeats only the step that has failed. That is risky if
+//! other steps ran after the failure, such as a refund. A `RetryWarning` describes those steps.
 
 use esker_coord_api::{
     Job, Queue,
@@ -26,6 +29,7 @@ pub(crate) async fn question_link(queue: &Queue, job: Option<i64>) -> Result<Opt
     Ok(needs_question.then(|| link(queue.name(), &[("ask", &"retry")])))
 }
 
+/// Shows a warning with advice, or nothing if there is no warning.
 pub(crate) fn notice(warning: Option<&RetryWarning>) -> Markup {
     html! {
         @if let Some(warning) = warning {

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 
 use crate::page::{Problem, Query};
 
+/// Renders the form with the current settings. It posts the action `configure`, whose fields `read` parses.
 pub(crate) fn form(queue: &str, settings: QueueSettings) -> Markup {
     let count = |label: &str, name: &str, value: Option<i64>| {
         html! { label { span { (label) } input type="number" min="1" name=(name) value=[value] placeholder="no limit"; } }
@@ -38,6 +39,7 @@ pub(crate) fn form(queue: &str, settings: QueueSettings) -> Markup {
 
 /// The change that the form asks for. An empty field removes its limit.
 pub(crate) fn read(form: &Query) -> Result<SettingsChange, Problem> {
+    // Gives `None` for an empty field, and an error for a missing or invalid one.
     let field = |name: &str, parse: fn(&str) -> Option<i64>, expected: &str| {
         let text = form
             .get(name)
@@ -64,6 +66,7 @@ pub(crate) fn read(form: &Query) -> Result<SettingsChange, Problem> {
         .keep_done_for(time("keep_done")?)
         .keep_dead_for(time("keep_dead")?)
         .keep_journal_for(time("keep_journal")?);
+    // A rate without a period is per second.
     let period = time("period")?.unwrap_or(1);
     Ok(count("rate")?.map_or(change.no_rate(), |jobs| change.rate(jobs, period)))
 }

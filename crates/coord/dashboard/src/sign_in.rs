@@ -24,6 +24,7 @@ pub struct SignIn {
 impl SignIn {
     /// Draws a new key.
     pub fn new() -> io::Result<Self> {
+        // The first 4 bytes name the cookie, and the other 24 are the key.
         let mut random = [0; 28];
         getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self {
@@ -42,6 +43,7 @@ impl SignIn {
         pages.route_layer(from_fn_with_state(self.clone(), check))
     }
 
+    /// Compares in constant time, so that the timing does not reveal the key.
     fn accepts(&self, key: &str) -> bool {
         self.key.as_bytes().ct_eq(key.as_bytes()).into()
     }
@@ -53,6 +55,8 @@ impl fmt::Debug for SignIn {
     }
 }
 
+/// The middleware. A request with the key in its query gets the cookie, and a redirect that removes the key from the
+/// URL. A request with the cookie passes, and any other is refused.
 async fn check(State(sign_in): State<SignIn>, request: Request, next: Next) -> Response {
     let query = Query::new(request.uri().query().unwrap_or_default().as_bytes());
     if query.get("key").is_some_and(|key| sign_in.accepts(key)) {

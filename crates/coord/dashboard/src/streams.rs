@@ -1,4 +1,7 @@
 //! Streams and their consumers. Each list has pages, because an app may have a stream for each user (CI-22).
+//!
+//! An *offset* is an event's position in its stream. A consumer saves the offset of the last event that it has
+//! processed. An operator can *skip* an event on which a consumer keeps failing.
 
 use axum::http::StatusCode;
 use esker_coord_api::{
@@ -40,6 +43,7 @@ pub(crate) async fn list(store: &Store, first: &str) -> Result<View, Problem> {
     Ok(View::new("Streams", stream_table(store, first).await?))
 }
 
+/// The table of up to `PAGE` streams from the name `first` on, with the controls for further pages.
 pub(crate) async fn stream_table(store: &Store, first: &str) -> Result<Markup, Problem> {
     let streams = engine(store)
         .inspect_streams(without_nul(first), PAGE_AND_NEXT)
@@ -83,6 +87,7 @@ fn stream_rows(stream: &StreamInspection) -> Markup {
     }
 }
 
+/// A note on the events that were trimmed (deleted) before the consumer read them, if there are any.
 fn trimmed(missed: i64) -> Markup {
     html! { @if missed > 0 { span.alarm { " (" (missed) " trimmed)" } } }
 }
@@ -133,6 +138,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
 async fn failure_notices(store: &Store, consumers: &[ConsumerStatus]) -> Result<Markup, Problem> {
     let mut notices = Vec::new();
     for failure in consumers.iter().filter_map(|consumer| consumer.failure.as_ref()) {
+        // A failure covers a batch of events. The event at fault is known only if the batch has just one.
         let event = if failure.first_offset == failure.last_offset {
             read_event(
                 store,
@@ -175,6 +181,7 @@ fn failure_notice(failure: &ConsumerFailure, event: Option<&StreamEvent>) -> Mar
     }
 }
 
+/// The page that shows an event, and asks whether the consumer should skip it.
 async fn ask_to_skip(store: &Store, stream: &Name, consumer: &str, offset: i64) -> Result<View, Problem> {
     let event = read_event(store, stream, offset).await?.ok_or_else(|| {
         Problem(
@@ -212,6 +219,7 @@ pub(crate) async fn skip(store: &Store, stream: &str, form: &Query) -> Result<St
     Ok(link(&[("stream", stream)]))
 }
 
+/// The event at exactly this offset, if the stream still has it.
 async fn read_event(store: &Store, stream: &Name, offset: i64) -> Result<Option<StreamEvent>, Problem> {
     let from = ReadFrom::After(offset.saturating_sub(1));
     let mut events = engine(store).read(stream.clone(), from, 1).await?;
@@ -225,13 +233,14 @@ fn event_text(event: &StreamEvent, max_bytes: usize) -> Markup {
     }
 }
 
+/// A relative link with these fields as its query.
 fn link(fields: &[(&str, &str)]) -> String {
     form_urlencoded::Serializer::for_suffix("?".to_owned(), 1)
         .extend_pairs(fields)
         .finish()
 }
 
-/// PostgreSQL refuses text with NUL, which no stream has in its name.
+/// Replaces NUL, which PostgreSQL refuses in text, with the next character. No stream has NUL in its name.
 fn without_nul(name: &str) -> String {
     name.replace('\0', "\u{1}")
 }

@@ -1,4 +1,9 @@
 //! The steps of a job in the order in which they began, with its children and with what an operator can do.
+//!
+//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. It can also be a wait:
+//! for a time, for a *signal* (a value sent from outside), or for its *children* (jobs that it has spawned). A step
+//! is *open* until it has a value. A `StepHistory` has a step's failed attempts, and its `outcome` unless all
+//! attempts have failed. A *redrive* is an operator's retry of a dead job.
 
 use esker_coord_api::{
     ChangedTo, Child, Name, Queue, Step,
@@ -23,6 +28,7 @@ const READ_CHILDREN: usize = 10_000;
 /// The most children of a step that are shown.
 const SHOWN_CHILDREN: usize = 20;
 
+/// Renders the newest steps of a job.
 pub(crate) async fn timeline(
     queue: &Queue,
     details: &JobDetails,
@@ -108,6 +114,7 @@ fn attempt_error(failure: &AttemptFailure) -> Markup {
     }
 }
 
+/// The link that retries a job from this step. Only a dead job has it.
 fn retry_link(details: &JobDetails, history: &StepHistory) -> Markup {
     let job = &details.job;
     let question = link(
@@ -123,16 +130,20 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
     let now = details.facts.now;
     let is_dead = job.died_at.is_some();
     let is_open = step.value.is_none();
+    // A step is unreadable if the job has died because it could not decode the step's value.
     let has_failed = step.is_unreadable || step.children.is_some_and(|(ended, _)| ended.dead > 0);
 
     // The job has gone on without an answer, as it does after losing a race: it is done, or waits for something else.
     let has_moved_on = details.facts.done_at.is_some() || job.run_at > now && !is_dead;
     let is_abandoned = is_open && !details.sleeps_on(&step.name) && has_moved_on;
     let is_waiting = is_open && !is_abandoned;
+    // A deadline of `i64::MAX` means that the wait has no limit.
     let shown_deadline = step
         .deadline
         .filter(|at| is_waiting && step.children.is_none() && *at < i64::MAX);
 
+    // The operator can send a signal to a step that still waits for one, or to correct an unreadable value. A step
+    // with a `timer` waits only for its deadline.
     let is_in_time = step.deadline.is_none_or(|deadline| deadline > now);
     let waits_for_signal = is_waiting && is_in_time && step.children.is_none() && step.timer.is_none();
     let takes_signal = step.is_unreadable || waits_for_signal;

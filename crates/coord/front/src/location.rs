@@ -56,11 +56,13 @@ impl Location {
         match parsed {
             Parsed::Sqlite(path, options) => Self::Sqlite { path, options },
             Parsed::Postgres(url) => Self::Postgres(url),
+            // `Parsed` is non-exhaustive. Its only other variant is `Memory`.
             _ => Self::Memory,
         }
     }
 }
 
+/// The error for a URL that cannot be used.
 pub(crate) fn invalid(reason: impl Into<String>) -> Error {
     Error::InvalidOption {
         option: "url",

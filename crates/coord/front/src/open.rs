@@ -106,6 +106,7 @@ fn missing_feature(engine: &str) -> Error {
     ))
 }
 
+/// Opens a SQLite file on a thread of its own. `settings` were parsed from `url_options`, the URL's query.
 #[cfg(feature = "sqlite")]
 async fn sqlite(
     path: std::path::PathBuf,

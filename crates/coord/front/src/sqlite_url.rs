@@ -8,6 +8,7 @@ use crate::location::invalid;
 /// Parses the text after `?`.
 pub(crate) fn settings(options: &str) -> Result<Settings> {
     let mut settings = Settings::default();
+    // The time limit for reads belongs to the store and not to the database handle, so it is returned separately.
     let read_budget = settings.database.set_from_url(options).map_err(invalid)?;
     settings.read_budget = read_budget.unwrap_or(settings.read_budget);
     Ok(settings)

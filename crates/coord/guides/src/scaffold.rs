@@ -1,4 +1,7 @@
 //! The code around a guide's fragments: the first program of `docs/jobs/rust.md`, with a manual clock.
+//!
+//! A *fragment* is a Rust block of a guide that is not a whole program. `build.rs` joins a page's fragments into one
+//! function, which calls `set_up` first, `run_jobs` after each fragment, and `check_remaining_jobs` last.
 
 use std::path::Path;
 
@@ -37,7 +40,7 @@ pub(crate) fn set_up() -> esker_coord::Result<(Store, Worker, Clock)> {
     Ok((store, worker, clock))
 }
 
-/// Runs the ready jobs, and those that are ready two days later.
+/// Runs the ready jobs, and those that are ready two days later, so that delayed jobs run too.
 pub(crate) async fn run_jobs<S: Send + Sync + 'static>(worker: &Worker<S>, clock: &Clock) -> Outcome {
     worker.run_ready().await?;
     clock.advance(2 * 86_400);

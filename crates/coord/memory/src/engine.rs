@@ -1,4 +1,13 @@
-//! The engine on the shared state. Each operation is done during its call.
+//! `MemoryEngine`, and its implementation of the public `Engine` trait. The internal traits are implemented in the
+//! `engine.rs` of each folder.
+//!
+//! An operation runs under the store's mutex during its call, and returns a finished future. Only `write_holding` can
+//! wait, for an open transaction.
+//!
+//! A *wake* is a hint to the listeners of a channel that they should read again. `channels::queue` wakes the workers
+//! that wait for jobs, and `channels::taken` makes workers check whether they have lost a claimed job. A *claim* is a
+//! worker's exclusive, temporary hold on a job. A *journal* is a stream that records every state change of a queue's
+//! jobs. A *fence* is a fencing token: a number that increases whenever a free or expired lock is acquired.
 
 use std::{any::Any, future::ready, ops::RangeInclusive, sync::Arc};
 
@@ -25,7 +34,9 @@ use crate::{
 /// A handle on a store in memory. The store lives until its last handle is dropped.
 pub struct MemoryEngine {
     shared: Arc<Shared>,
+    /// Identifies this handle among those of the store.
     number: u64,
+    /// The listeners of this handle.
     hub: WakeHub,
 }
 
@@ -46,6 +57,7 @@ impl MemoryEngine {
         Self { shared, number, hub }
     }
 
+    /// Reads the state, with the current time in unix seconds.
     pub(crate) fn view<T: Send + 'static>(
         &self,
         view: impl FnOnce(&State, i64) -> T,
@@ -53,7 +65,8 @@ impl MemoryEngine {
         self.write(|state, now, _| view(state, now))
     }
 
-    /// Runs an operation, then wakes the listeners that it names.
+    /// Runs `work` atomically with the state and the current time, then wakes the channels that it has added to its
+    /// third argument.
     pub(crate) fn write<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut State, i64, &mut Vec<Channel>) -> T,
@@ -62,6 +75,7 @@ impl MemoryEngine {
         let answer = if self.shared.is_attached(self.number) {
             let mut wakes = Vec::new();
             let mut state = self.shared.state();
+            // `noted` gets the wakes that `change` adds itself, for journals and for jobs with a new start.
             let (now, mut noted) = (self.shared.clock.now(), Vec::new());
             let value = state.change(now, &mut noted, |state| work(state, now, &mut wakes));
             drop(state);
@@ -101,8 +115,10 @@ impl MemoryEngine {
         Box::pin(async move { done.await.unwrap_or(Err(Error::Closed)) })
     }
 
-    /// Changes the job of a valid claim. `work` returns whether the queue's waiting workers may have to look earlier
-    /// than they planned.
+    /// Changes the job of a claim, and returns whether the claim was valid.
+    ///
+    /// `work` returns whether the job may become claimable sooner than waiting workers expect. They are woken then,
+    /// and also if other jobs may wait for this one because of a concurrency limit.
     pub(crate) fn with_claim(
         &self,
         queue: &Name,
@@ -293,6 +309,7 @@ impl Engine for MemoryEngine {
 
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         let resources = steps::resources(&call);
+        // No channel is named, because `State::change` wakes the queues of the jobs that the step affects.
         let reply = self.write_holding(resources, None, move |state, now| {
             state.jobs.step(&call, now).ok_or_else(|| call.unknown())
         });
@@ -418,7 +435,7 @@ impl Engine for MemoryEngine {
     }
 
     fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
-        // Another store in memory has no handle.
+        // There is no database transaction to continue. Other in-memory components pass `()`, and get a new one.
         held.is::<()>()
             .then(|| Box::new(MemoryTransaction::new(self.shared.clone(), self.number)) as _)
     }

@@ -1,4 +1,7 @@
 //! Locks and their fences. The last fence of each name is never forgotten.
+//!
+//! A *fence* is a fencing token: a number that increases whenever a free or expired lock is acquired. Waiters take
+//! turns in a *line*, which `line.rs` manages.
 
 mod line;
 
@@ -15,7 +18,7 @@ struct LockRow {
     /// The last fence of this name.
     fence: i64,
     holder: Option<Holder>,
-    /// The waiters, in the order of their tickets.
+    /// The waiters, in the order of their arrival.
     line: Vec<line::Waiter>,
 }
 
@@ -26,11 +29,13 @@ pub(crate) struct Holder {
     pub(crate) fence: i64,
     /// The first second in which another owner can take the lock.
     pub(crate) expires_at: i64,
+    /// The seconds for which the lock was last taken or renewed.
     ttl: i64,
 }
 
 impl Locks {
-    /// Takes the lock if it is free or has expired, whoever waits for it.
+    /// Takes the lock if it is free or has expired, ignoring the line. An owner that already holds it gets its
+    /// current fence, and no extension.
     pub(crate) fn take(&mut self, name: &Name, owner: LocalName, ttl: i64, now: i64) -> LockAttempt {
         let row = self.0.entry(name.clone()).or_default();
         if let Some(holder) = row.holder.as_mut().filter(|holder| holder.expires_at > now) {
@@ -62,6 +67,7 @@ impl Locks {
         LockAttempt::Held { fence, until }
     }
 
+    /// Lets the lock expire in `ttl` seconds. Returns `false` if it is no longer held under this fence.
     pub(crate) fn renew(&mut self, name: &Name, fence: i64, ttl: i64, now: i64) -> bool {
         let Some(row) = self.0.get_mut(name) else {
             return false;
@@ -76,6 +82,7 @@ impl Locks {
         }
     }
 
+    /// Frees the lock if it is held under this fence, and adds the channels of its waiters to `wakes`.
     pub(crate) fn release(&mut self, name: &Name, fence: i64, now: i64, wakes: &mut Vec<Channel>) -> bool {
         let held = self.is_held(name, fence, now);
         if held && let Some(row) = self.0.get_mut(name) {

@@ -8,6 +8,14 @@
 //! - Live and dead jobs are in `rows`. A done job is deleted, or moves to `done` if its queue keeps it.
 //! - At most one live job of a queue has a given unique key (CJ-12).
 //! - While an open transaction holds a row, no claim and no sweep takes it.
+//!
+//! A *claim* is a worker's exclusive, temporary hold on a job. A job is *live* while it is pending or claimed. A
+//! *redrive* makes a dead job pending again. A *step* is a named part of a job whose result is saved, so that later
+//! attempts skip it. A *journal* is a stream that records every state change of a queue's jobs.
+//!
+//! A *unique key* deduplicates jobs. Jobs with the same *serial key* run in order, and jobs of the same *tenant*
+//! share a concurrency limit. Such a job needs one of the limited *slots* of its key or tenant to start. Times are
+//! unix seconds.
 
 mod claims;
 mod engine;
@@ -28,13 +36,14 @@ use esker_coord_api::{
 use self::journal::JournaledState;
 use crate::workflows::steps::Steps;
 
+/// The jobs of all queues, with their steps and the queues' settings.
 #[derive(Clone, Default)]
 pub(crate) struct Jobs {
     last_id: i64,
     rows: BTreeMap<i64, Row>,
     /// The done jobs that their queues keep, each with the time of its end.
     done: BTreeMap<i64, (Row, i64)>,
-    /// By queue and minute.
+    /// The counts of runs that workers have reported, by queue and minute.
     activity: BTreeMap<(Name, i64), Activity>,
     /// All queues that have or had jobs.
     queues: BTreeSet<Name>,
@@ -42,13 +51,14 @@ pub(crate) struct Jobs {
     journals: BTreeSet<Name>,
     /// The jobs that were cancelled since the journals were written.
     pub(crate) cancelled: Vec<i64>,
-    /// The cancelled jobs that others have replaced, if they are in a journal. One that was enqueued in the same
-    /// commit has no entry there yet.
+    /// The journaled jobs that a new job with the same unique key has replaced. A job that was enqueued and replaced
+    /// in one commit is known to the journal only from this list.
     replaced: Vec<(i64, JournaledState)>,
     /// The deadlines of the claims whose jobs were cancelled, by job and token.
     cancelled_claims: BTreeMap<(i64, i64), i64>,
     /// The settings of each queue, with the state of its rate and its turns.
     pub(crate) gates: BTreeMap<Name, Gate>,
+    /// The apps that have declared each queue's settings.
     pub(crate) owners: BTreeMap<Name, SettingOwners>,
     pub(crate) steps: Steps,
     pub(crate) idempotency_keys: idempotency::IdempotencyKeys,
@@ -60,9 +70,10 @@ pub(crate) struct Jobs {
 #[derive(Clone)]
 pub(crate) struct Row {
     pub(crate) job: Job,
-    /// The token of the current claim.
+    /// The token of the current claim, which tells it from earlier claims of the same job.
     token: i64,
-    /// `true` while a transaction is open that has acknowledged the job or met its unique key. Nobody else gets it.
+    /// `true` while an open transaction has acknowledged the job, used its unique key or saved one of its steps. No
+    /// claim takes the job meanwhile.
     is_held: bool,
     /// The unique key while the job has it, and whether it keeps the key while it runs.
     unique: Option<(String, bool)>,
@@ -70,9 +81,12 @@ pub(crate) struct Row {
     former_unique: Option<(String, bool)>,
     /// The serial key and its limit.
     serial: Option<(String, i64)>,
+    /// The options that `Job` lacks, such as the tenant.
     extras: JobExtras,
+    /// `true` if the queue kept a journal when the job was enqueued.
     in_journal: bool,
-    /// In a fair queue, the number of the claim that has given the job its turn (CQ-14), or 0.
+    /// In a fair queue, keys and tenants take turns: once a job has a slot, the next claim moves it behind the ready
+    /// jobs (CQ-14). This is the number of that claim, or 0 if the job has not been moved.
     fair_round: i64,
     /// The steps that the job sleeps on, one in each line. It is `None` until the job has snoozed or saved a step,
     /// and from then on the job counts as begun (CJ-12).
@@ -105,7 +119,8 @@ impl Jobs {
         self.rows.insert(row.job.id, row);
     }
 
-    /// Stores a job unless its unique key is taken (CJ-12). Returns the id of the job that remains.
+    /// Stores a job, unless it repeats an idempotency key or yields to the holder of its unique key (CJ-12). Returns
+    /// the id of the job that remains.
     pub(crate) fn enqueue(&mut self, queue: &Name, job: FullJob, now: i64) -> i64 {
         if let Some(first) = self.idempotency_keys.first_job(queue, &job, now) {
             return first;
@@ -132,6 +147,7 @@ impl Jobs {
             return Placement::New(None);
         };
 
+        // Only a job that has not begun can be replaced or postponed.
         let waits = other.job.state == JobState::Pending && other.sleeps_on.is_none();
         match job.keys.on_repeat {
             Repeat::Replace if waits => Placement::New(Some(other.job.id)),
@@ -212,7 +228,7 @@ impl Jobs {
             .and_modify(|row| make_dead(&mut row.job, error, now));
     }
 
-    /// Ends a valid claim as if it had not been made.
+    /// Ends a valid claim and gives the attempt back, as if the claim had not been made.
     fn release(&mut self, id: i64) {
         let Some(row) = self.rows.get(&id) else { return };
         let is_first = row.job.attempts == 1 && row.sleeps_on.is_none() && !self.steps.has_begun(id);
@@ -229,7 +245,8 @@ impl Jobs {
         }
     }
 
-    /// Ends a valid claim until a time, or until a step has an answer.
+    /// Ends a valid claim without using an attempt. The job sleeps until `until`, or until one of the steps in `step`
+    /// has a value. `step` has one name in each line, and may be empty.
     pub(crate) fn snooze(&mut self, id: i64, until: i64, step: String) {
         if let Some(row) = self.rows.get_mut(&id) {
             row.end_claim(true);
@@ -264,7 +281,7 @@ impl Jobs {
         }
     }
 
-    /// Gives a job its attempts back after a step, if it has them for each (CP-11).
+    /// Resets the job's attempts after it has saved a step, if its attempts count per step (CP-11).
     pub(crate) fn note_progress(&mut self, id: i64) {
         if let Some(row) = self.rows.get_mut(&id).filter(|row| row.extras.attempts_per_step) {
             row.job.attempts = row.job.attempts.min(1);
@@ -304,6 +321,7 @@ impl Jobs {
 
     /// A page of the jobs that are not dead.
     pub(crate) fn live(&self, queue: &Name, page: JobPage, now: i64) -> Vec<Job> {
+        // A page that names no phase lists all live jobs.
         let is_asked = |phase| page.phase.map_or(phase != Phase::Dead, |asked| asked == phase);
         let jobs = self
             .all()
@@ -313,6 +331,7 @@ impl Jobs {
             .collect()
     }
 
+    /// Finishes the job of a claim, and returns whether the claim was valid.
     pub(crate) fn ack(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
         let is_valid = self.held(queue, claim, now).is_some();
         if is_valid {
@@ -344,7 +363,7 @@ impl Jobs {
         }
     }
 
-    /// Ends a job that was acknowledged.
+    /// Ends a job that was acknowledged. It moves to `done` if its queue keeps done jobs.
     pub(crate) fn finish(&mut self, id: i64, now: i64) {
         let row = self.rows.remove(&id);
         if let Some(row) = &row {
@@ -376,6 +395,7 @@ impl Jobs {
         Some(state)
     }
 
+    /// Returns `true` if the job was cancelled while it had this claim.
     pub(crate) fn was_cancelled(&self, claim: &Claim) -> bool {
         self.cancelled_claims.contains_key(&(claim.id, claim.token))
     }
@@ -398,7 +418,8 @@ impl Jobs {
         }
     }
 
-    /// Sweeps the wanted jobs (CQ-06), and returns how many it has marked as dead.
+    /// Marks the `wanted` jobs as dead that have expired or used all attempts, and deletes the `wanted` dead jobs
+    /// past their retention (CQ-06). Returns how many it has marked.
     pub(crate) fn sweep(&mut self, queue: &Name, now: i64, wanted: impl Fn(i64) -> bool) -> u64 {
         let moved = self.move_to_dead(queue, now, true, usize::MAX, &wanted).len() as u64;
         self.rows.retain(|id, Row { job, .. }| {
@@ -414,6 +435,7 @@ impl Jobs {
         self.rows.get(&id).is_some_and(is_limited)
     }
 
+    /// A page of the dead jobs.
     pub(crate) fn dead(&self, queue: &Name, page: DeadPage) -> Vec<Job> {
         let dead = self
             .all()
@@ -474,7 +496,8 @@ impl Jobs {
         redriven.len() as u64
     }
 
-    /// A redriven job with steps treats its unique key as a running job does (CI-02).
+    /// Marks a redriven job with a unique key as begun if it has steps. Like a running job, it then gives up the key
+    /// unless it keeps the key while it runs (CI-02).
     fn mark_begun(&mut self, id: i64) {
         let has_begun = self.steps.has_begun(id);
         if let Some(row) = self
@@ -488,6 +511,7 @@ impl Jobs {
         }
     }
 
+    /// Deletes the queue's dead jobs, and returns their number.
     pub(crate) fn purge(&mut self, queue: &Name) -> u64 {
         let before = self.rows.len();
         self.rows
@@ -523,7 +547,7 @@ impl Jobs {
         self.rows.values_mut().filter(move |row| row.job.queue == *queue)
     }
 
-    /// The job of a claim, if the claim is valid (CQ-03).
+    /// The job of a claim, if the claim is valid (CQ-03). This is unrelated to `Row::is_held`.
     pub(crate) fn held(&mut self, queue: &Name, claim: &Claim, now: i64) -> Option<&mut Job> {
         let row = self.rows.get_mut(&claim.id)?;
         let is_valid = row.job.queue == *queue
@@ -534,7 +558,10 @@ impl Jobs {
         is_valid.then_some(&mut row.job)
     }
 
-    /// Moves jobs to dead that have a reason for it, at most `limit` for each reason, and returns them without their payloads.
+    /// Marks the `wanted` jobs as dead that have expired or used all attempts, at most `limit` for each of the two
+    /// reasons. Returns them without their payloads.
+    ///
+    /// A claim calls this with `sweep` unset. Only a sweep also takes expired jobs away from their workers.
     fn move_to_dead(
         &mut self,
         queue: &Name,
@@ -624,7 +651,7 @@ impl Row {
         }
     }
 
-    /// Makes the job pending. It gives up a slot of its tenant.
+    /// Makes the job pending, and gives up its tenant's slot. `has_begun` marks the job as begun, in `sleeps_on`.
     fn end_claim(&mut self, has_begun: bool) {
         make_pending(&mut self.job);
         self.crash = None;

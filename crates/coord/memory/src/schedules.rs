@@ -1,4 +1,6 @@
 //! Schedules, and the next boundary of each.
+//!
+//! A *boundary* is a time at which a schedule is due. To *fire* a boundary is to enqueue its job.
 
 mod engine;
 
@@ -18,6 +20,7 @@ pub(crate) struct Schedules(BTreeMap<Name, Scheduled>);
 #[derive(Clone)]
 pub(crate) struct Scheduled {
     pub(crate) schedule: CheckedSchedule,
+    /// Further options of the schedule and its jobs, and the apps that have declared it.
     pub(crate) extras: JobExtras,
     /// The first boundary that has not fired.
     pub(crate) next: i64,
@@ -49,6 +52,7 @@ impl Schedules {
         let Some(known) = self.0.get_mut(name) else {
             return false;
         };
+        // A resumed schedule skips the boundaries that passed while it was paused.
         if known.is_paused && !paused {
             known.next = known.schedule.spec.catch_up(known.next, now).next;
         }
@@ -56,6 +60,7 @@ impl Schedules {
         true
     }
 
+    /// Moves back each boundary that is impossibly far ahead because the clock was set back (CX-14).
     pub(crate) fn rewind(&mut self, now: i64) {
         for Scheduled { schedule, next, .. } in self.0.values_mut() {
             *next = rewind_schedule(&schedule.spec, *next, now).unwrap_or(*next);
@@ -66,14 +71,15 @@ impl Schedules {
         self.0.remove(name).is_some()
     }
 
-    /// [`ScheduleEngine::retract_schedule`](esker_coord_api::internal::ScheduleEngine::retract_schedule).
+    /// Removes an app from those that have declared a schedule. If it was the last, removes the schedule and returns
+    /// `true`.
     pub(crate) fn retract(&mut self, name: &Name, app: &str) -> bool {
         let apps = self.0.get_mut(name).map(|known| &mut known.extras.declared_by);
         apps.is_some_and(|apps| apps.remove(app) && apps.is_empty()) && self.remove(name)
     }
 
     /// Enqueues a job for each boundary that fires, and returns the queue of each job. The schedules that have waited
-    /// longest come first, and those that do not fit fire later.
+    /// longest come first. Those beyond the budget of one call fire in a later call.
     pub(crate) fn fire(&mut self, jobs: &mut Jobs, now: i64) -> Vec<Name> {
         let mut due: Vec<&mut Scheduled> = self
             .0

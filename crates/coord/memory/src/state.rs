@@ -1,4 +1,7 @@
 //! The contents of a store, and the handles that share it.
+//!
+//! A *handle* is one `MemoryEngine`, which stands in for one process. A *wake* is a hint to the listeners of a
+//! channel that they should read again. A *journal* is a stream that records every state change of a queue's jobs.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +27,8 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Does some work, and adds the changes of jobs to the journals of their queues (CJ-15).
+    /// Runs `work`, and then applies its consequences: updates the workflow steps, and adds the changes of jobs to
+    /// their journals (CJ-15). Adds the channels that must be woken to `wakes`.
     pub(crate) fn change<T>(
         &mut self,
         now: i64,
@@ -61,7 +65,9 @@ pub(crate) struct Shared {
 /// The listeners of each handle.
 #[derive(Default)]
 struct Hubs {
+    /// The number of the newest handle.
     last: u64,
+    /// The open handles, by number.
     open: BTreeMap<u64, WakeHub>,
 }
 

@@ -1,4 +1,7 @@
 //! Streams and the saved offsets of their consumers.
+//!
+//! An *offset* is an event's position in its stream, counted from 1. A consumer saves the offset of the last event
+//! that it has processed.
 
 mod engine;
 
@@ -17,8 +20,11 @@ pub(crate) struct Stream {
     /// The offset of the newest event ever published.
     pub(crate) last: i64,
     pub(crate) events: BTreeMap<i64, StreamEvent>,
+    /// The saved offset of each consumer.
     pub(crate) consumers: BTreeMap<LocalName, i64>,
+    /// The latest failure of each consumer's handler.
     failures: BTreeMap<LocalName, StoredFailure>,
+    /// A deleted stream keeps its entry, so that its offsets are never reused.
     was_deleted: bool,
 }
 
@@ -65,6 +71,8 @@ impl Streams {
         events.filter(move |event| event.offset > after)
     }
 
+    /// Saves a consumer's offset if it has none, or if its saved offset is in `from`. Returns the offset that is
+    /// saved afterwards. An offset beyond the newest event is refused.
     pub(crate) fn save_offset(
         &mut self,
         name: &Name,
@@ -94,6 +102,7 @@ impl Streams {
         self.0.get(name).map_or(0, |stream| stream.last)
     }
 
+    /// Deletes the events up to and including the offset `horizon`, and returns their number.
     pub(crate) fn trim_to(&mut self, name: &Name, horizon: i64) -> u64 {
         let Some(stream) = self.0.get_mut(name) else {
             return 0;

@@ -2,6 +2,10 @@
 //!
 //! Frequent operations go through a [`Batcher`], which runs concurrent calls of one kind as one statement
 //! (group commit). The others run by themselves. Most of the logic is in SQL functions, to save round trips.
+//!
+//! A *wake* is a hint to the listeners of a channel that they should read again. A *claim* is a worker's exclusive,
+//! temporary hold on a job. A *fence* is a fencing token: a number that increases whenever a free or expired lock is
+//! acquired.
 
 use std::{any::Any, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -33,10 +37,14 @@ pub struct PostgresEngine {
     pub(crate) database: Database,
     publishes: Batcher<Publish>,
     pub(crate) enqueues: Batcher<Enqueue>,
+    /// Calls that acknowledge a worker's finished jobs and claim new ones.
     pub(crate) exchanges: Batcher<ExchangeCall>,
+    /// Detects an old snapshot that blocks the vacuum, so that claims can skip the rows of finished jobs.
     pub(crate) snapshots: Arc<SnapshotWatch>,
     acks: Batcher<Ack>,
+    /// Calls that save the result of a workflow step.
     saves: Batcher<SaveStep>,
+    /// Calls that read the saved steps of a job.
     pub(crate) loads: Batcher<LoadSteps>,
 }
 
@@ -219,6 +227,7 @@ impl Engine for PostgresEngine {
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let now = self.database.now();
+            // A call that saves a result can share a commit. Any other call runs by itself.
             let reply = match SaveStep::of(now, &call) {
                 Some(save) => share(&self.saves, save),
                 None => {
@@ -269,6 +278,7 @@ impl Engine for PostgresEngine {
     }
 
     fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
+        // Counts the jobs, and lists all streams.
         self.run(move |database| async move { inspect::inspect(&database, true, i64::MAX).await })
     }
 
@@ -281,6 +291,7 @@ impl Engine for PostgresEngine {
     }
 
     fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
+        // Only a transaction of this engine's own database handle can be continued.
         let held = held.downcast::<HeldTransaction>().ok();
         let held = held.filter(|held| held.is_of(&self.database))?;
         Some(Box::new(PostgresTransaction::on(*held)))
@@ -294,6 +305,7 @@ impl Engine for PostgresEngine {
     }
 
     fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {
+        // Only tests set a clock. Otherwise `time.at` is the server's time, so the relative wait is used.
         match &self.database.options().clock {
             Some(clock) => clock.sleep_until(time.at),
             None => Box::pin(sleep(time.wait)),

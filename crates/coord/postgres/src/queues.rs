@@ -3,6 +3,15 @@
 //! [`Enqueue`] and [`Ack`] use group commit: the database handle collects concurrent calls, and runs them as
 //! one statement. A call that an open transaction blocks moves to a separate queue, its lane, so that it does
 //! not delay the others. Claims are in `exchange.rs`.
+//!
+//! A *claim* is a worker's exclusive, temporary hold on a job. A job is *live* while it is pending or claimed.
+//! `channels::queue` wakes the workers that wait for jobs, and `channels::taken` makes workers check whether they
+//! have lost a claimed job. `note_dead_rows` counts obsolete row versions for the vacuum, and has nothing to do with
+//! dead jobs.
+//!
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time. `with_claim` passes the time, queue, job id,
+//! token and worker as `$1` to `$5`.
 
 pub(crate) mod bookmarks;
 mod engine;
@@ -35,6 +44,7 @@ pub(crate) struct Enqueue {
 impl Call for Enqueue {
     type Answer = Vec<Enqueued>;
 
+    /// One batch commits while the next is written.
     const IN_FLIGHT: usize = 2;
 
     fn weight(&self) -> usize {
@@ -44,6 +54,7 @@ impl Call for Enqueue {
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<Enqueued>>, DatabaseError> {
         let jobs = Self::jobs(database, calls);
+        // Only a call with a key can have to wait for a transaction. Such waits must not use up the pool.
         let rows = if calls.iter().any(|call| call.lane().is_some()) {
             database.write_waiting(NewJobs::SQL, &jobs.parameters()).await?
         } else {
@@ -52,7 +63,8 @@ impl Call for Enqueue {
         Ok(Self::answers(database, calls, one(&rows)?, &rows[0]))
     }
 
-    /// If a transaction holds a unique key or an idempotency key, the calls with such keys go to their lanes.
+    /// Runs the calls without waiting. If a transaction holds a unique key or an idempotency key, the calls with such
+    /// keys get `None`, which sends them to their lanes.
     async fn run_unless_held(
         database: &Database,
         calls: &[&Self],
@@ -72,6 +84,7 @@ impl Call for Enqueue {
             NewJobs::UNLESS_HELD
         };
         let rows = database.write(statement, &jobs.parameters()).await?;
+        // The ids are null if a key is held. Nothing was stored then.
         if let Some(ids) = one::<Option<Vec<i64>>>(&rows)? {
             return Ok(Self::answers(database, calls, ids, &rows[0])
                 .into_iter()
@@ -117,6 +130,7 @@ impl Enqueue {
 
     /// Wakes the queues, and gives each call its ids. The statement's row says which of them are repeats.
     fn answers(database: &Database, calls: &[&Self], ids: Vec<i64>, row: &Row) -> Vec<Vec<Enqueued>> {
+        // A repeat is a job that was answered with an existing job's id. The flags are null if there is none.
         let repeats: Option<Vec<bool>> = row.get(1);
         let repeats = repeats.into_iter().flatten().chain(std::iter::repeat(false));
         let mut ids = ids
@@ -243,9 +257,11 @@ impl<'a> Claims<'a> {
     }
 }
 
+/// Returns whether the job is pending again, or null if the claim is not valid.
 const END: &str = "SELECT {schema}.end_claim($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
-/// Ends a claim that has not expired. The queue's listeners are woken if the job is pending again.
+/// Ends a claim, and returns whether it was valid. `crash` is stored with the job if the attempt has crashed. The
+/// queue's listeners are woken if the job is pending again.
 pub(crate) async fn end(
     database: &Database,
     queue: &Name,
@@ -316,6 +332,7 @@ pub(crate) async fn add_options(
     Ok(())
 }
 
+/// Returns whether the new deadline is earlier than the old one, or null if the claim is not valid.
 const HEARTBEAT: &str = "SELECT {schema}.heartbeat($1, $2, $3, $4, $5, $6)";
 
 /// Sets the deadline of a claim that has not expired.
@@ -338,6 +355,7 @@ pub(crate) async fn heartbeat(
     Ok(true)
 }
 
+/// Returns whether the job was claimed, or null if there is no such live job.
 const CANCEL: &str = "SELECT {schema}.cancel($1, $2)";
 
 /// Deletes a pending or claimed job.
@@ -367,6 +385,7 @@ pub(crate) async fn was_cancelled(database: &Database, claim: &Claim) -> Result<
     Ok(!rows.is_empty())
 }
 
+/// A *journal* is a stream that records every state change of a queue's jobs.
 const KEEP_JOURNAL: &str = "SELECT {schema}.keep_journal($1, $2)";
 
 /// Turns the queue's journal on or off for new jobs.

@@ -1,4 +1,7 @@
-//! A row that the server sends as one value.
+//! Decodes PostgreSQL's binary format of a `record`: a row that the server sends as one value.
+//!
+//! The claim of a single job returns a record, because the server is slow to expand it into columns. `Columns` lets
+//! the same code read a job from a record and from an ordinary row.
 
 use std::error::Error;
 
@@ -47,6 +50,7 @@ impl<'r> Record<'r> {
     }
 }
 
+/// Takes a big-endian 32-bit integer from the front of `rest`.
 fn number(rest: &mut &[u8]) -> Option<i32> {
     rest.split_off(..4)?.try_into().ok().map(i32::from_be_bytes)
 }

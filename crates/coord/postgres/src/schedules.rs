@@ -1,4 +1,11 @@
 //! Schedules: the leader enqueues the due jobs and advances the schedules in one transaction (CD-*).
+//!
+//! A *boundary* is a time at which a schedule is due. To *fire* a boundary is to enqueue its job. The *leader* is the
+//! process that holds the schedules' lock, which it proves with the lock's fencing token (`fence`). A schedule is
+//! *unknown* if this host cannot parse its specification or options. It is skipped and reported.
+//!
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time.
 
 mod engine;
 
@@ -83,7 +90,8 @@ pub(crate) async fn remove(database: &Database, name: &Name) -> Result<bool, Err
 const OPTIONS: &str = "SELECT options FROM {schema}.schedules WHERE name = $1 FOR UPDATE";
 const SET_OPTIONS: &str = "UPDATE {schema}.schedules SET options = $2 WHERE name = $1";
 
-/// [`ScheduleEngine::retract_schedule`](esker_coord_api::internal::ScheduleEngine::retract_schedule).
+/// Removes an app from those that have declared a schedule. If it was the last, removes the schedule and returns
+/// `true`.
 pub(crate) async fn retract(database: &Database, name: &Name, app: &str) -> Result<bool, Error> {
     let name = name.as_str();
     let mut transaction = database.begin_short().await?;
@@ -142,7 +150,8 @@ pub(crate) async fn pause(database: &Database, name: &Name, paused: bool) -> Res
 const LEADS: &str = "SELECT c.now_s FROM {schema}.locks l, (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
     WHERE l.name = $2 AND l.fence = $3 AND l.owner IS NOT NULL AND l.expires_at > c.now_s FOR SHARE OF l";
 
-/// The schedules that have been due longest, as many as one transaction may fire, without the unknown ones.
+/// Locks the schedules that have been due longest at the time `$1`, without the unknown ones in `$4`. The result ends
+/// after `$2` schedules, or with the one whose payload brings the total to `$3` bytes.
 const DUE: &str = "SELECT s.name, s.spec, s.next_at, s.queue, s.priority, s.expires_s, s.max_attempts, \
     s.visibility_timeout_s, s.backoff_base_s, s.dead_letter_retention_s, s.payload, s.keys, s.options FROM {schema}.schedules s \
     WHERE s.next_at <= $1 AND NOT s.paused AND s.name IN (SELECT d.name FROM (SELECT name, octet_length(payload) AS bytes, \
@@ -195,6 +204,7 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
         }
     };
 
+    // Decide which boundaries fire. Schedules beyond the budget stay due for the next call.
     let mut budget = Budget::new(MAX_FIRED);
     let mut due = due.into_iter();
     let mut parts = Vec::new();

@@ -1,4 +1,8 @@
-//! The coordination tables.
+//! The SQL scripts that create and upgrade the tables and functions of queues, streams, locks and schedules.
+//!
+//! A new store runs `tables`: the first tables, and then those upgrades whose changes `tables.sql` lacks. An existing
+//! store runs `upgrades` from its version on, where the first entry leads from version 1 to 2. Both then run
+//! `functions`. The `indexes` are built later, while the store is in use.
 
 use esker_db_postgres::{DeferredIndex, Schema};
 
@@ -111,7 +115,9 @@ pub const SCHEMA: Schema = Schema {
     unrecorded: Some(UNRECORDED),
 };
 
-/// Finds the tables of builds that kept no versions per component. The function came last, so no older tables are found.
+/// Returns whether the schema `$1` has tables of version 1 from a build that did not record each component's version.
+/// It looks for the column `jobs.lane` and the function `exact_clock`. That function was the last addition to version
+/// 1, so tables of still older builds do not match.
 const UNRECORDED: &str = "SELECT count(*) = 2 FROM pg_namespace n, LATERAL (\
     SELECT 1 FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid \
         WHERE c.relnamespace = n.oid AND c.relname = 'jobs' AND a.attname = 'lane' \

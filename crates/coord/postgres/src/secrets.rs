@@ -6,9 +6,11 @@ use tokio_postgres::types::Type;
 
 use crate::Error;
 
+/// The update changes nothing. Unlike `DO NOTHING`, it makes the statement return the existing row.
 const GET_OR_INSERT: &str = "INSERT INTO {schema}.secrets AS s (name, secret) VALUES ($1, $2) \
     ON CONFLICT (name) DO UPDATE SET secret = s.secret RETURNING s.secret";
 
+/// Returns the secret with this name. If there is none, stores `new` and returns that.
 pub(crate) async fn get_or_insert(database: &Database, name: &Name, new: &[u8]) -> Result<Vec<u8>, Error> {
     let rows = database
         .write(

@@ -4,6 +4,10 @@
 //!
 //! The server may scan all names of queues or streams while it believes that they are few. Its next `ANALYZE`
 //! corrects that.
+//!
+//! A function returns `None` in that other case. In the statements, `{schema}` stands for the store's schema.
+//! `database.now()` is the time of a test's clock, or `None`, for which the SQL function `clock` reads the server's
+//! time.
 
 use esker_coord_api::{
     Claim, Claimed, LocalName, Name, NewEvent, Start,
@@ -19,6 +23,9 @@ use crate::{
 };
 
 /// The statement that stores a [plain](is_plain) job in a queue that exists. Its numbers may be given as text.
+///
+/// A queue can have several rows in `queues`, hence the `LIMIT 1`. The SQL function `changed` returns the job's id,
+/// and records the job in its queue's journal if it has one.
 macro_rules! insert_job {
     ($payload:literal, $returning:literal) => {
         concat!(
@@ -35,8 +42,8 @@ macro_rules! insert_job {
 
 const ENQUEUE: &str = insert_job!("$8", "{schema}.changed(j)");
 
-/// Like [`ENQUEUE`], in a joined transaction. `$10` says whether its commit wakes the workers. The result is
-/// a JSON array of the job's id and the transaction's.
+/// Like [`ENQUEUE`], in a transaction that the application has opened with its own driver. `$10` says whether its
+/// commit wakes the workers. The result is a JSON array of the job's id and the transaction's.
 pub(crate) const ENQUEUE_JOINED: &str = insert_job!(
     "decode($8, 'hex')",
     "concat('[', {schema}.changed(j), ',', pg_current_xact_id(), ']', CASE WHEN $10::boolean THEN {schema}.wake_own('queue:' || $2) END)"
@@ -103,7 +110,11 @@ pub(crate) async fn ack(database: &Database, queue: &Name, claim: &Claim) -> Res
     one(&with_claim(database, ACK, queue, claim, &[]).await?)
 }
 
-/// `streams/stream_locks.sql` explains the locks.
+/// Increments the stream's counter, and inserts the event at that offset. It does nothing if the stream was last
+/// written on another timeline of the server, as after a fail-over, or if a transaction may hold the stream.
+///
+/// A transaction holds a stream by its advisory lock. If it has too many streams, it raises one shared *flag*
+/// instead. `streams/stream_locks.sql` explains both locks.
 const PUBLISH: &str = "WITH counted AS (UPDATE {schema}.streams SET last_offset = last_offset + 1 WHERE name = $2 \
         AND (timeline <> (SELECT {schema}.timeline())) IS NOT TRUE \
         AND (SELECT pg_try_advisory_xact_lock_shared(hashtextextended('{schema}' || chr(10) || $2, 0)) \

@@ -3,6 +3,10 @@
 //! An append locks its stream's counter until the commit, so offsets grow in commit order (CS-04). A batch
 //! skips the streams that an open transaction holds. Their calls then wait in a separate queue for each
 //! stream, its lane. `stream_locks.sql` explains the locks.
+//!
+//! An *offset* is an event's position in its stream. In the statements, `{schema}` stands for the store's schema.
+//! `database.now()` is the time of a test's clock, or `None`, for which the SQL function `clock` reads the server's
+//! time.
 
 mod consumers;
 mod engine;
@@ -43,6 +47,7 @@ pub(crate) struct Publish {
 impl Call for Publish {
     type Answer = Vec<i64>;
 
+    /// One batch commits while the next is written.
     const IN_FLIGHT: usize = 2;
 
     fn weight(&self) -> usize {
@@ -85,6 +90,7 @@ impl Call for Publish {
     }
 }
 
+/// Builds the append for a batch of calls. Their events have the age 0, because no transaction has kept them back.
 fn append<'a>(database: &Database, calls: &[&'a Publish], mode: AppendMode) -> Append<'a> {
     let events = calls
         .iter()
@@ -92,7 +98,7 @@ fn append<'a>(database: &Database, calls: &[&'a Publish], mode: AppendMode) -> A
     Append::new(database.now(), mode, events)
 }
 
-/// Wakes the streams that were appended to, and gives each call its offsets.
+/// Wakes the streams that were appended to, and gives each call its offsets, or `None` if its stream was skipped.
 fn answers(database: &Database, calls: &[&Publish], offsets: Vec<Option<i64>>) -> Vec<Option<Vec<i64>>> {
     let mut offsets = offsets.into_iter();
     let answers: Vec<Option<Vec<i64>>> = calls
@@ -137,9 +143,9 @@ impl LateEvent {
 pub(crate) enum AppendMode {
     /// Their events are not appended.
     Skip,
-    /// The append waits.
+    /// The append waits. This is for a caller that commits at once.
     Wait,
-    /// The append waits, and others then wait for this transaction.
+    /// The append waits, and then holds the streams itself. This is for a transaction that stays open.
     Hold,
 }
 
@@ -149,12 +155,13 @@ pub(crate) struct Append<'a> {
     mode: &'static str,
     /// The streams are sorted, so that concurrent appends lock them in the same order and cannot deadlock.
     names: Vec<&'a str>,
+    /// The number of new events in each stream.
     counts: Vec<i64>,
     /// The number of each event's stream, counted from 1.
     numbers: Vec<i32>,
     /// The position of each event among the new events of its stream, counted from 1.
     ranks: Vec<i64>,
-    /// The microseconds since each event was published.
+    /// The microseconds since each event was published. The server dates the event back by that much.
     ages: Vec<i64>,
     keys: Vec<Option<String>>,
     payloads: Vec<&'a [u8]>,
@@ -169,6 +176,7 @@ impl<'a> Append<'a> {
         mode: AppendMode,
         events: impl Iterator<Item = (&'a Name, &'a NewEvent, i64)> + Clone,
     ) -> Self {
+        // For each stream: its number in sorted order, and the count of its events so far.
         let mut counts: BTreeMap<&Name, (i32, i64)> =
             events.clone().map(|(stream, _, _)| (stream, (0, 0))).collect();
         for ((number, _), next) in counts.values_mut().zip(1..) {
@@ -242,6 +250,7 @@ impl<'a> Append<'a> {
 
     /// The offset of each event, in their order; `None` if it was not appended.
     pub(crate) fn offsets(&self, rows: &[Row]) -> Result<Vec<Option<i64>>, DatabaseError> {
+        // For each stream, the offset before its first new event, or null if the stream was skipped.
         let bases: Vec<Option<i64>> = one(rows)?;
         let base = |number: i32| bases[usize::try_from(number - 1).expect("numbers begin at 1")];
         Ok(self
@@ -254,6 +263,7 @@ impl<'a> Append<'a> {
 }
 
 /// Reads a page of one job's changes from its queue's journal.
+/// A *journal* is a stream that records every state change of a queue's jobs.
 const JOB_CHANGES: &str = "SELECT e.event_offset, e.created_at, e.key, e.payload FROM {schema}.stream_events e \
     WHERE e.job_id = $2 AND e.event_offset > $3 AND e.stream = $1 ORDER BY e.event_offset LIMIT 256";
 
@@ -277,6 +287,7 @@ pub(crate) struct StreamRead {
     stream: Name,
     name: String,
     after: i64,
+    /// The key of the consumer after whose saved offset the read begins, in place of `after`.
     consumer: Option<String>,
     limit: i64,
 }

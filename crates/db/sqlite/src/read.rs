@@ -1,4 +1,6 @@
 //! A caller's read as the readers' queue holds it: the closure, its result, and the channel back to the caller.
+//!
+//! A reader thread takes the read from the queue, calls `run` inside a read transaction, and then calls `answer`.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -16,7 +18,9 @@ pub(crate) trait Read: Send {
     fn is_wanted(&self) -> bool;
     /// The time that the read may take.
     fn budget(&self) -> Duration;
-    /// Runs the closure, once, and keeps its result. Returns whether the closure returned an error.
+    /// Runs the closure, once, and keeps its result. Returns `true` if the closure returned an error, which the reader
+    /// replaces with `Error::OverBudget` if the deadline has passed. A panic is kept as an error too, but returns
+    /// `false`.
     fn run(&mut self, snapshot: &mut Snapshot<'_>) -> bool;
     /// Replaces the result by this error.
     fn fail(&mut self, error: Error);

@@ -14,7 +14,7 @@ use tracing::subscriber::{NoSubscriber, with_default};
 
 use crate::{Database, Error, Options, Schema, pairing, system};
 
-/// The latest copy. A command that opens a backup twice then needs the disk space only once.
+/// The most recent temporary copy, while it is in use. A command that opens a backup twice shares this copy.
 static LATEST_COPY: Mutex<Weak<TemporaryCopy>> = Mutex::new(Weak::new());
 
 /// Returns `true` for a SQLite file that is not in WAL mode: a backup, or the result of `VACUUM INTO`. The first open for
@@ -29,6 +29,7 @@ pub fn open_for_reading(path: &Path, mut options: Options, schemas: &[Schema]) -
     match Database::open(path, options.clone(), schemas) {
         Err(outdated @ (Error::NoTables(_) | Error::OldTables { .. })) => {
             open_sparing_backup(path, options, schemas).map_err(|error| match error {
+                // The caller only asked to read, so the outdated tables are the more useful error.
                 Error::NotWritable(_) => outdated,
                 error => error,
             })
@@ -57,6 +58,7 @@ pub fn open_sparing_backup(path: &Path, mut options: Options, schemas: &[Schema]
     let database = with_default(NoSubscriber::new(), || {
         Database::open(&copy.file(), options, schemas)
     })?;
+    // The handle keeps the copy alive until it closes.
     database.handle.set_copy(Some(copy));
     Ok(database)
 }

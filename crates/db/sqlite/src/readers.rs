@@ -1,5 +1,8 @@
 //! The readers: connections for reading, and the threads that use them. Each read runs in a read transaction
 //! and under a time budget.
+//!
+//! A read is a caller's closure. It usually waits in the queue `Shared::reads` for a reader thread, but can also run on
+//! the caller's own thread. Either thread borrows a connection from the pool for that one read.
 
 use std::{
     mem::take,
@@ -33,6 +36,7 @@ const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct Readers {
     idle: Mutex<Vec<Reader>>,
+    /// Signalled when a reader is added to `idle`.
     returned: Condvar,
     /// The number of threads that wait for `returned`. It changes only while `idle` is locked.
     waiting: AtomicUsize,
@@ -41,7 +45,9 @@ pub(crate) struct Readers {
 /// A connection for reads. One thread uses it at a time.
 pub(crate) struct Reader {
     conn: Connection,
+    /// Shared with SQLite's progress handler, which interrupts a statement once the deadline has passed.
     deadline: Arc<Deadline>,
+    /// When this reader last checked that the store's files were not replaced or removed.
     file_checked: Option<Instant>,
 }
 
@@ -55,6 +61,7 @@ impl Readers {
         }
     }
 
+    /// Blocks until at least `count` readers are idle, and returns the locked pool.
     fn wait_for_idle(&self, count: usize) -> MutexGuard<'_, Vec<Reader>> {
         let idle = self.lock();
         self.waiting.fetch_add(1, Relaxed);
@@ -93,8 +100,10 @@ impl Readers {
         drop(all);
     }
 
+    /// Runs a read, returns the reader to the pool, and sends the result to the caller.
     fn run(&self, mut reader: Reader, shared: &Shared, mut read: Box<dyn Read>) {
-        // The closure's own panic is caught in `Read::run`. These catch one in the drop of a caller's value.
+        // `Read::run` catches a panic of the closure. The two guards below catch a panic in the `Drop` of a caller's
+        // value.
         let done = catch_unwind(AssertUnwindSafe(|| reader.run(shared, &mut *read)));
         self.add(reader);
         let answered = catch_unwind(AssertUnwindSafe(|| read.answer()));
@@ -135,6 +144,7 @@ impl Reader {
         }
     }
 
+    /// Runs the closure in a read transaction. An error from this function replaces the closure's result.
     fn read(&mut self, shared: &Shared, read: &mut dyn Read) -> Result<(), Error> {
         let started = Instant::now();
         let budget = read.budget();
@@ -157,6 +167,7 @@ impl Reader {
         Ok(())
     }
 
+    /// Fails if the handle has stopped. At most once per `FILE_CHECK_INTERVAL`, it also checks the files on disk.
     fn check_file(&mut self, shared: &Shared, now: Instant) -> Result<(), Error> {
         let due = self
             .file_checked

@@ -1,4 +1,8 @@
 //! The requests that callers send to the writer.
+//!
+//! The *writer* is the thread that owns the only connection for writing. It commits waiting writes together, in a
+//! *group commit*. A *held transaction* is one that a caller keeps open across several *calls*. Those calls reach the
+//! writer through a queue of their own, while all other requests wait.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,7 +20,9 @@ pub(crate) enum Request {
 
 /// The request for a held transaction.
 pub(crate) struct BeginHeld {
+    /// The queue through which the transaction's calls will arrive.
     pub(crate) calls: Arc<HeldCalls>,
+    /// Tells the caller that the transaction has begun, or why it could not.
     pub(crate) caller: oneshot::Sender<Result<(), Error>>,
 }
 
@@ -46,6 +52,7 @@ impl HeldCalls {
     pub(crate) fn end(&self, reason: Error) {
         *self.end.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
         self.queue.close();
+        // Dropping a waiting call closes its result channel. Its caller then asks for `reason`.
         while self.queue.pop().is_some() {}
     }
 

@@ -1,4 +1,8 @@
 //! The savepoint in which the writer runs one write.
+//!
+//! A *write* is a caller's closure. The *writer* thread runs many writes in one shared transaction, each in a
+//! savepoint, so that a failed write undoes only itself. A write can leave two things for after the commit: *hooks*,
+//! which are closures, and *wakes*, which tell the listeners of a channel to read again.
 
 use std::{
     any::{Any, TypeId},
@@ -18,6 +22,7 @@ use crate::{Error, after_commit::AfterCommit, wakes::Listeners};
 /// an error.
 pub struct Savepoint<'c> {
     conn: &'c Connection,
+    /// The hooks, wakes and other state that all writes of the transaction share.
     after: &'c mut AfterCommit,
 }
 
@@ -32,10 +37,12 @@ impl<'c> Savepoint<'c> {
         self.conn
     }
 
+    /// Tells the writer that a write was refused for lack of space, even if its closure hides the error.
     pub(crate) fn note_no_space(&mut self) {
         self.after.found_no_space = true;
     }
 
+    /// The most pages that the database file may have, or `None` if it has no limit now.
     pub(crate) fn page_limit(&self) -> Option<u32> {
         self.after.page_limit
     }
@@ -60,6 +67,7 @@ impl<'c> Savepoint<'c> {
             after: &mut *self.after,
         };
         match catch_unwind(AssertUnwindSafe(|| work(&mut nested))) {
+            // Autocommit mode means that no transaction is open: SQLite has rolled it back during `work`.
             Ok(Ok(_)) if self.conn.is_autocommit() => {
                 self.undo(before);
                 Err(Error::RolledBack.into())
@@ -72,6 +80,7 @@ impl<'c> Savepoint<'c> {
                 }
             },
             Ok(Err(error)) => {
+                // Tell the writer about a corrupt file. That is visible only if `E` is this crate's `Error`.
                 let found = (&error as &dyn Any).downcast_ref::<Error>();
                 self.after.found_damage |= found.is_some_and(Error::is_damage);
                 self.undo(before);
@@ -115,8 +124,8 @@ impl<'c> Savepoint<'c> {
         self.after.wakes.push(channel, Listeners::Others);
     }
 
-    /// Undoes the innermost savepoint. If that fails, it rolls back the whole transaction, so that no half of
-    /// a write stays.
+    /// Undoes the innermost savepoint. `before` has the numbers of hooks and wakes at its start; later ones are
+    /// dropped. If the rollback fails, this rolls back the whole transaction, so that no partial write stays.
     fn undo(&mut self, before: (usize, usize)) {
         self.after.truncate(before);
         if self.conn.is_autocommit() {
@@ -143,7 +152,7 @@ pub(crate) fn data_version(conn: &Connection) -> rusqlite::Result<i64> {
         .query_one([], |row| row.get(0))
 }
 
-/// Writes the header of the database without changing it.
+/// Rewrites the database's header with the same content. This is a minimal write that still reaches the log.
 pub(crate) fn write_header(conn: &Connection) -> rusqlite::Result<()> {
     let version: i32 = conn.query_row("PRAGMA user_version", [], |row| row.get(0))?;
     conn.pragma_update(None, "user_version", version)

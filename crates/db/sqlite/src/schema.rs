@@ -2,6 +2,9 @@
 //!
 //! Each *component*, such as events or coordination, has its own [`Schema`], and its version in `esker_schema`.
 //!
+//! An upgrade is *additive* if programs of the version before can still use the tables, and *breaking* otherwise. To
+//! *adopt* a file is to add Esker's tables to a database that belongs to another program.
+//!
 //! # Invariants
 //!
 //! - All components are brought up to date in one transaction, so a failed upgrade changes nothing.
@@ -51,7 +54,8 @@ impl Schema {
 /// Refuses a file of another program that has no tables of Esker, unless it is to be adopted. Returns whether the file has such
 /// tables.
 pub(crate) fn is_ours(conn: &Connection, path: &Path, adopt: bool) -> Result<bool, Error> {
-    // The order matters: if another process creates the tables in between, this finds its id.
+    // The tables are read before the application id. If another process creates the store between the two queries, the
+    // second one finds Esker's id, so the file is not mistaken for a foreign one.
     let (is_empty, has_versions): (bool, bool) = conn.query_row(
         "SELECT count(*) = 0, count(*) FILTER (WHERE name = 'esker_schema') > 0 FROM sqlite_schema",
         [],
@@ -107,6 +111,7 @@ pub(crate) fn migrate(
 
     let outdated = outdated(&tx, schemas)?;
     let is_upgrade = outdated.iter().any(|(_, version)| *version > 0);
+    // `oldest_user` is the oldest version whose programs can use the upgraded tables. Version 0 is a new component.
     let is_breaking = outdated
         .iter()
         .any(|(schema, version)| (1..versions::oldest_user(schema.upgrades)).contains(version));
@@ -129,7 +134,7 @@ pub(crate) fn migrate(
                 "the upgrade cannot check all of your own views and triggers; test those that use Esker's tables"
             );
         }
-        // With this, `ALTER TABLE` leaves alone what it cannot resolve.
+        // With `writable_schema`, `ALTER TABLE` skips the indexes, views and triggers that it cannot resolve.
         tx.pragma_update(None, "writable_schema", true)?;
     }
 
@@ -138,13 +143,16 @@ pub(crate) fn migrate(
     }
     tx.pragma_update(None, "writable_schema", false)?;
 
-    // A backup chooses its epoch later, when its counters jump (`history.rs`).
+    // The epoch is a random number that distinguishes a store from its backups. A backup has retired the epoch of its
+    // original, and chooses a new one later, when it is recognised as restored (`history.rs`).
     if !epoch::is_retired(&tx)? {
         epoch::choose(&tx)?;
     }
+    // The stamp is a row that shows which write-ahead log belongs to this file (`pairing.rs`).
     stamp::add(&tx, path)?;
     tx.commit().map_err(Error::of_commit)?;
-    // From now on, a copy of the file alone has the tables. If this fails, the writer does it later.
+    // Checkpoint, so that the database file has the tables even without its log. If the checkpoint is incomplete, the
+    // writer thread repeats it later.
     checkpoint::try_copy(conn, path)?;
 
     let path = path.display();
@@ -206,6 +214,7 @@ fn pending<'s>(versions: &Versions, schemas: &'s [Schema]) -> Result<Vec<(&'s Sc
 
 /// The SQL that brings a file with these versions up to date, for an application's own migrations (DB-29). It is empty if the file is.
 pub fn script(versions: &Versions, schemas: &[Schema]) -> Result<String, Error> {
+    // Every store also has the two components of the database handle itself.
     let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
     let mut statements = Vec::new();
     for (schema, from) in pending(versions, &schemas)? {
@@ -223,7 +232,8 @@ pub fn script(versions: &Versions, schemas: &[Schema]) -> Result<String, Error> 
     Ok(statements.join("\n"))
 }
 
-/// Creates or upgrades the tables of one component.
+/// Creates the tables of one component if `from` is 0, and otherwise upgrades them from that version. Fails for tables
+/// that exist without a recorded version.
 fn upgrade(tx: &Transaction<'_>, schema: &Schema, from: i64) -> Result<(), Error> {
     let Schema {
         component,

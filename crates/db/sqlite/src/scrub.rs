@@ -3,6 +3,9 @@
 //! SQLite's `secure_delete` would not do: it slows down every write, misses what was deleted without it, and leaves the copies
 //! that rebalancing makes. The layout of pages is that of <https://sqlite.org/fileformat2.html>. Only bytes that it calls
 //! unused are changed, so a concurrent read or a torn write does no harm.
+//!
+//! Pages are numbered from 1. A b-tree page holds *cells*, one for each row or key. The part of a row that does not fit
+//! is in an *overflow chain*, a linked list of pages. The *pointer map* records the kind of each page.
 
 use std::{
     fs::File,
@@ -41,6 +44,7 @@ impl<'f> Scrubber<'f> {
         read_at(file, 0, &mut header)?;
         let scrubber = Self {
             file,
+            // The header has the page size at offset 16, where 1 means 65536, and the page count at offset 28.
             page_size: match big_endian(&header[16..18]) {
                 1 => 1 << 16,
                 page_size => page_size,
@@ -49,6 +53,7 @@ impl<'f> Scrubber<'f> {
             has_changed: false,
         };
 
+        // Offset 20 has the reserved bytes per page. Offset 52 has the largest root page, or 0 without `auto_vacuum`.
         let has_reserved_bytes = header[20] > 0;
         let has_pointer_map = big_endian(&header[52..56]) > 0;
         Ok((has_pointer_map && !has_reserved_bytes).then_some(scrubber))
@@ -82,9 +87,11 @@ impl<'f> Scrubber<'f> {
         // Each page begins with the number of the next one.
         let capacity = self.page_size - 4;
         let mut page = vec![0; self.page_size];
+        // A chain that fills its last page exactly has no unused bytes.
         while !bytes.is_multiple_of(capacity) && self.has_kind(next, IN_CHAIN)? {
             read_at(self.file, self.offset_of(next), &mut page)?;
             if bytes < capacity {
+                // The last page links to page 0. Any other link means damage, and then nothing is cleared.
                 let tail = (big_endian(&page[..4]) == 0).then_some(4 + bytes..self.page_size);
                 return self.clear(next, &page, tail);
             }
@@ -116,7 +123,9 @@ impl<'f> Scrubber<'f> {
 
     /// Returns `true` if the pointer map gives a page one of these kinds.
     fn has_kind(&self, number: usize, kinds: [u8; 2]) -> io::Result<bool> {
-        // A page of the pointer map has an entry of five bytes for each of the pages that follow it.
+        // A page of the pointer map has an entry of five bytes for each of the pages that follow it. Together they form
+        // a group, and the first group begins at page 2. A map page that would fall on the lock page is the next page
+        // instead.
         let lock_page = LOCK_BYTE / self.page_size + 1;
         let group = self.page_size / 5 + 1;
         let map = number.saturating_sub(2) / group * group + 2;
@@ -152,6 +161,8 @@ fn big_endian(bytes: &[u8]) -> usize {
 
 /// The offsets of a b-tree page's cells, and its unused ranges. `None` if the page is damaged.
 fn layout(page: &[u8]) -> Option<(Vec<usize>, Vec<Range<usize>>)> {
+    // The page header has 16-bit fields: the first free block at offset 1, the number of cells at 3, and the start of
+    // the cells at 5, where 0 means 65536. The cell pointers follow the header.
     let u16_at = |at: usize| page.get(at..at + 2).map(big_endian);
     let header = match page[0] {
         INDEX_INTERIOR | TABLE_INTERIOR => 12,
@@ -166,14 +177,16 @@ fn layout(page: &[u8]) -> Option<(Vec<usize>, Vec<Range<usize>>)> {
     let mut unused = Vec::from([pointers.end..content; 1]);
     let mut free = u16_at(1)?;
     while free > 0 {
+        // Free blocks must be in ascending order, which also rules out a cycle.
         if free < unused.last()?.end {
             return None;
         }
-        // The first bytes of a free block link it to the next.
+        // The first four bytes of a free block must stay: they are the offset of the next block, and its own size.
         unused.push(free + 4..free + u16_at(free + 2)?.max(4));
         free = u16_at(free)?;
     }
 
+    // A range that leaves the page or contains a cell shows damage.
     let is_sound = |range: &Range<usize>| {
         page.get(range.clone()).is_some() && !cells.iter().any(|cell| range.contains(cell))
     };
@@ -202,6 +215,7 @@ fn overflow(page: &[u8], cell: usize) -> Option<(usize, usize)> {
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
     for (index, byte) in bytes.iter().enumerate() {
+        // Each byte has seven bits of the value, and a high bit that says that more follow. The ninth has eight bits.
         let bits = if index == 8 { 8 } else { 7 };
         value = value << bits | u64::from(*byte) & ((1 << bits) - 1);
         if index == 8 || *byte < 0x80 {

@@ -1,4 +1,10 @@
 //! The state that a handle's callers and threads share.
+//!
+//! A *handle* is one open `Database`. Its threads are the writer, the readers, the flusher, which syncs the write-ahead
+//! log to disk, and the watcher, which detects other processes' commits. A *wake* tells the listeners of a channel to
+//! read again. A *held transaction* is one that a caller keeps open over several calls.
+//!
+//! A handle is *closed* on request, and finishes its queued work. It is *stopped* by a fault, and then fails all work.
 
 use std::{
     io,
@@ -32,24 +38,27 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) writes: WorkQueue<Request>,
     pub(crate) reads: WorkQueue<Box<dyn Read>>,
+    /// The pool of connections for reading.
     pub(crate) readers: Readers,
     pub(crate) counters: Arc<Counters>,
     /// The calls of the held transaction that occupies the writer now.
     held: Mutex<Option<Arc<HeldCalls>>>,
     pub(crate) location: Location,
+    /// The identities of the open files, which show whether one was replaced or removed.
     pub(crate) files: Files,
     /// The error that has stopped the handle permanently: a file was replaced, or could not be flushed.
     fault: AssertUnwindSafe<OnceLock<Error>>,
+    /// Lets readers wait until the commits so far are on the disk.
     pub(crate) flushes: Flushes,
-    /// The ids of the wakes that are durable.
+    /// Tracks up to which row id the table of wakes is committed, and up to which it is on the disk.
     pub(crate) wakes: Watermark,
     /// The last commit failed, or a write in it found the disk full.
     pub(crate) is_failing: AtomicBool,
     /// The writer is asking for the file's write lock.
     pub(crate) awaits_lock: AtomicBool,
-    /// Set by [`Database::checkpoint_early`](crate::Database::checkpoint_early).
+    /// Asks for the next checkpoint at a small log. Set by `Database::checkpoint_early`, for background work.
     pub(crate) wants_short_log: AtomicBool,
-    /// Set by [`Database::checkpoint_late`](crate::Database::checkpoint_late).
+    /// Lets the log grow long between checkpoints. Set by `Database::checkpoint_late`, for bulk loads.
     pub(crate) wants_long_log: AtomicBool,
     /// A write found the file damaged. The flag is never cleared.
     is_damaged: AtomicBool,
@@ -112,6 +121,7 @@ impl Shared {
         *self.held() = None;
     }
 
+    /// Returns `true` if new writes must wait, for the file's write lock or for a held transaction.
     pub(crate) fn is_writer_blocked(&self) -> bool {
         self.awaits_lock.load(Relaxed) || self.held().is_some()
     }
@@ -131,6 +141,7 @@ impl Shared {
     /// Confirms that the commits so far are in files that a later open finds (DB-01).
     pub(crate) fn confirm_commits(&self) -> Result<(), Error> {
         match self.check_files() {
+            // The commit has happened, but may be lost. It is therefore reported like a failed flush.
             Err(Error::Replaced(path) | Error::Restored(path)) => Err(Error::Flush {
                 path,
                 cause: Arc::new(io::Error::other(
@@ -173,7 +184,8 @@ impl Shared {
         })
     }
 
-    /// Runs a checkpoint, unless a flush has failed.
+    /// Runs a checkpoint, unless a flush has failed. Returns the number of frames in the log, and how many of them the
+    /// database file has.
     pub(crate) fn checkpoint(&self, conn: &Connection, mode: CheckpointMode) -> Result<(i32, i32), Error> {
         if let Err(error @ Error::Flush { .. }) = self.check_intact() {
             return Err(error);

@@ -1,4 +1,7 @@
 //! The read transaction in which a reader runs one read, and its deadline.
+//!
+//! A *read* is a caller's closure, which gets a `Snapshot` on one of the connections for reading. Its *budget* is the
+//! time that it may take.
 
 use std::{
     sync::atomic::{
@@ -67,8 +70,9 @@ impl<'c> Snapshot<'c> {
 
 /// The deadline of the read that a connection runs now. SQLite's progress handler checks it.
 pub(crate) struct Deadline {
+    /// A fixed reference time, which lets the deadline be stored as an atomic integer.
     origin: Instant,
-    /// Nanoseconds since `origin`.
+    /// The deadline in nanoseconds since `origin`, or `NEVER` if there is none.
     at: AtomicU64,
     /// A check has found the deadline passed.
     found_passed: AtomicBool,
@@ -100,6 +104,7 @@ impl Deadline {
         self.found_passed.swap(false, Relaxed)
     }
 
+    /// Returns `true` if the deadline has passed, and remembers that for `clear`.
     pub(crate) fn has_passed(&self) -> bool {
         let at = self.at.load(Acquire);
         if at == NEVER || self.origin.elapsed().as_nanos() < u128::from(at) {

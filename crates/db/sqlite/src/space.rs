@@ -4,6 +4,9 @@
 //! full: SQLite then refuses statements that need new pages, and accepts those that reuse free ones.
 //!
 //! Bulk data stops a little earlier still, so that the writes which free space, or which record a decision, always fit (DB-20).
+//!
+//! `GrowthLimit` sets the file's limit for the writer thread. `Headroom` reserves the last pages below that limit,
+//! according to a write's `Priority`.
 
 use std::time::Duration;
 
@@ -68,10 +71,12 @@ pub(crate) fn is_low(shared: &Shared) -> bool {
         return false;
     };
 
+    // By default, a small disk gives at most an eighth of its size to the reserve.
     let reserve = shared
         .options
         .disk_reserve
         .unwrap_or(MAX_DEFAULT_RESERVE.min(disk.total / 8));
+    // A checkpoint can grow the database file by the size of the log.
     let log = shared.counters.wal_pages.get() * u64::from(PAGE_SIZE);
     // Some file systems do not tell their size.
     disk.total > 0 && disk.free < reserve.saturating_add(log)
@@ -94,13 +99,15 @@ pub(crate) fn check_writable(shared: &Shared) -> Result<(), Error> {
 pub enum Priority {
     /// New data. It leaves twice as many pages free as an urgent write.
     Bulk,
-    /// Moderation and withdrawals. They leave a 32nd of the file's limit free, but between 8 and 128 pages.
+    /// Moderation, deletion requests and requests to vanish. They leave a 32nd of the file's limit free, but between 8
+    /// and 128 pages.
     Urgent,
 }
 
 impl Priority {
     /// The pages that must stay free.
     fn reserved(self, limit: u32) -> u32 {
+        // The upper bound keeps the reserve of bulk writes, which is twice this share, within `SLACK_PAGES`.
         let share = (limit / 32).clamp(8, SLACK_PAGES / 2);
         match self {
             Self::Bulk => 2 * share,
@@ -129,7 +136,7 @@ impl Headroom {
             return Ok(Self(None));
         };
         let (used, all) = pages(savepoint.connection())?;
-        // Another process may have had a higher limit.
+        // The file can exceed the limit already, if another process has had a higher one.
         Ok(Self(Some((limit.max(all), used))))
     }
 
@@ -156,7 +163,8 @@ pub async fn check_free_space(database: &Database) -> Result<(), Error> {
     let (used, all) = database.read(Duration::MAX, read).await?;
     let limit = limit.max(all);
 
-    // Refused writes leave some space, since each needs several pages.
+    // Each write needs several pages, so bulk writes are refused before the free pages are down to their reserve. A
+    // margin of up to 32 pages makes such a file count as full.
     let needed = Priority::Bulk.reserved(limit) + Priority::Urgent.reserved(limit).min(32);
     if limit - used < needed {
         return Err(Error::DiskFull);

@@ -1,4 +1,8 @@
 //! The counters of a handle.
+//!
+//! A *handle* is one open `Database`. A *write* or *read* is a caller's closure. A group commit runs many writes in one
+//! transaction, and a held transaction stays open over several calls. The *watcher* thread detects other processes'
+//! commits, and reads their *wakes*: rows that name the channels to notify.
 
 use esker_db_api::Counter;
 
@@ -37,6 +41,7 @@ pub struct Stats {
     pub reads_waiting: usize,
 }
 
+/// The live counters behind `Stats`, which documents each of them.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) commits: Counter,

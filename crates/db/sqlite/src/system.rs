@@ -1,4 +1,5 @@
-//! Everything that depends on the operating system. `--cfg esker_portable` makes Linux take the paths of macOS.
+//! Everything that depends on the operating system. With `--cfg esker_portable`, a Linux build uses the portable code
+//! of macOS.
 
 pub(crate) mod file_changes;
 #[cfg(all(target_os = "linux", not(esker_portable)))]

@@ -10,8 +10,10 @@ const OPTION_NAMES: &str = "adopt, synchronous, readers, busy_timeout_ms, read_b
     safety_poll_ms, writer_cache_kib, reader_cache_kib, wal_limit_bytes, max_pages, migrate, mode";
 
 impl Options {
-    /// Sets the options that follow the `?` of a URL. Returns the time limit for reads if there is one, because each component has
-    /// its own. The error says what is wrong.
+    /// Sets the options that follow the `?` of a URL. The error says what is wrong.
+    ///
+    /// Returns the value of `read_budget_ms`, if it is given. `Options` has no field for it, because each component
+    /// that uses the database, such as events or coordination, has its own time limit for reads.
     pub fn set_from_url(&mut self, options: &str) -> Result<Option<Duration>, String> {
         let mut read_budget = None;
         for pair in options.split('&').filter(|pair| !pair.is_empty()) {
@@ -42,7 +44,8 @@ impl Options {
                 "max_pages" => self.max_pages = Some(value.parse().map_err(not_whole)?),
                 // The value is only validated here. `ensure_migrated` acts on it.
                 "migrate" => drop(flag()?),
-                // Other libraries create a file only with this option.
+                // Other SQLite libraries need `mode=rwc` to create a file. It is accepted, so that one URL works for
+                // both.
                 "mode" if value == "rwc" => {}
                 "mode" => return Err(wrong("`rwc`")),
                 _ => return Err(format!("unknown option `{name}`; the options are {OPTION_NAMES}")),
@@ -54,6 +57,7 @@ impl Options {
 
 /// Fails if the options of a URL have `migrate=false`, and opening the file would create or upgrade tables (DB-29).
 pub fn ensure_migrated(path: &Path, url_options: &str, schemas: &[Schema]) -> Result<(), Error> {
+    // The last `migrate` option applies. Without one, migrating is allowed.
     let migrates = url_options
         .rsplit('&')
         .find_map(|pair| pair.strip_prefix("migrate="));

@@ -2,6 +2,9 @@
 //!
 //! A *wake* tells the listeners of a channel that something has committed. The writer adds a row to `esker_wakes` for
 //! each channel that a transaction wakes, and the watchers of other processes read the new rows (`watcher.rs`).
+//!
+//! A *handle* is one open `Database`. Its *origin* is a random number that marks its rows. Its *watcher* is the thread
+//! that detects the commits of other handles. The handle's own listeners are woken directly, through its `WakeHub`.
 
 use std::collections::HashSet;
 
@@ -10,8 +13,9 @@ use rusqlite::{Connection, params};
 
 use crate::Schema;
 
-/// At every 256th row, the table keeps the newest 1024 (CW-07), also if other programs write the rows. A watcher that is
-/// further behind assumes that every channel was woken.
+/// The trigger that prunes the table: at every 256th insert, it deletes all but the newest 1024 rows (CW-07). As a
+/// trigger, it also runs for other programs' inserts. A watcher that is further behind assumes that every channel was
+/// woken.
 macro_rules! prune {
     () => {
         "CREATE TRIGGER esker_wakes_prune AFTER INSERT ON esker_wakes WHEN NEW.id % 256 = 0
@@ -19,7 +23,7 @@ macro_rules! prune {
     };
 }
 
-/// The handle's own table.
+/// The table of wakes, which every store has.
 pub const SCHEMA: Schema = Schema {
     component: "wakes",
     tables: concat!(
@@ -50,7 +54,9 @@ pub(crate) enum Listeners {
 /// The channels that a transaction wakes, each once.
 #[derive(Default)]
 pub(crate) struct Wakes {
+    /// The wakes in the order in which they were added, so that a rollback can drop the newest.
     order: Vec<(Channel, Listeners)>,
+    /// The same wakes, for finding duplicates.
     known: HashSet<(Channel, Listeners)>,
 }
 
@@ -68,6 +74,7 @@ impl Wakes {
         self.order.len()
     }
 
+    /// Keeps only the first `len` wakes, when a savepoint is rolled back.
     pub(crate) fn truncate(&mut self, len: usize) {
         for wake in self.order.drain(len.min(self.order.len())..) {
             self.known.remove(&wake);
@@ -124,6 +131,7 @@ pub(crate) fn since(conn: &Connection, last: i64, own: i64) -> rusqlite::Result<
 
     while let Some(row) = rows.next()? {
         let id: i64 = row.get(0)?;
+        // Ids are consecutive, so a gap means that rows were pruned.
         unread.incomplete |= id != unread.newest + 1;
         unread.newest = id;
         if row.get::<_, i64>(1)? != own {

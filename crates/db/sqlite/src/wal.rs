@@ -9,6 +9,13 @@
 //!
 //! A read that takes long, such as a backup by another program, prevents the restart. Writes then continue, the log grows,
 //! and a warning names the reader (DB-03).
+//!
+//! To *copy* the log is to run a passive checkpoint. To *restart* it is to make the next commit write from its
+//! beginning. The *writer* is the thread that commits for a *handle*, which is one open `Database`.
+//!
+//! Two pieces of evidence keep a file and its log together (`pairing.rs`). The *stamp* is a row that is committed
+//! before a checkpoint, and shows which log belongs to the file. The *mark* is extra bytes at the end of the database
+//! file, which say that the log has commits that the file lacks.
 
 mod copier;
 mod other_writers;
@@ -56,10 +63,12 @@ const MAX_BULK_LOAD_BYTES: u64 = 1 << 30;
 pub(crate) struct Checkpoints {
     /// The size of the log, in pages, at which it should be restarted.
     limit: u64,
+    /// The connection's normal wait for a lock, which is restored after a checkpoint has shortened it.
     busy_timeout: Duration,
     /// The failure of the last attempt to restart the log.
     failed_restart: Option<FailedRestart>,
-    /// The size of the log, in pages, at which the next warning is due.
+    /// The size of the log, in pages, at which the next warning is due. It is twice the limit at first, and twice the
+    /// log's size after each warning.
     warn_at: u64,
     /// The time without commits after which the log is copied.
     idle: Duration,
@@ -69,8 +78,9 @@ pub(crate) struct Checkpoints {
     copy_delay: Duration,
     /// The thread that copies a bulk load's log when it has nearly reached its limit.
     copier: Option<Copier>,
+    /// The state of the polling for other programs' commits, whose log this handle checkpoints too.
     others: OtherWriters,
-    /// False for a handle that only reads, and after its log was removed.
+    /// True while the writer polls for other programs' commits. False for a read-only handle, and after `end`.
     is_active: bool,
 }
 
@@ -149,6 +159,7 @@ impl Checkpoints {
     pub(crate) fn copy(&mut self, db: &WriterConnection, shared: &Shared) {
         self.copier = None;
         let is_stamped = stamp_before_checkpoint(db, shared);
+        // A complete checkpoint removes the mark. If the mark is still there, or the stamp has failed, try again later.
         if shared.copy_log(&db.conn) && is_stamped && !mark::is_in(size(&shared.location.path)) {
             // The next commit restarts the log.
             shared.counters.wal_pages.set(0);
@@ -177,7 +188,8 @@ impl Checkpoints {
             self.limit
         };
 
-        // Shortly before a bulk load's long log reaches its limit, a second thread begins to copy it.
+        // Below the limit, no restart is due unless the copier has finished. The copier starts at seven eighths of the
+        // limit, but not below the configured limit, so only a bulk load's longer log gets one.
         if pages < limit && !self.copier.as_ref().is_some_and(Copier::is_finished) {
             if pages >= self.limit.max(limit / 8 * 7) && self.failed_restart.is_none() {
                 self.copier.get_or_insert_with(|| Copier::start(shared));
@@ -186,6 +198,7 @@ impl Checkpoints {
         }
 
         self.copier = None;
+        // A request for a short log applies to one checkpoint only.
         shared.wants_short_log.store(false, Ordering::Relaxed);
         let is_due = self
             .failed_restart
@@ -206,6 +219,7 @@ impl Checkpoints {
         }
     }
 
+    /// Copies the log, and then waits briefly for its last readers. A failure is recorded in `failed_restart`.
     fn restart(&mut self, db: &WriterConnection, shared: &Shared) {
         stamp_before_checkpoint(db, shared);
         db.busy_timeout.set(RESTART_WAIT.min(self.busy_timeout));
@@ -228,6 +242,7 @@ impl Checkpoints {
     fn note_restart(&mut self, shared: &Shared) {
         shared.counters.checkpoints.increment();
         shared.counters.wal_pages.set(0);
+        // A raised threshold means that a warning was logged, so report that the problem is over.
         if self.warn_at > 2 * self.limit {
             tracing::info!("the write-ahead log was reset");
         }
@@ -235,7 +250,7 @@ impl Checkpoints {
         self.failed_restart = None;
     }
 
-    /// Ends the checkpoints of a handle that has stopped.
+    /// Ends the checkpoints of a handle that a fault has stopped: a file was replaced or restored, or a flush failed.
     pub(crate) fn end(&mut self, db: &WriterConnection, shared: &Shared) {
         let has_commits = self.copy_at.take().is_some();
         self.copier = None;
@@ -269,7 +284,9 @@ impl Checkpoints {
     }
 }
 
-/// The limit of the log, in pages, during a bulk load that has the file to itself.
+/// The limit of the log, in pages, during a bulk load: a sixteenth of the database, but at most a quarter of the free
+/// disk space. A page that changes often is then copied less often. `None` if no bulk load runs, or if another process
+/// has the file open.
 fn bulk_load_limit(shared: &Shared) -> Option<u64> {
     let path = &shared.location.path;
     if !shared.wants_long_log.load(Ordering::Relaxed) || lock_holders::others(path).is_some() {
@@ -279,6 +296,7 @@ fn bulk_load_limit(shared: &Shared) -> Option<u64> {
     Some((size(path) / 16).min(free / 4).min(MAX_BULK_LOAD_BYTES) / u64::from(PAGE_SIZE))
 }
 
+/// Warns that the log has grown to `pages`, because `error` prevents its restart.
 fn warn(error: &Error, pages: u64, shared: &Shared) {
     let mib = (pages * u64::from(PAGE_SIZE)) >> 20;
     let path = shared.location.path.display();

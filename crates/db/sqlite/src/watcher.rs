@@ -5,8 +5,12 @@
 //! [`Options::safety_poll`](crate::Options::safety_poll), and not at all while nobody listens.
 //!
 //! SQLite writes the log first and makes the commit visible later, after a flush if the other process asked for one. A
-//! notification can therefore come too early, so the watcher checks a few more times after each, at growing intervals. This
-//! handle's own commits cause notifications too. If there was one, the last of these checks is enough.
+//! notification can therefore come too early, so the watcher checks a few more times after each, at growing intervals.
+//! This handle's own commits cause notifications too. After such a commit, the watcher skips to the last and longest
+//! interval.
+//!
+//! A *handle* is one open `Database`. A *wake* is a row that a commit adds to `esker_wakes`, to tell the listeners of a
+//! channel to read again. `Shared::hub` delivers wakes to the listeners of this handle.
 
 use std::{
     sync::Arc,
@@ -118,10 +122,12 @@ impl Watcher {
             self.shared.options.watch_interval
         };
 
-        // The number of checks since the last notification.
+        // The index of the next recheck in `RECHECK_INTERVALS`. At the array's length, none is left and the watcher is
+        // idle.
         let mut checks = RECHECK_INTERVALS.len();
         while !self.shared.watcher.is_stopped() {
             if !self.shared.hub.has_listeners() {
+                // A new listener, or the closing of the handle, unparks the thread.
                 park();
                 continue;
             }
@@ -131,16 +137,18 @@ impl Watcher {
             let change = change.map_err(|error| Error::io(&self.shared.location.path, error))?;
             checks = match change {
                 FileChange::None => (checks + 1).min(RECHECK_INTERVALS.len()),
+                // The notification is probably for this handle's own commit, so one recheck is enough.
                 FileChange::Log if self.has_committed() => RECHECK_INTERVALS.len() - 1,
                 FileChange::Log | FileChange::File => 0,
             };
 
+            // Check that no file was replaced: when a notification suggests it, and whenever the watcher was idle.
             if change == FileChange::File || interval.is_none() {
                 self.shared.check_files()?;
             }
             match self.check() {
                 Ok(()) => {}
-                // Nothing was noted, so the next check finds what this one would have found.
+                // The database is locked. The failed check has changed no state, so one more recheck makes up for it.
                 Err(Error::Busy) => checks = checks.min(RECHECK_INTERVALS.len() - 1),
                 Err(error) => return Err(error),
             }
@@ -166,15 +174,18 @@ impl Watcher {
         }
 
         self.shared.counters.watcher_reads.increment();
+        // No listener needs the wakes up to `skipped`, which may have been pruned while the thread was parked.
         let after = self.newest.max(self.shared.watcher.skipped());
         let unread = wakes::since(&self.conn, after, self.shared.origin)?;
         self.newest = unread.newest;
         self.data_version = data_version;
 
+        // Rows were pruned before they were read, so any channel may have been woken.
         if unread.incomplete {
             self.shared.hub.wake_all();
         } else {
             for (id, channel) in &unread.channels {
+                // The id lets the hub skip the listeners that have asked only for later wakes.
                 self.shared.hub.wake_late(channel, *id);
             }
         }

@@ -1,4 +1,7 @@
 //! The watcher's thread: started with the first listener, stopped and joined with the handle.
+//!
+//! A *handle* is one open `Database`. Its *watcher* reads the *wakes* that other processes commit: numbered rows that
+//! tell the listeners of a channel to read again. Old rows are pruned. This file only controls the thread's life cycle.
 
 use std::{
     sync::{
@@ -45,6 +48,7 @@ impl WatcherThread {
     ) -> Result<(), Error> {
         let mut started = self.thread(spawn)?;
         let result = started.wait_for(Option::is_some).await;
+        // The wait fails if the thread has ended without a report.
         result.map_or(Err(Error::Closed), |result| {
             result.clone().unwrap_or(Err(Error::Closed))
         })?;
@@ -80,7 +84,8 @@ impl WatcherThread {
         Ok(started)
     }
 
-    /// Lets [`stop`](Self::stop) interrupt the calling thread's wait for these notifications.
+    /// Registers the calling thread as the watcher, so that `stop` can interrupt its wait for `changes`, and `resume`
+    /// can unpark it.
     pub(crate) fn waits_for(&self, changes: &Arc<FileChanges>) {
         drop(self.changes.set(changes.clone()));
         drop(self.running.set(thread::current()));

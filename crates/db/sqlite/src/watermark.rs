@@ -28,15 +28,18 @@ impl Watermark {
         }
 
         let shared = database.shared();
+        // A commit of this handle has requested its flush already. Another process's commit needs a new flush.
         let is_own = value <= self.committed.load(SeqCst);
         shared.flushes.wait(is_own).await?;
+        // The wait also ends after a failed flush, which stops the handle.
         shared.check_intact()?;
         self.flushed.fetch_max(value, SeqCst);
         Ok(())
     }
 }
 
-/// The newest wake that a read has seen. It stands for every earlier commit.
+/// The id of the newest wake that a read has seen. A *wake* is a row that a commit adds to notify listeners. Its id
+/// grows in commit order, so once it is durable, every earlier commit is too.
 #[derive(Debug, Clone, Copy)]
 pub struct SeenWake(i64);
 

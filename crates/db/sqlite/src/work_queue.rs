@@ -12,14 +12,17 @@ use tokio::sync::Semaphore;
 /// more items, but threads still get those that it has.
 pub(crate) struct WorkQueue<T> {
     state: Mutex<QueueState<T>>,
+    /// Signalled when an item arrives, when the queue closes, and by `recheck`.
     ready: Condvar,
+    /// One permit for each item that still fits.
     free_slots: Semaphore,
 }
 
 struct QueueState<T> {
     items: VecDeque<T>,
-    /// An upper bound of the threads that sleep and were not woken. A push wakes one only if this is not
-    /// zero, which saves a system call.
+    /// An upper bound of the threads that sleep and were not woken. A thread adds one before each sleep, and only a
+    /// push subtracts one, so a timeout leaves the count too high, which is harmless. A push wakes a thread only if
+    /// this is not zero, which saves a system call.
     asleep: usize,
     closed: bool,
 }
@@ -97,8 +100,9 @@ impl<T> WorkQueue<T> {
         }
     }
 
-    /// Waits for the next item while `waiting` returns true. Call [`recheck`](Self::recheck) when its answer
-    /// changes.
+    /// Waits for the next item for as long as `waiting` returns `true`. Returns `None` if the queue is empty, and
+    /// either it is closed or `waiting` returns `false`. Call `recheck` whenever the result of `waiting` may have
+    /// changed.
     pub(crate) fn pop_while(&self, waiting: impl Fn() -> bool) -> Option<T> {
         let mut state = self.lock();
         loop {

@@ -1,4 +1,7 @@
 //! A caller's write as the writer's queue holds it: the closure, its result, and the channel back to the caller.
+//!
+//! The *writer* thread runs several waiting writes in one transaction, a *group commit*, each in its own savepoint. It
+//! calls `run`, then `fail` if the commit or its flush to disk fails, and finally `answer`.
 
 use std::{
     any::Any,
@@ -33,9 +36,9 @@ pub(crate) trait Write: Send {
 pub(crate) enum CommitMode {
     /// In a savepoint of a group commit.
     Grouped,
-    /// See [`Write::is_alone`].
+    /// In a transaction of its own, without a savepoint.
     Alone,
-    /// See [`Write::needs_flush`].
+    /// Like `Grouped`, but the write requests no flush, so a power cut may undo it.
     Unflushed,
 }
 

@@ -5,6 +5,10 @@
 //! commit. While the flusher syncs that commit to disk (`flusher.rs`), the next group forms. Groups therefore
 //! grow with the load, and a lone write waits for no timer.
 //!
+//! To *answer* a write is to send its result to its caller. A *wake* tells the listeners of a channel to read again.
+//! The *mark* and the *stamps* are evidence in the database file that shows whether it needs a write-ahead log, and
+//! which one (`pairing.rs`).
+//!
 //! # Invariants
 //!
 //! - Writes run in the order of the queue. A held transaction, which a caller keeps open over several calls,
@@ -61,6 +65,7 @@ const MANY_ROWS: u64 = 10_000;
 /// After this many commits in a row that no other write has overlapped, the writer flushes on its own thread.
 const LONE_COMMITS: u32 = 4;
 
+/// The state of the writer thread. The thread also shuts down the other threads of its `Database` when that is closed.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     db: WriterConnection,
@@ -68,21 +73,26 @@ pub(crate) struct Writer {
     /// Requests that were taken from the queue, in order.
     pending: VecDeque<Request>,
     checkpoints: Checkpoints,
+    /// Stops the growth of the file while the disk is low on space.
     growth: GrowthLimit,
     /// `None` if a commit need not be flushed before its callers are answered.
     flusher: Option<Flusher>,
-    /// The commits since a request last had to wait for another, or has come during a flush.
+    /// The number of commits in a row during which no other request was waiting or being flushed. See `LONE_COMMITS`.
     lone_commits: u32,
-    /// SQLite's counter of other connections' commits.
+    /// SQLite's counter of other connections' commits when the last transaction began, or 0 before the first.
     data_version: i64,
     /// The data version and SQLite's counter of changed rows at the last commit that needed a flush.
     last_commit: Option<(i64, u64)>,
+    /// Adds the mark and a stamp to the commits that need them.
     evidence: CommitEvidence,
+    /// Records the store's progress in a file beside it, and stops all work if the store is restored to an earlier
+    /// state.
     restore_detector: RestoreDetector,
     /// Other processes count as writing until then.
     contended_until: Option<Instant>,
     /// The lock stays free for other processes until then.
     yields_until: Option<Instant>,
+    /// Takes the write lock, and leaves gaps in which other programs can get it.
     pacer: Pacer,
     /// The last write found the disk full. Only a change of this is logged.
     disk_full: bool,
@@ -148,6 +158,8 @@ impl Writer {
         self.shared.readers.close(self.shared.options.readers);
         self.shared.watcher.join();
 
+        // SQLite's last connection checkpoints and removes the log when it closes. The two `spare_` functions prevent
+        // that if the database file would keep a mark that asks for the log.
         let location = &self.shared.location;
         if self.shared.options.read_only {
             if !location.lacks_log {
@@ -166,6 +178,7 @@ impl Writer {
         }
     }
 
+    /// The next request, or `None` if the queue is closed and empty. It moves the rest of a group to `pending`.
     fn next_request(&mut self) -> Option<Request> {
         self.pending.pop_front().or_else(|| {
             let request = self.wait_for_request()?;
@@ -236,7 +249,8 @@ impl Writer {
                 }
             }
 
-            // Wakes count towards the store's version (DB-23), so they are always flushed.
+            // Rows of wakes are part of the version by which a restore is detected (DB-23). Losing one in a power cut
+            // would look like a restore, so they are always flushed.
             let needs_flush = after.wakes.len() > 0 || done.iter().any(|write| write.needs_flush());
             self.commit(&after, needs_flush)
         });
@@ -292,13 +306,14 @@ impl Writer {
     /// [`Options::synchronous`](crate::Options::synchronous) asks.
     fn when_durable(&mut self, then: impl FnOnce(Result<(), Error>) + Send + 'static) {
         self.note_overlap();
+        // A lone caller leaves the writer nothing else to do, so flushing on this thread saves two context switches.
         let is_lone = self.lone_commits >= LONE_COMMITS;
         self.lone_commits = self.lone_commits.saturating_add(1);
 
         match &self.flusher {
             Some(flusher) if is_lone => {
                 let result = flusher.flush_here();
-                // After the answer, the next request could be the same caller's.
+                // Look for overlap before answering. Afterwards, a waiting request could be the same caller's next one.
                 self.note_overlap();
                 then(result);
             }
@@ -365,9 +380,12 @@ impl Writer {
         locked?;
 
         let begun = data_version(conn).map_err(Error::from).and_then(|version| {
+            // Another connection has committed since the last transaction, and may have restored the store.
             if version != self.data_version {
                 self.restore_detector.update(conn, &self.shared)?;
             }
+            // Except at the first transaction, that also means contention: yield the lock, and keep the log at its
+            // usual size.
             if version != self.data_version && self.data_version != 0 {
                 self.contended_until = Some(Instant::now() + CONTENDED);
                 self.shared.wants_long_log.store(false, Relaxed);
@@ -385,10 +403,12 @@ impl Writer {
         let conn = &self.db.conn;
         let committed = self.shared.check_files().and_then(|database_size| {
             let wake = after.wakes.write(conn, self.shared.origin)?;
+            // A commit hook turns any commit that was not allowed into a rollback, so that no closure can commit.
             self.db.allow_commit();
             let commit = || execute(conn, "COMMIT");
             let committed = self.evidence.commit(conn, &self.shared, database_size, commit);
-            // SQLite flushes the header of a restarted log.
+            // The first commit to a restarted log flushes the log's header. A failure of that flush stops all further
+            // work.
             committed.map_err(|cause| {
                 match checkpoint::failed_flush(&cause, &self.shared.location.path) {
                     Some(error) => self.shared.stop(error),
@@ -396,8 +416,10 @@ impl Writer {
                 }
             })?;
 
-            // A transaction that wrote nothing still needs a flush if it may have read another process's
-            // unflushed commit (DB-31).
+            // Request a flush by taking a ticket, unless nothing has changed since the last request. A transaction that
+            // wrote nothing still needs a flush if it may have read another process's unflushed commit (DB-31).
+            // `other_changes` counts this connection's changed rows without the stamps, and `logged` is set if this
+            // commit has added pages to the log.
             let state = (self.data_version, self.db.stamper.other_changes(conn));
             if needs_flush && (self.last_commit.replace(state) != Some(state) || self.db.logged.load(Relaxed))
             {
@@ -421,6 +443,7 @@ impl Writer {
             }
         }
 
+        // While other processes write too, the next `begin` first leaves the lock free for them.
         if let Some(until) = self.contended_until {
             let now = Instant::now();
             self.contended_until = Some(until).filter(|until| *until > now);
@@ -475,7 +498,8 @@ impl Writer {
         self.shared.release();
     }
 
-    /// Runs the calls of a held transaction until it ends. Returns the reason for the end.
+    /// Runs the calls of a held transaction until it ends. Returns the error that later calls get, which is
+    /// `Error::Closed` after a commit or a rollback.
     fn serve_held(&mut self, calls: &HeldCalls) -> Error {
         let idle = self.shared.options.idle_transaction;
         let mut after = AfterCommit {

@@ -27,6 +27,7 @@ pub(super) fn apply(program: Command, width: usize) -> Command {
     for (heading, names) in GROUPS {
         let entry =
             |name| Some(Command::new(name).about(program.find_subcommand(name)?.get_about()?.clone()));
+        // Let clap format the group: render the help of a dummy command that has only this group's subcommands.
         let list = Command::new(heading)
             .subcommands(names.split(' ').filter_map(entry))
             .disable_help_subcommand(true)

@@ -1,4 +1,7 @@
 //! Runs the commands of `esker-jobs` with the relay's configuration.
+//!
+//! `esker-jobs` has the commands for queues, streams, locks and schedules, and knows nothing of relays. Through the
+//! trait `RelayStore`, it calls back into this program for what depends on the relay.
 
 use esker_coord::Location;
 use esker_jobs::context::{Context as JobContext, RelayStore};
@@ -28,21 +31,25 @@ pub(crate) fn context(context: &Context) -> Result<JobContext, Usage> {
 
 impl RelayStore for Config {
     fn has_queue(&self, queue: &str) -> bool {
+        // A `[[hook]]` turns matching events into jobs. Its queue counts as known even before its first job.
         let mut hooks = self.hooks.iter().map(|table| hooks::of(self, table));
         hooks.any(|hook| hook.queue_name() == queue)
     }
 
     fn waiting(&self, reason: Option<&str>) {
+        // Tell systemd why the command waits for the database, or with `None` that it has started.
         service::report_wait(reason);
     }
 
     fn opened(&self, location: &Location) {
+        // If root runs the command, give the files that it has created to the store's owner.
         store::note_owner(location, store::search_folder(self, location));
         store::restore_owners();
     }
 
     fn migrate(&self, location: Location) -> LocalBoxFuture<'_, anyhow::Result<()>> {
         Box::pin(async move {
+            // Opening the store for administration creates or upgrades the tables of both events and coordination.
             let store =
                 store::open_engine(self, &location, Purpose::Administration, Access::Announce).await?;
             store.close().await;

@@ -1,4 +1,8 @@
 //! `esker admin`: prints a link that signs an operator in to the relay's console.
+//!
+//! The *console* is the relay's web interface for operators. Without `--for`, the link signs in as `Operator::Local`,
+//! the operator that stands for the command line. The *leader* is the running relay process that leads those on this
+//! store.
 
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
@@ -61,6 +65,7 @@ pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::
         let path = sign_in_path_of(coordination, Clock::system(), operator).await?;
         anyhow::Ok((path, leader_address(coordination).await?))
     };
+    // `running` is the leader's listening address, or `None` if no relay runs.
     let Some((path, running)) = context.unless_interrupted(reading).await? else {
         return Ok(Exit::Interrupted);
     };

@@ -38,6 +38,7 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
     let done = database
         .back_up(&args.file, move |bytes| {
             copied.set_position(bytes);
+            // Returning `false` cancels the backup, whose result is then `Ok(false)`.
             !interrupt.is_set()
         })
         .await;
@@ -55,6 +56,7 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
     }
     let bytes = std::fs::metadata(&args.file)?.len();
 
+    // Add the uploaded files that the backup refers to, in a folder beside it.
     let folder = store::media_folder(&args.file);
     let sources = Vec::from_iter(context.config.media_folder());
     let counts = add_media(&args.file, &sources, &folder).await?;

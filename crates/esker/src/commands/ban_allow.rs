@@ -2,6 +2,10 @@
 //!
 //! Both commands take the same targets, and store one numbered change of the relay's settings for each. The parameter
 //! `allows` is true for `allow`, and false for `ban`.
+//!
+//! A *change* has a `Subject`, which is the kind of target, an *entry*, which is the target as text, and a value. A
+//! value of `None` removes the operators' decision, so that the configuration applies again. An allowed author is a
+//! *member*.
 
 use anyhow::bail;
 use esker_relay::internal::{Change, Effect, Subject, Value, author, event};
@@ -126,7 +130,8 @@ pub(crate) async fn allow(context: Context, args: Allow) -> anyhow::Result<Exit>
 }
 
 impl Decision {
-    /// Makes a change for each target, and then `access_changes`. With neither, it lists the earlier decisions.
+    /// Makes a change for each target, and then `access_changes`, which come from `--writers` and `--readers`. With
+    /// neither, it lists the earlier decisions.
     ///
     /// With `seconds`, authors are allowed only for that time.
     async fn run(
@@ -267,7 +272,7 @@ fn print_preview(change: &Change, hidden: u64, files: u64, json: bool) -> std::i
     }
 }
 
-/// `--lift`: takes back that each entry is allowed, or that it is banned.
+/// `--lift`: removes the decision to allow each entry if `allowed` is true, and otherwise its ban.
 async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyhow::Result<()> {
     for change in changes {
         let entry = shown(change.subject, &change.entry);
@@ -287,6 +292,7 @@ async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyho
         };
         settings.report(number).await?;
 
+        // `earlier` has the newest change first. If the last one before the ban had a value, it had allowed the entry.
         let before = earlier
             .iter()
             .find(|made| !matches!(made.change.value, Some(Value::Denied(_))));

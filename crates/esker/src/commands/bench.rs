@@ -1,4 +1,7 @@
 //! `esker bench`: runs the benchmarks of `esker-bench` with this program's configuration.
+//!
+//! `esker-bench` cannot depend on this crate, so it reaches the configuration and opens stores through its trait
+//! `Program`.
 
 use std::{path::Path, sync::Arc};
 
@@ -38,6 +41,7 @@ impl Program for Context {
 
     fn chosen_store(&self) -> Option<&str> {
         let config = &self.config;
+        // Only a store that the user has set counts, not the default one.
         config.origins.store.is_chosen().then_some(&config.store)
     }
 

@@ -1,4 +1,7 @@
 //! `esker changes`, `undo` and `purge`: what operators have changed, and what becomes of the events in the quarantine.
+//!
+//! A *change* is one numbered edit of the relay's settings, such as a ban. The *quarantine* keeps the events that a ban
+//! or a retention rule has hidden, until an undo restores them or a purge deletes them.
 
 use std::io::{self, IsTerminal as _};
 
@@ -108,6 +111,7 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
         let relay = &settings.relay;
         let number = args.change;
         let action = relay.action_of(number);
+        // With `--action`, undo every change of the action that can be undone. Otherwise undo only the named one.
         let undoable = action.iter().filter(|made| args.action && made.is_undoable);
         let mut numbers: Vec<_> = undoable.map(|made| made.number).collect();
         if numbers.is_empty() {
@@ -120,6 +124,7 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
             .map_or_else(Vec::new, |first| relay.not_undone(first.action));
         remaining.retain(|number| !numbers.contains(number));
 
+        // The undo is a new action. `undone` is the number of its first change.
         let undone = relay.undo_all(&numbers).await?;
         if !args.action {
             if !remaining.is_empty() {
@@ -153,6 +158,7 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
 /// Runs `purge`.
 pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit> {
     let work = async |settings: &Settings| {
+        // A purge is a change too: it denies the quarantined events of the earlier change. Its preview counts them.
         let change = Change::new(
             Subject::Quarantine,
             args.change.to_string(),

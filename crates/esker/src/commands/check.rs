@@ -2,6 +2,9 @@
 //!
 //! Each problem is a *finding* in one [`Part`] of the store. A finding about the file's structure ends the check,
 //! because nothing else can be trusted then.
+//!
+//! A finding is *mended* if this run has repaired it. To *set aside* a damaged event is to move it out of the store and
+//! keep its bytes. A *job database* is a store that has queues but no events.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -111,6 +114,7 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
         return Ok(Exit::Interrupted);
     }
 
+    // A damaged file may have no readable statistics, and its findings must still be reported.
     let events = match store.events().stats().await {
         Err(_) if findings.parts.contains_key(&Part::File) => 0,
         stats => stats?.events,
@@ -176,7 +180,8 @@ async fn check_store(
         return Ok(());
     }
 
-    // The rooms must see a damaged record before it is set aside.
+    // The state of rooms (NIP-29 groups) is stored in events. The relay's check must see a damaged one before it is set
+    // aside, so the damaged events are only listed at this point.
     let damaged = damaged(store).await?;
     findings.files = check_relay(context, store, check, sets_aside, &mut |report| {
         findings.record(report);
@@ -187,6 +192,7 @@ async fn check_store(
         if sets_aside {
             quarantine.set_aside(damaged.clone()).await?;
         }
+        // Count the damaged events that have left the store since they were listed.
         let moved = damaged.len().saturating_sub(quarantine.damaged().await?.len());
         if moved > 0 {
             // The index rows of the moved events are stray now. A second pass removes them silently.
@@ -257,7 +263,8 @@ async fn check_relay(
     report: Reporter<'_>,
 ) -> anyhow::Result<u64> {
     let mut files = 0;
-    // The signed lists of members and rooms are compared in a write turn, which needs more than read access.
+    // The relay publishes its members and rooms as signed events. Their check runs in a write transaction, so it needs
+    // `Access::Inspect`, which can take locks, even without `--repair`.
     let has_lists =
         context.config.members.enabled || administration::has_rooms(&context.config, store).await?;
     if has_lists || store::has_coordination(&context.config) {
@@ -271,7 +278,8 @@ async fn check_relay(
         let (store, relay) = administration::open_for(&context.config, access).await?;
 
         let problems = relay.check(check.repair).await;
-        // The relay comes first, because it takes a lagging counter of its settings as a sign of damage.
+        // The counters are checked after the relay. A lagging counter of the settings tells the relay's check that they
+        // are damaged, and a repair would erase that sign.
         let checked_counters = check_counters(&store, check, report).await;
         let checked_files = media::check(&context.config, &relay, check, sets_aside).await;
         store.close().await;
@@ -281,6 +289,7 @@ async fn check_relay(
         let (count, file_problems) = checked_files?;
         files = count;
         for problem in problems.into_iter().chain(file_problems) {
+            // Derived data can be rebuilt, like an index. `summary` offers no repair for `Part::Rules`.
             let part = if problem.is_derived {
                 Part::Index
             } else {

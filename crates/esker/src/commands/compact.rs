@@ -39,6 +39,7 @@ pub(crate) async fn run(context: Context, Compact {}: Compact) -> anyhow::Result
         bar.set_position(done);
     };
     let compacting = async {
+        // A job database has queues but no events. `jobs_only::compact` opens it by itself.
         if store.is_jobs_only {
             store.close().await;
             return jobs_only::compact(&context.config, &mut report).await;

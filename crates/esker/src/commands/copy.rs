@@ -3,6 +3,9 @@
 //! [`StoreCopy`] does the copying. It reads events from the source's change log, and saves its position there, so that
 //! the next run resumes. The rest of the state, such as settings and jobs, is compared and copied as a whole, after the
 //! events. This file opens both stores, drives the copy, and reports what was left out.
+//!
+//! The *change log* lists a store's accepted events and removals in commit order. Its *epoch* is a random number that
+//! identifies the store. A *job database* is a store that has queues but no events.
 
 use std::{
     fs::File,
@@ -64,7 +67,8 @@ pub(crate) struct Copy {
 /// With `--follow`, the pause after a copy of the state lasts at least this many times as long as that copy took.
 const STATE_PAUSE_FACTOR: u32 = 10;
 
-/// With `--follow`, the interval at which the state is copied even if nothing wakes the command. Changes of jobs do not.
+/// With `--follow`, the interval at which the state is copied even if nothing wakes the command. This poll finds
+/// changes of jobs, which do not wake it.
 const STATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The most names that are printed of the queues, streams or schedules that were not copied.
@@ -83,8 +87,9 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
         return Err(Usage(SAME_STORE.into()).into());
     }
 
-    // The copy saves its position in the source, which needs write access. A backup of an older release is only
-    // inspected, because writing would upgrade it.
+    // The copy saves its position in the source. `Access::Inspect` allows that for a live store, but opens a backup as
+    // a temporary copy. So an up-to-date backup gets `Access::Change`. A backup of an older release is only inspected,
+    // because writing would upgrade it.
     let access = if args.follow || store::is_backup(&from) && store::is_up_to_date(&context.config) {
         Access::Change
     } else {
@@ -116,7 +121,8 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     exit
 }
 
-/// Opens or creates the destination. A job database adds no tables of events to it (RELAY-150).
+/// Opens or creates the destination. If the source is a job database, only the tables for coordination are created, and
+/// none for events (RELAY-150).
 async fn open_target(config: &Config, to: &Location, kind: CopySource) -> anyhow::Result<OpenStore> {
     if !matches!(kind, CopySource::JobDatabase(_)) {
         return store::open_at(config, to, Purpose::Administration, Access::Announce).await;
@@ -195,6 +201,8 @@ async fn copy(
                 copy.copy_state().await?;
                 next_state_copy = Instant::now() + STATE_PAUSE_FACTOR * now.elapsed();
             }
+            // After a copy of the state, sleep until the next poll. If this round came too early for one, sleep only
+            // until it is due.
             let wake_at = if is_due {
                 next_state_copy.max(now + STATE_POLL_INTERVAL)
             } else {

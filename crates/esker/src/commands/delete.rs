@@ -87,14 +87,16 @@ fn filters_of(context: &Context, args: &Delete) -> Result<Filters, Usage> {
 
 /// Deletes the matching events, or only counts them. Returns their number.
 async fn delete(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyhow::Result<u64> {
-    // The records that hold the state of rooms are spared, because a private room would be public without them.
+    // A room is a NIP-29 group. The events that hold its state, called records, are spared, because a private room
+    // would be public without them.
     let filters = if has_records(store).await? {
         filters.iter().cloned().map(without_records).collect()
     } else {
         filters
     };
 
-    // Events in the quarantine are deleted too, because undoing their ban would bring them back.
+    // The quarantine has the events that a ban hides. They are deleted too, because undoing the ban would bring them
+    // back.
     let hidden = quarantine::delete(store, &filters, dry_run).await?;
     let stored = if dry_run {
         store.count(filters).await?

@@ -1,4 +1,7 @@
 //! `esker doctor`: checks a set-up, and names the remedy for each problem (RELAY-74 to 78).
+//!
+//! Each check yields a `Finding`: a status, what was found, and a remedy. A *job database*, which is an app's store
+//! with queues but no events, gets the checks of `esker-jobs` instead of those for a relay.
 
 mod clock;
 mod http;
@@ -75,11 +78,13 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     let store = store::configured(config)?;
     let url = config.parsed_url();
 
-    // Later checks use the relay's information document and its process, if it runs.
+    // `document` is the relay's information document (NIP-11), or `None` if no relay answers. Later checks use it, and
+    // the relay's process.
     let (relay, document) = local::check(config, listen, url.clone().and_then(Result::ok)).await;
     let process = document.as_ref().and_then(|_| Process::listening_on(listen));
     let mut findings = vec![configuration(config, process.as_ref()), relay];
 
+    // `skew` is the difference between this machine's clock and that of the server at the public URL.
     let (public, skew) = public::check(config, listen, url.clone(), document.as_ref()).await;
     findings.extend(public);
     findings.extend(outbound_proxy::check(config).await);
@@ -125,6 +130,8 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
         findings.extend(acme_checks::findings(config));
     }
 
+    // Each `[[host]]` is another relay on the same port, with a configuration file of its own. It is not checked, but
+    // the finding gives the command that does so.
     for (other, _) in hosts::load(config)? {
         let shared = format!(
             "doctor --set listen={} --set proxy.header={}",

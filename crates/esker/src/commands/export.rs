@@ -85,7 +85,8 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
 
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
 
-    // A store that is too damaged to answer may have rooms (RELAY-209).
+    // A room is a NIP-29 group. Its state is kept in events called records, which an export leaves out. A store that is
+    // too damaged to answer is assumed to have rooms (RELAY-209).
     let may_have_rooms = has_records(store.events().as_ref()).await.unwrap_or(true);
     let filters = if may_have_rooms {
         tracing::warn!(

@@ -2,6 +2,9 @@
 //!
 //! It reads the store's change log. With `--consumer`, it saves its position in the store under that name.
 //!
+//! A *position* is an offset in that log together with the log's *epoch*, a number that changes when the store is
+//! restored.
+//!
 //! # Invariants
 //!
 //! - A position is saved only after the events before it are handled, so after a crash an event may be handled twice,
@@ -93,12 +96,14 @@ pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Ex
         Name::new(consumer)?;
     }
 
+    // A backup is opened read-only, so that it stays unchanged, unless a consumer must save its position there.
     let only_reads = args.consumer.is_none() && store::is_backup(&store::configured(&context.config)?);
     let access = Access::read_if(only_reads);
     let config = &context.config;
     let open = move || store::open(config, Purpose::Events, access);
     let opening = async {
         let store = store::when_available(open).await?;
+        // A job database has queues but no tables for events. Wait until a relay has added them.
         if !store.is_jobs_only {
             return Ok(store);
         }
@@ -115,6 +120,7 @@ pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Ex
     let follower = Follower {
         events: store.events(),
         context: &context,
+        // `true` enables filters with `search`.
         matcher: Matcher::new(filters.clone().into(), true),
         args,
     };
@@ -147,6 +153,7 @@ impl Follower<'_> {
     async fn run(&self, filters: &[Filter]) -> anyhow::Result<Exit> {
         let start = self.start_position().await?;
         let mut tail = LogTail::new(Arc::clone(self.events), Some(start)).only(filters);
+        // Resolves when the reader of standard output has gone, so that an idle command ends too.
         let mut closed = pin!(output::closed());
         let mut interrupt = self.context.interrupt.clone();
 
@@ -170,7 +177,9 @@ impl Follower<'_> {
         let changes = match self.retrying(async || tail.read().await).await? {
             Tailed::Changes(changes) => changes,
             Tailed::Broken(gap) => {
-                // The log has another epoch if a dump was restored. That dump has the position that was saved when it was made.
+                // The log cannot continue from this position. If a dump was restored, the store has the position that
+                // was saved when the dump was made, with another epoch. Resume from that position, and otherwise give
+                // up.
                 let saved = match &self.args.consumer {
                     Some(consumer) => {
                         self.retrying(async || self.log().position_of(consumer.clone()).await)
@@ -189,6 +198,7 @@ impl Follower<'_> {
                 tail.seek(Some(saved));
                 return Ok(Handled::Done);
             }
+            // `Tailed::WentBack`: changes that were read before are lost. The tail continues by itself.
             _ => {
                 eprintln!("{WENT_BACK}");
                 return Ok(Handled::Done);
@@ -210,6 +220,7 @@ impl Follower<'_> {
             if let Some((before, offset)) = before.zip(accepted.offset)
                 && (is_stopping || self.args.exec.is_some())
             {
+                // `at` combines the log's epoch with this event's offset.
                 self.save_position(before.at(offset)).await?;
             }
             if is_stopping {

@@ -57,7 +57,9 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
     let mut report = Report::new(args.rejects.as_deref(), privacy, bar.clone())?;
 
     let store = store::open(&context.config, Purpose::Events, Access::Announce).await?;
-    // A file can have the events of rooms that do not exist here yet, so any room may be private.
+    // A room is a NIP-29 group, and may be private. On a relay with rooms, a reply whose parent is missing is *held*:
+    // only its author can read it until the parent arrives. That applies even if no room is private yet, because a file
+    // can have the events of rooms that do not exist here.
     report.holds_replies = administration::has_rooms(&context.config, &**store.events()).await?;
     store.events().observe(report.count_removals());
     store.begin_bulk_load();
@@ -66,12 +68,15 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
     let verify = !args.no_verify;
     let imported = import(store.events(), sources, verify, bar.clone(), stop, &mut report).await;
 
+    // Errors are kept until the store is closed and the report is printed. `Ok(None)` means that a step was skipped or
+    // interrupted. After an unreadable source, the events so far are stored, so the bulk load is still finished.
     let mut finished = Ok(None);
     if matches!(imported, Ok(()) | Err(ImportError::Source(..))) {
         report.show_finishing();
         // This also carries out the requests to vanish, whose removals the report counts.
         finished = context.unless_interrupted(store.end_bulk_load()).await;
     }
+    // Release or reassign the held replies whose parents were imported. The result is a note about the rest.
     let mut held = Ok(None);
     if report.holds_replies && finished.as_ref().is_ok_and(Option::is_some) {
         held = replies::settle(&**store.events()).await;

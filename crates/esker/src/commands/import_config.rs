@@ -31,6 +31,7 @@ pub(crate) fn run(args: &ImportConfig, in_json: bool) -> anyhow::Result<Exit> {
         esker_terminal::text::read_file(path).with_context(|| format!("cannot read {}", path.display()))?;
     let translation = config::translate(&text, path).map_err(anyhow::Error::msg)?;
 
+    // Both formats have only the *chosen* keys: those that the translation has set, without the defaults.
     if in_json {
         output::line(json!({
             "config": translation.config.chosen_to_json(),

@@ -3,6 +3,9 @@
 //! The arguments and the answers to questions make a [`Recipe`], which yields the file's text. Nothing is written until
 //! that text has been checked as a configuration, and the user has agreed to replace an existing file. In this module,
 //! `before` is the configuration of the existing file with the flags applied, and `after` is the new one.
+//!
+//! A key is *chosen* if the user has set it, so that it does not have its default. *The package* is Esker's system
+//! package, which has a systemd service and `/etc/esker.toml`.
 
 mod file;
 mod lost_settings;
@@ -106,6 +109,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
 
     let before = load_before(args, exists.then_some(&*path), sources)?;
     let recipe = recipe(args, &before)?;
+    // Unless `listen` is chosen, a `ws://` URL on this machine also says where to listen.
     let local = recipe
         .url
         .local_address()
@@ -123,6 +127,8 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         .context("nothing was written, because the new file would not be valid")?;
     acme_checks::warn(&after);
 
+    // If ACME newly turns on TLS, the relay itself listens on the URL's port, and cannot start while another program
+    // has it.
     let needs_port = recipe.acme && !before.tls.is_on() && after.tls.listen.is_none();
     let can_start = has_service && !(needs_port && start_service::is_taken(recipe.url.port));
     if args.start && !can_start {
@@ -243,6 +249,7 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
         return Err(invalid("--member", why.into()).into());
     }
 
+    // A missing URL or operator makes the run interactive. Only then are the optional questions asked too.
     let is_asked = url.is_none() || operator.is_none();
     let mut recipe = Recipe {
         purpose,
@@ -260,6 +267,7 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
             _ => members,
         },
     };
+    // No certificate authority, not even a private one, can issue a certificate for other URLs.
     if recipe.acme && !recipe.url.can_be_ordered() {
         return Err(invalid("--acme", "it needs a `wss://` URL with a host name".into()).into());
     }
@@ -275,6 +283,7 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
     {
         recipe.acme = questions::acme(&recipe.url, &before.tls.acme_directory)?;
     }
+    // A private relay's uploads are private too, unless the user lets anyone with the link read them (`media.by_link`).
     if questions::has_terminal() && recipe.needs_by_link_choice(before) {
         questions::explain_by_link();
         recipe.shares_files_by_link = recipe.is_asked && questions::by_link()?;
@@ -312,6 +321,7 @@ fn keys(text: &str) -> Result<Vec<PublicKey>, String> {
     words.filter(|word| !word.is_empty()).map(key).collect()
 }
 
+/// A path without control characters, for messages.
 fn shown(path: &Path) -> String {
     printable(&path.to_string_lossy())
 }

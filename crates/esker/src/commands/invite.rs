@@ -85,6 +85,8 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
             invite.role = role;
             invite.member_secs = membership.filter(|seconds| *seconds > 0);
 
+            // This command may create the store. A trial on an empty store in memory keeps a refused invite from doing
+            // so.
             let trial = async |empty: &Administration| Ok(empty.invite(invite.clone()).await?);
             let access = administration::access_after(&context.config, trial).await?;
             let work = async |settings: &Settings| create(settings, &invite, url.as_ref(), now).await;
@@ -100,6 +102,7 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
                 eprintln!("deleted the invite");
                 Ok(())
             };
+            // Unlike `run`, this adds no relay state to a database that has only jobs.
             administration::run_on_community(&context, Access::Change, work).await
         }
     }
@@ -145,6 +148,7 @@ fn describe(settings: &Settings, invite: &Invite, now: i64) -> String {
     if let Some(seconds) = invite.member_secs {
         parts.push(format!("memberships last {}", duration(seconds)));
     }
+    // A lapse is the reason why nobody can use the invite now.
     if let Some(lapse) = settings.relay.lapse_of(invite, now) {
         parts.push(format!("unusable: it {lapse}"));
     }
@@ -160,6 +164,7 @@ fn to_json(settings: &Settings, invite: &Invite, url: Option<&Url>, now: i64) ->
         "expires_at": invite.expires,
         "role": invite.role,
         "membership_secs": invite.member_secs,
+        // The creator's key, or null for an invite from the command line.
         "by": Some(String::from(invite.by)).filter(|key| !key.is_empty()),
         "open": settings.relay.lapse_of(invite, now).is_none(),
     })

@@ -43,6 +43,8 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
     };
     store.close().await;
 
+    // `by_rule` has one count for each `[[retention]]` rule, in order. `by_size` counts the removals for
+    // `events.kept_bytes`. `restored` counts the events that an earlier run has hidden, and that the rules keep again.
     let Pruned {
         by_rule: removed,
         by_size,

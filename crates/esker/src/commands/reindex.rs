@@ -17,6 +17,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     };
 
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
+    // A job database has no events, and so no index.
     if store.is_jobs_only {
         store.close().await;
         if context.json {
@@ -33,6 +34,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let rebuilt = esker_events::internal::rebuild_search(store.events().as_ref(), &folder, report);
     let rebuilt = context.unless_interrupted(rebuilt).await;
     bar.finish_and_clear();
+    // `None` means that the user has interrupted the rebuild, and `false` that another process has the index open.
     let Some(is_rebuilt) = rebuilt? else {
         eprintln!("stopped; `esker reindex` or `esker serve` will resume the rebuild");
         return Ok(Exit::Interrupted);

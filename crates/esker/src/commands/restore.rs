@@ -6,6 +6,10 @@
 //! - [`finish_in_place`] finishes a restore that another tool has made, such as `pg_restore`.
 //! - [`merge_from`] keeps the store, and only adds the events and uploaded files that it lacks.
 //!
+//! A *grant* is a membership or a role. A *job database* is a store that has queues but no events. *Offsets* are
+//! positions in streams and in the log of events, and *fences* are the fencing tokens of locks. Clients remember both,
+//! so their values must never be used twice.
+//!
 //! # Invariants
 //!
 //! - If the previous store can be read, its later decisions that permit less, such as bans, are repeated in the
@@ -330,6 +334,7 @@ async fn finish_in_place(
 
     let target = Box::pin(RestoreTarget::open(config, mode)).await?;
     let restored = target.relay(config)?;
+    // A `Relay` is the store of events, the coordination store, and the configured rules.
     let Relay(restored_events, coordination, _) = &restored;
     jump(coordination).await?;
     if lacks_log {
@@ -343,6 +348,7 @@ async fn finish_in_place(
         report.carry_over(previous, &restored, mode).await;
     }
 
+    // Complete the report, and then sign all operators out of the console.
     report.finish(&restored).await;
     rotate_sessions(coordination).await?;
     target.close().await;
@@ -354,7 +360,7 @@ async fn finish_in_place(
 /// Such a file is either a consistent earlier state or damaged. This fails for a damaged one (DB-62).
 async fn lacks_write_ahead_log(config: &Config) -> anyhow::Result<bool> {
     let location = store::configured(config)?;
-    // The next open repeats any warning or error.
+    // Logging is off and a failure is ignored, because the next open repeats any warning or error.
     let Ok(database) = with_default(NoSubscriber::new(), || store::open_whole(config, location)) else {
         return Ok(false);
     };

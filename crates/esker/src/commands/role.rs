@@ -1,4 +1,8 @@
 //! `esker role`: the roles of operators, and who has them.
+//!
+//! Each edit is stored as a numbered `Change` of the relay's settings, where a value of `None` removes the entry. A
+//! *right* is a role or a method of the management API (NIP-86). Its entry is the holder and the right, separated by a
+//! space.
 
 use esker_relay::internal::{Change, Subject, Value};
 use serde_json::json;

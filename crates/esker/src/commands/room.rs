@@ -1,4 +1,11 @@
 //! `esker room`: the relay's rooms, which NIP-29 calls groups.
+//!
+//! A *code* is an invite to one room. A room's *place* is its count towards `rooms.max`. A room that its admin has
+//! deleted in a client is only hidden: it can be brought back for some days, and keeps its place until an operator
+//! frees it. The id of a deleted room is never reused.
+//!
+//! The functions work through `Settings`, which has the administration API of the open store (`relay`) and the
+//! `--json` flag. They only check arguments and print results.
 
 mod move_in;
 pub(super) mod replies;
@@ -127,13 +134,15 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
         Command::Held => replies::list(settings).await,
         Command::Release(selection) => replies::release(settings, selection).await,
         Command::Discard(selection) => replies::discard(settings, selection).await,
-        // This has returned above.
+        // Unreachable: `move-in` has returned at the top of this function.
         Command::MoveIn(_) => Ok(()),
     };
 
+    // `Inspect` is for commands that only read. `run_on_community` opens the store for existing rooms: if it is an
+    // app's job database, the command runs on an empty relay in memory and adds no tables.
     let access = match args.command {
         Command::List { orphaned: false, .. } | Command::Codes { .. } | Command::Held => Access::Inspect,
-        // This makes a room even in a store that has no events yet.
+        // `adopt --admin` makes a room even in a store that has no events yet, so it needs the real store.
         Command::Adopt(Adopt { admin: Some(_), .. }) if context.config.rooms.enabled => {
             return Box::pin(administration::run(&context, Access::Change, work)).await;
         }
@@ -152,6 +161,7 @@ async fn list(settings: &Settings, deleted: bool) -> anyhow::Result<()> {
     settings.print_list(&rooms, to_json, describe, &if_empty)
 }
 
+/// Lists the room ids that stored events name but no room has, each with its number of events.
 async fn list_orphaned(settings: &Settings) -> anyhow::Result<()> {
     let rooms = settings.relay.orphaned_rooms().await?;
     let to_json = |(id, count): &(String, u64)| json!({ "id": id, "events": count });
@@ -232,6 +242,7 @@ async fn adopt(settings: &Settings, args: &Adopt) -> anyhow::Result<()> {
         (Some(admin), _) => relay.adopt(id, admin, args.public).await?,
         (_, Some(origin)) => relay.adopt_from(id, origin).await?,
         _ => {
+            // The keys that have signed stored metadata of this room are the candidates for `--relay-key`.
             let keys = relay.describers(id).await?;
             let keys: Vec<_> = keys.into_iter().take(5).map(nip19::npub).collect();
             bail!(Usage(match &keys[..] {

@@ -1,4 +1,7 @@
 //! `esker rotate`: replaces a secret that somebody else may have (RELAY-108).
+//!
+//! The store has two secrets. One authenticates the sessions and sign-in links of the web console. The other is the
+//! relay's own Nostr key, with which it signs its lists of members and rooms.
 
 use esker_nostr::nip19::npub;
 use esker_relay::internal::{rotate_key, rotate_sessions};
@@ -36,6 +39,7 @@ enum Secret {
 /// Runs the command. It ignores Ctrl-C, because it takes only moments.
 pub(crate) async fn run(context: Context, Rotate { secret }: Rotate) -> anyhow::Result<Exit> {
     let config = &context.config;
+    // Each arm returns its result twice: as text, and as JSON for `--json`.
     let (text, figures) = match secret {
         Secret::Sessions => {
             let store = store::open(config, Purpose::Coordination, Access::Change).await?;

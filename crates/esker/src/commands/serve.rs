@@ -5,6 +5,10 @@
 //!
 //! The start does everything that can refuse the configuration before it opens a store, so that a refused start
 //! creates none (RELAY-80).
+//!
+//! A *mark* is a name in Linux's abstract socket namespace, which exists until its value is dropped. Other processes
+//! read a port's mark to learn that they may share the port (`port.rs`), and a relay's mark to learn whether that
+//! relay is private (`peers.rs`).
 
 mod effective;
 pub(crate) mod hooks;
@@ -80,14 +84,16 @@ impl Serve {
 /// The interval at which the allocator is made to return free memory to the system.
 const RETURN_MEMORY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The bytes of a block that mimalloc keeps apart from others: more than 512 KiB, and less than the 768 from which it asks
-/// the system (`.cargo/config.toml`). Nothing is written to it, so it takes no memory.
+/// The size of the allocation that `return_memory` makes and frees. Above 512 KiB, mimalloc keeps a block apart from
+/// others. From 768 KiB, it would ask the system for the block (`.cargo/config.toml`). Nothing is written to the
+/// block, so it takes no memory.
 const LARGE_BLOCK: usize = 600 << 10;
 
 /// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let config = &context.config;
     let mut interrupt = context.interrupt.clone();
+    // Reports a slow start to the log and to systemd, until `finish`.
     let start = StartReporter::begin(interrupt.clone())?;
     system::raise_file_limit();
 
@@ -97,6 +103,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let main_builder = builder_with_features(config, config)?;
     let host_builders = hosts.iter().map(|(host, _)| builder_with_features(host, config));
     let host_builders = host_builders.collect::<Result<Vec<_>, _>>()?;
+    // Makes this relay's mark, and fails if a private relay and an unconfigured one would share the address.
     let claim = peers::claim(config, listen)?;
 
     // The port comes before the store too. While the database is unavailable, the port is closed between attempts, so
@@ -129,9 +136,10 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         server.reloader(),
         server.local_addr(),
     )?;
-    // `on_hangup` holds a mark of its own, so other processes still see this one.
+    // `on_hangup` holds a mark of its own, so other processes still see this relay.
     drop(claim);
 
+    // Open the store of each `[[host]]`, and add its relay to the same server.
     let mut stores = vec![store];
     for ((host, sources), builder) in hosts.into_iter().zip(host_builders) {
         let open = async || store::open(&host, Purpose::Serving, Access::Create).await;
@@ -189,6 +197,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
 /// Gives a builder the settings of a relay whose store is open. `main` is the configuration of the main relay.
 fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, store: &OpenStore) -> Builder {
     service::step("starting the relay");
+    // `fixed` has the settings that need a restart, and `configured` those that SIGHUP reloads.
     let fixed = esker_relay::Config {
         limits,
         private_kinds: config.events.private_kinds.clone(),
@@ -199,9 +208,11 @@ fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, s
         ..esker_relay::Config::default()
     };
     let mut configured = policies::rules(config);
+    // The list of values that the console shows. At the start, the first and the latest configuration are the same.
     configured.configured = effective::values(config, config);
 
     let mut builder = backups::add(builder, config, store.database());
+    // A probe is a check in the relay's health report.
     if let Ok(location) = store::configured(config) {
         let space = FreeSpace::of(config, &location);
         builder = with_probe(builder, move || space.check());
@@ -225,6 +236,7 @@ fn builder_with_features(config: &Config, main: &Config) -> Result<Builder, Usag
     Ok(mirrors.into_iter().fold(builder, Builder::mirror))
 }
 
+/// The reverse proxies that the relay trusts to name a client's IP address.
 fn proxies(config: &Config) -> Proxies {
     let trusted = config.proxy.trusted.value.iter().map(String::as_str);
     Proxies::new(trusted, &config.proxy.header).expect("the checks of the keys have accepted them")

@@ -1,4 +1,7 @@
 //! `esker stats`: the number and size of the stored events.
+//!
+//! Events in the *quarantine* are counted separately. A ban or a bulk removal has hidden them, and they can still be
+//! restored.
 
 mod jobs;
 
@@ -19,6 +22,7 @@ use crate::{
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let stats = store.events().stats().await?;
+    // An app's job database has no events, so the command shows its queues instead.
     if store.is_jobs_only {
         let printed = jobs::print(&store, stats, context.json).await;
         store.close().await;

@@ -1,4 +1,9 @@
 //! `esker sync`: finds out which events only one of two relays has, and transfers them.
+//!
+//! `esker_events_sync` does the transfer. This file opens the store and the connection, applies the privacy rules of
+//! `rules.rs`, and chooses the exit code. A *room* is a NIP-29 group. An event is *declined* if this side's own rules
+//! keep it from being stored or sent. A reply is *held* (stored, but hidden) while its parent is missing and may
+//! belong to a private room.
 
 mod report;
 mod rules;
@@ -118,6 +123,8 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         return Ok(Exit::Interrupted);
     };
 
+    // `Announce` creates a missing store and says so. `Inspect`, below, reads an existing store with a handle that
+    // can also take locks.
     let access = if only_reads {
         Access::Read
     } else {
@@ -130,6 +137,8 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     let (store, rules) = SyncRules::open(&context.config, store, &args, filters).await?;
 
     let report = Report::new(context.json);
+    // `connecting_with` says how to reconnect, `screening` checks each event in each direction, and `without` leaves
+    // out the private kinds unless a filter names kinds.
     let mut sync = Synchronisation::new(connection, rules.events, args.direction.into())
         .connecting_with(connect)
         .screening(rules.down, rules.up)
@@ -155,9 +164,12 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         .await;
     // Received events are stored even after an error or an interrupt.
     let stored = sync.finish().await;
+    // `done` is `Ok(Some(()))` after a complete run, and `Ok(None)` after an interrupt.
     let interrupted = matches!(done, Ok(None));
     let mut held = Ok(None);
     if !only_reads && !interrupted {
+        // The download may have brought the parents of held replies. The result is a note about the replies that stay
+        // held.
         held = replies::settle(&**store.events()).await;
     }
     store.close().await;
@@ -203,6 +215,7 @@ fn explain_declined(status: &Status) {
 /// The key of the relay that serves the store. It is created if the relay has never run.
 async fn relay_keys(context: &Context, access: Access) -> anyhow::Result<Keys> {
     let store = store::open(&context.config, Purpose::Administration, access).await?;
+    // `secret` returns the stored value, and stores the new one only if there is none.
     let secret = store.coordination()?.secret(RELAY_KEY, new_secret()).await;
     store.close().await;
     secret?

@@ -1,4 +1,7 @@
 //! Checks of the text values that a configuration key accepts. An error says why a value is refused.
+//!
+//! The declaration of each text key in `keys/` names one of these functions as its check. An empty text stands for an
+//! unset key, so the check of an optional key accepts it.
 
 use std::net::ToSocketAddrs as _;
 
@@ -25,10 +28,12 @@ pub(super) fn public(value: &str) -> Result<(), String> {
     require(is_safe, "it contains a secret key, which the relay would publish")
 }
 
+/// Accepts the location of a store: a path, or a `sqlite:`, `postgres://` or `memory:` URL.
 pub(super) fn store(value: &str) -> Result<(), String> {
     location::parse(value).map(drop).map_err(|error| error.0)
 }
 
+/// Accepts a list of PostgreSQL URLs. The error names an entry by its number, because a URL may have a password.
 pub(super) fn postgres_urls(value: &str) -> Result<(), String> {
     let is_url = |entry| matches!(location::parse(entry), Ok(esker_coord::Location::Postgres(_)));
     match entries(value).position(|entry| !is_url(entry)) {
@@ -41,8 +46,10 @@ pub(super) fn postgres_urls(value: &str) -> Result<(), String> {
     }
 }
 
+/// Accepts a proxy's URL, `none`, or an empty text.
 pub(super) fn outbound_proxy(value: &str) -> Result<(), String> {
     if !matches!(value, "" | "none") {
+        // The second argument lists the hosts that bypass the proxy, which another key sets.
         Connector::with_proxy(value, "")?;
     }
     Ok(())
@@ -72,6 +79,7 @@ pub(super) fn optional_address(value: &str) -> Result<(), String> {
     if value.is_empty() { Ok(()) } else { address(value) }
 }
 
+/// Like `optional_address`, but also accepts the word `none`, which turns a port off.
 pub(super) fn address_or_none(value: &str) -> Result<(), String> {
     if value == "none" {
         Ok(())
@@ -157,6 +165,7 @@ pub(super) fn proxies(value: &str) -> Result<(), String> {
     Proxies::new(entries(value), "x").map(drop)
 }
 
+/// Accepts the name of the HTTP header in which a proxy passes its client's address.
 pub(super) fn header(value: &str) -> Result<(), String> {
     Proxies::new([], value).map(drop)
 }
@@ -166,6 +175,7 @@ pub(super) fn some(value: &str) -> Result<(), String> {
     require(!value.trim().is_empty(), "a value is required")
 }
 
+/// Like `websocket_url`, but requires a value.
 pub(super) fn some_websocket_url(value: &str) -> Result<(), String> {
     some(value).and_then(|()| websocket_url(value))
 }
@@ -203,6 +213,7 @@ pub(super) fn public_key(value: &str) -> Result<(), String> {
 /// Accepts a level, or levels per module. [`Targets`] alone would take an unknown level for a module's name.
 pub(super) fn log_level(value: &str) -> Result<(), String> {
     for word in value.split(',').map(str::trim) {
+        // A word that names no module must be a level.
         let bare = !word.contains(['=', ':']);
         if bare && (word.is_empty() || word.parse::<LevelFilter>().is_err()) {
             return Err(format!(

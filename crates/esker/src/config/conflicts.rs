@@ -1,4 +1,7 @@
 //! Finds values that are valid alone, but contradict each other.
+//!
+//! `Config` has each value twice: as a typed field, and by its key's name in `values`, together with its origin. The
+//! checks test the fields, and quote from `values`. A key is *chosen* if the user sets it.
 
 use std::net::SocketAddr;
 
@@ -84,6 +87,7 @@ impl Config {
     fn check_tls(&self, mut refuse: impl FnMut([&str; 2], &str)) {
         let tls = &self.tls;
         let url = self.public_url();
+        // The key that turns TLS on, for the error messages.
         let source = if tls.acme {
             "tls.acme"
         } else {
@@ -111,6 +115,8 @@ impl Config {
             );
         }
 
+        // TLS and `listen` collide if they have the same fixed port, on the same address or with either on all
+        // addresses. By default, TLS listens on all addresses at the URL's port.
         let encrypted = match &tls.listen {
             Some(address) => address.parse().ok(),
             None => url.map(|url| SocketAddr::from(([0; 4], url.port))),
@@ -157,7 +163,8 @@ impl Config {
         }
     }
 
-    /// Checks that a group that may only write has a name of its own, and that each retention rule names a group that exists.
+    /// Checks that no other group has the name of a group with `write = "only"`, and that each retention rule names a
+    /// group that exists.
     fn check_groups(&self, problems: &mut Problems) {
         let names: Vec<&str> = self.groups.iter().map(|group| group.name.as_str()).collect();
         for (group, table) in self.groups.iter().zip(self.values.tables("group")) {

@@ -68,6 +68,7 @@ pub(super) fn spelled_author<'de, D: Deserializer<'de>>(
     spelled(from, |text| Ok(checks::parse_authors(text)?.pop()))
 }
 
+/// Reads a text and parses it, and keeps both. The `spelled_*` functions above do this for each type of list.
 fn spelled<'de, D: Deserializer<'de>, T>(
     from: D,
     parse: fn(&str) -> Result<T, String>,

@@ -1,4 +1,8 @@
 //! Reads the configuration file. Each error names its line.
+//!
+//! A *section*, such as `[relay]`, occurs once, and its keys are named `relay.url` and so on. A *repeated table*,
+//! such as `[[mirror]]`, may occur several times, and each occurrence gets `Values` of its own. An error is added to
+//! `Problems` and reading continues, so that the user sees all errors at once.
 
 use std::path::Path;
 
@@ -153,6 +157,7 @@ impl TomlReader<'_> {
             reader.table("", table);
 
             // A required key that is missing has an invalid default. It has no line, so the error names that of the table.
+            // A key is required exactly if its check refuses its default.
             for (key, setting) in keys.iter().zip(&read.settings) {
                 if let (Kind::Text(_, check), Value::Text(text)) = (key.kind, &setting.value)
                     && !table.iter().any(|(name, _)| name.get_ref() == key.name)

@@ -3,6 +3,10 @@
 //! A file is parsed into a flat list of [`Entry`]s, and the other relay's defaults are added for the settings that it
 //! leaves out. The tables in [`mappings`] say what each entry becomes.
 //!
+//! strfry's *router* is its tool that copies events between relays. A file that seems to belong to a third relay,
+//! such as rnostr or a fork, is translated as far as its names are known. Further methods of `Translator` are in
+//! `behaviour.rs` and `router.rs`. One of Esker's keys is *chosen* once the translation has set it.
+//!
 //! # Invariants
 //!
 //! - The result is a valid configuration, and no more open than the original, apart from the differences that are listed.
@@ -26,7 +30,8 @@ use toml::de::{DeTable, DeValue};
 use self::mappings::{ForeignRelay, Mapping, NOSTR_RS_RELAY, STRFRY};
 use super::{Config, Origin, Problems, Values, checks, file::line_at, keys::Kind, spelling::to_json};
 
-/// The time that a client has to answer a ping, as between Esker's own defaults, in milliseconds.
+/// The time that a client has to answer a ping, in milliseconds: the gap between Esker's default ping interval and
+/// its default idle timeout.
 const PONG_MS: u64 = 70_000;
 
 const PRIVATE_KINDS_KEY: &str = "events.private_kinds";
@@ -97,8 +102,11 @@ pub(crate) struct Translation {
 /// A translation in progress.
 struct Translator<'p> {
     path: &'p Path,
+    /// The tables of the relay to which the file belongs.
     relay: &'static ForeignRelay,
+    /// Esker's configuration so far.
     values: Values,
+    /// The messages for the user about what the result does not keep.
     differences: Problems,
     /// The names of the values that mean nothing to Esker.
     unneeded: Vec<String>,
@@ -116,6 +124,7 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
     let is_toml = parsed.is_ok();
     let mut entries = match parsed {
         Ok(table) => of_toml(text, "", table.get_ref()),
+        // A line that starts with `[` is a TOML heading, so the file is broken TOML and not in strfry's syntax.
         Err(error) if text.lines().any(|line| line.starts_with('[')) => {
             return Err(unreadable(
                 line_at(text, error.span().map_or(0, |span| span.start)),
@@ -184,6 +193,7 @@ fn evidence_of_unknown_relay<'e>(
         // rnostr has this name too, and another default address.
         entries.iter().all(|entry| entry.name == "network.port")
     };
+    // The evidence is a setting that `relay` lacks, or else the first entry of a doubtful file.
     let foreign = entries.iter().find(|entry| !relay.has(&entry.name));
     foreign.or(entries.first().filter(|_| is_doubtful))
 }
@@ -206,6 +216,7 @@ impl Translator<'_> {
 
     /// Adds the other relay's defaults for the settings that the file leaves out. An unknown relay listens only on this machine.
     fn add_defaults(&self, entries: &mut Vec<Entry>, is_unknown_relay: bool) {
+        // `dependent` names the settings for the address, the port and the operator's key.
         let [address_setting, ..] = self.relay.dependent;
         for &(name, value) in self.relay.defaults {
             if entries.iter().any(|entry| entry.name == name) {
@@ -256,6 +267,7 @@ impl Translator<'_> {
 
         let [host, port, contact] = self.relay.dependent.map(find);
         if let Some((host, port)) = host.zip(port) {
+            // Join the address and the port into `listen`. An IPv6 address needs brackets.
             let name = host.text();
             let name = if name.contains(':') && !name.starts_with('[') {
                 format!("[{name}]")
@@ -316,6 +328,8 @@ impl Translator<'_> {
     fn translate_entry(&mut self, entry: &Entry) {
         let text = entry.text();
         match self.relay.mapping_of(&entry.name) {
+            // An empty allow list admits nothing in the other relay, but everything in Esker. So `closing`, a key and
+            // its value, restricts access instead.
             Some(Mapping::Allowed(key, closing)) if entry.value.is_array() || !text.trim().is_empty() => {
                 if self.set_list(entry, key) == 0 {
                     self.set(entry, closing.0, closing.1);
@@ -325,7 +339,7 @@ impl Translator<'_> {
                     );
                 }
             }
-            // An empty list of allowed kinds has denied them all.
+            // Do not overwrite `0-65535`, with which an empty list of allowed kinds has denied all kinds.
             Some(Mapping::List(key)) if self.values.text(key) != "0-65535" => drop(self.set_list(entry, key)),
             None if entry.may_restrict() => {
                 self.set(entry, "policy.writers", "allowed");
@@ -379,6 +393,7 @@ impl Translator<'_> {
             self.list_public_messages(entry);
         }
 
+        // A remark applies always (`None`), only if the setting is on (`Some(true)`), or only if it is off.
         let remarks = self
             .relay
             .remarks
@@ -450,7 +465,7 @@ impl Translator<'_> {
         };
 
         let wanted = number.saturating_mul(factor) / 1_000;
-        // In `[policy]`, 0 is no limit.
+        // In `[policy]`, 0 means no limit, so the lower bound there is at least 1.
         let mut limit = wanted.clamp(least.max(key.starts_with("policy.").into()), most);
         if limit != wanted {
             self.list_difference(entry, &format!("is out of range, so `{key}` is set to {limit}"));
@@ -485,6 +500,7 @@ impl Translator<'_> {
         } else {
             entry.value.to_string()
         };
+        // Keep the first 80 characters of a longer value, and none of its end.
         let shown = elide(&value, 80, 80, 0);
         self.differences.0.push(format!(
             "{}: `{} = {shown}` {how}",

@@ -1,4 +1,7 @@
 //! The configuration as text: the effective values with their origins, and the reference of all keys.
+//!
+//! `Values` holds a `Setting` for each key: its value, and its origin (a file, a variable, a flag or the default). A
+//! key is *chosen* if the user sets it. A repeated table, such as `[[hook]]`, has `Values` of its own.
 
 use std::fmt::Write as _;
 
@@ -63,6 +66,7 @@ impl Config {
 }
 
 impl Values {
+    /// The settings that pass `shows` as TOML, followed by those of each repeated table.
     fn toml_of(&self, shows: fn(&Setting) -> bool) -> String {
         let mut text = toml(self.by_key(shows));
         for (name, table) in &self.tables {
@@ -71,6 +75,7 @@ impl Values {
         text
     }
 
+    /// The settings that pass `shows` as a JSON object, with an array for each repeated table.
     fn json_of(&self, shows: fn(&Setting) -> bool) -> serde_json::Value {
         let mut values = json(self.by_key(shows));
         for Table { name, .. } in &*TABLES {
@@ -104,6 +109,7 @@ fn toml<'c>(settings: impl Iterator<Item = (&'static Key, &'c Setting)>) -> Stri
         })
         .collect();
 
+    // The column is capped, so that one long value does not push all comments to the right.
     let widths = assignments.iter().map(|(_, line, _)| line.chars().count());
     let width = widths.max().unwrap_or(0).min(50);
 

@@ -1,5 +1,9 @@
 //! Reads the ways in which a value can be written: sizes and durations with units, numbers and booleans as text, and
 //! lists and filters as TOML arrays and tables.
+//!
+//! A `Key` is the declaration of one configuration key, and its `Kind` says which values it accepts. Lists and tables
+//! are both kept as text: a list with commas between its entries, and a table as JSON. `Values::set` then validates
+//! the result.
 
 use std::time::Duration;
 
@@ -16,7 +20,9 @@ const DAY: Duration = Duration::from_hours(24);
 
 /// The unit of a number, which the end of its key's name gives.
 enum Unit {
+    /// A size, with the number of bytes in one unit.
     Bytes(u64),
+    /// A duration, with the length of one unit.
     Time(Duration),
 }
 
@@ -51,6 +57,7 @@ impl Key {
         let wrong = || format!("takes {}, not `{text}`", self.describe());
 
         match self.kind {
+            // A flag or a variable may spell a list as a TOML array too.
             Kind::Text(Form::List, _)
                 if let Ok(list @ DeValue::Array(_)) =
                     DeValue::parse(trimmed).map(toml::Spanned::into_inner) =>
@@ -84,6 +91,8 @@ impl Key {
             .unit()
             .filter(|_| !text.contains(',') && text.ends_with(char::is_alphabetic))?;
 
+        // `amount` and `unit` are both in bytes or both in nanoseconds. Unless `rounds` is set, `amount` must be a
+        // multiple of `unit`.
         let (amount, unit, rounds) = match unit {
             Unit::Bytes(unit) => (
                 parse_size::Config::new()
@@ -168,6 +177,7 @@ pub(super) fn to_json<'v, 't>(value: &'v DeValue<'t>) -> Result<Json, &'v DeValu
             .into(),
         // `1e6` and `30.0` are whole numbers, but `1.000` may be meant as a thousand.
         DeValue::Float(number) if number.as_str().ends_with(".000") => return Err(value),
+        // Only a whole float is printed without a fraction, and so parses as an integer.
         DeValue::Float(number) => number
             .as_str()
             .parse::<f64>()

@@ -1,4 +1,8 @@
 //! The values by the names of their keys, for the code that reads, compares and prints them.
+//!
+//! `Values` starts with the defaults. The file, the variables and the flags then set keys in it, and `Config` is
+//! built from the result. A refused value adds an error to `Problems`, and leaves the earlier value in place. The
+//! getters panic on an unknown name or a wrong type, because their callers name keys in the code.
 
 use esker_jobs::{FENCE_VARIABLE, JOB_VARIABLES};
 use esker_nostr::PublicKey;
@@ -67,6 +71,7 @@ impl Values {
         fields
     }
 
+    /// Like `to_fields`, without the repeated tables.
     fn keys_to_fields(&self) -> serde_json::Value {
         let mut fields = json!({});
         for (key, setting) in self.keys.iter().zip(&self.settings) {
@@ -203,6 +208,7 @@ impl Values {
             (Kind::Text(_, check), Value::Text(text)) => check(text).err().map(|why| match name {
                 // Nobody can tell where the password is in a mistyped list of URLs.
                 "postgres.read_urls" | "outbound.proxy" => format!("`{name}` is not valid: {why}"),
+                // The `url` of a repeated table, whose path or query may have a token.
                 "url" => format!("`{name}` cannot be `{}`: {why}", redact_url(text)),
                 _ => format!("`{name}` cannot be `{}`: {why}", without_password(text)),
             }),

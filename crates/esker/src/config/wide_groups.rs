@@ -1,4 +1,7 @@
 //! Warns of groups that let people whom the operator has not chosen read a closed relay, or upload files (RELAY-221).
+//!
+//! A `[[group]]` with `follows_of` includes everybody on those keys' follow lists. With `write = "allow"`, all of
+//! them become allowed authors, who may also read and upload.
 
 use super::{
     Config,

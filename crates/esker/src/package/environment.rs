@@ -10,6 +10,7 @@ pub(super) fn parse(mut text: &str) -> BTreeMap<String, String> {
         let (line, rest) = text.split_once('\n').unwrap_or((text, ""));
         text = match line.split_once('=') {
             Some((name, _)) if !name.trim_start().starts_with(['#', ';']) => {
+                // A value may span lines, so it is read from the whole text after the `=`.
                 let mut letters = text[name.len() + 1..].chars();
                 variables.insert(name.trim().to_owned(), value(&mut letters));
                 letters.as_str()
@@ -32,6 +33,7 @@ fn value(letters: &mut Chars<'_>) -> String {
         match letter {
             '\n' | '\r' => break,
             ' ' | '\t' => {
+                // A blank counts only inside an unquoted value, and `length` grows only if more text follows.
                 value.extend(is_unquoted.then_some(letter));
                 continue;
             }

@@ -1,6 +1,10 @@
 //! An app's job database: a store with the tables of coordination, but not those of events (RELAY-150).
 //!
 //! Commands see an empty event store in memory instead, so they add no tables.
+//!
+//! *Coordination* is the component with queues, streams, locks and schedules. A store records the version of each
+//! component's tables, under the names `coord` and `events`, and 0 means none. That record may be damaged, so a store
+//! counts as a job database only if the tables of events are absent too.
 
 use std::{
     sync::{Arc, Once},
@@ -67,6 +71,7 @@ impl JobDatabase {
         let versions = migrator.versions().await?;
 
         // A relay whose version is missing must not look empty.
+        // `has_unrecorded` runs a schema's `unrecorded` query, which finds tables that have no recorded version.
         let events = esker_db_postgres::Schema {
             unrecorded: Some(HAS_EVENTS),
             ..esker_events_postgres::SCHEMA
@@ -93,6 +98,9 @@ impl JobDatabase {
     ) -> anyhow::Result<OpenStore> {
         print_note();
 
+        // A command on the relay's settings needs the tables of coordination, and may upgrade them. A command on
+        // events opens them only if they are current. Otherwise it gets the bare SQLite file, or on PostgreSQL
+        // nothing.
         let mut store = OpenStore::default();
         if purpose != Purpose::Events {
             store = open_engine(config, location, Purpose::Coordination, access).await?;
@@ -154,6 +162,7 @@ pub(crate) async fn check(store: &OpenStore, report: Reporter<'_>) -> anyhow::Re
     };
 
     for problem in database.read(Duration::MAX, check).await? {
+        // `false`: the problem is not repaired.
         found(report, Part::File, format!("{problem}; restore a backup"), false);
     }
     Ok(())

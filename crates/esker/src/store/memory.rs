@@ -7,20 +7,21 @@ use crate::config::Config;
 
 const MIB: u64 = 1 << 20;
 
-/// The memory of the program itself, and of the small things that have bounds of their own.
+/// The memory of the program itself, and of the small buffers that have limits of their own.
 const PROGRAM: u64 = 40 * MIB;
 
 /// The memory of the search index's two writers, and a fifth more for the documents that wait for them and for merges.
 const SEARCH: u64 = esker_events::internal::SEARCH_MEMORY / 5 * 6;
 
-/// SQLite walks through the writer's whole cache after each commit, so a larger one slows down writes.
+/// The largest page cache of SQLite's writer. SQLite walks through this whole cache after each commit, so a larger
+/// one slows down writes.
 const WRITER_CACHE: u64 = 16 * MIB;
 
-/// Each commit empties the page caches of readers, so more memory serves better as the store's own cache. Pages are also read faster into
-/// buffers that the processor has cached.
+/// The largest page cache of each reader. Each commit empties these caches, so more memory serves better as the event
+/// store's own cache. A small cache also stays in the processor's cache, which makes reading pages faster.
 const READER_CACHE: u64 = MIB / 2;
 
-/// A cache that holds all pages that the batch of an import changes.
+/// The largest page cache of the writer in a command. It holds all pages that one batch of an import changes.
 const BATCH_CACHE: u64 = 32 * MIB;
 
 /// The bytes of `memory_mib` that are left for caches.
@@ -70,6 +71,9 @@ impl MemoryBudget {
     }
 
     /// Divides `caches` bytes. Each other part has an upper bound, and the cache of events gets the rest.
+    ///
+    /// The fractions leave most of a small budget to the cache of events: the writer gets at most an eighth, the
+    /// buffered rows a third, and the readers together an eighth of what is then left.
     fn divide(caches: u64, readers: u64, max_rows: u64) -> Self {
         let writer_cache = WRITER_CACHE.min(caches / 8);
         let waiting_rows = max_rows.min(caches / 3 / WAITING_ROW_BYTES);

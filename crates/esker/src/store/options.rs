@@ -1,4 +1,8 @@
 //! The options of the engines, taken from the configuration.
+//!
+//! An *engine* is an implementation of the event store: on SQLite, on PostgreSQL or in memory. The `Purpose` tells a
+//! relay that serves clients from a command, which gets no time limit and other cache sizes. `apply_to` copies the
+//! keys of a section that map directly to an option.
 
 use std::time::Duration;
 
@@ -17,6 +21,7 @@ use crate::{
 
 /// The time limit of a command's queries, which is in effect none.
 const NO_TIME_LIMIT: Duration = Duration::from_hours(365 * 24);
+/// The size of a SQLite page, which converts `sqlite.max_bytes` to a number of pages.
 const PAGE_BYTES: u64 = 4096;
 
 /// The options that every engine of the event store takes.
@@ -36,8 +41,9 @@ pub(crate) fn events(config: &Config, purpose: Purpose) -> Options {
     options
 }
 
-/// As [`events`]. A relay on PostgreSQL keeps no pages and no waiting rows, so its caches get the memory, apart from a
-/// fifth for the buffers of its connections and for the gaps that evictions leave in the heap.
+/// As [`events`], for PostgreSQL. A relay there has no page caches and buffers no index rows, so its event cache gets
+/// four fifths of the memory for caches. The rest is for the buffers of its connections, and for the gaps that
+/// evictions leave in the heap. A command gets no cache.
 pub(crate) fn events_on_postgres(config: &Config, purpose: Purpose) -> Options {
     Options {
         cached_bytes: if purpose == Purpose::Serving {
@@ -49,8 +55,10 @@ pub(crate) fn events_on_postgres(config: &Config, purpose: Purpose) -> Options {
     }
 }
 
-/// The SQLite engine's settings for buffering and removing rows. A command that ends soon leaves the removal of
-/// vanished events to the relay that may serve the same store.
+/// The SQLite engine's settings for buffering and removing rows.
+///
+/// A request to vanish (NIP-62) hides events at once, and their rows are deleted later in the background. A command
+/// ends soon, so it leaves that work to the relay that may serve the same store.
 pub(crate) fn rows(config: &Config, purpose: Purpose) -> Settings {
     Settings {
         waiting_tag_rows: size(shares(config, purpose).waiting_rows),
@@ -102,6 +110,7 @@ fn readers(config: &Config) -> usize {
         .unwrap_or_else(|| sqlite::Options::default().readers)
 }
 
+/// The division of `memory_mib` between the caches and buffers on SQLite.
 fn shares(config: &Config, purpose: Purpose) -> MemoryBudget {
     MemoryBudget::of(config, readers(config), purpose)
 }

@@ -2,6 +2,9 @@
 //!
 //! The command cannot become that user instead: systemd keeps the service's folder inside one that only root
 //! may enter. So each store is [noted](note) before it is opened, and [`restore_owners`] changes the owners afterwards.
+//!
+//! "The service" is the systemd service of the installed package, which runs the relay as its own user. To *give* a
+//! file is to change its owner. Only files that belong to root are ever changed.
 
 use std::{
     fs, io,
@@ -31,7 +34,7 @@ struct StoreFiles {
 /// The bits of a mode that let a group or everybody read.
 const READ_BY_OTHERS: u32 = 0o044;
 
-/// A user other than root, and a group.
+/// The ids of a user other than root, and of a group.
 type Owner = (u32, u32);
 
 /// Notes a store and the folder of its search index, before they are opened.
@@ -61,6 +64,7 @@ impl StoreFiles {
         if let Some(database) = &self.database
             && let Some(service) = service_owner(database)
         {
+            // The database, its write-ahead log, the log's index, and the file with which Esker detects a restore.
             for suffix in ["", "-wal", "-shm", "-seen"] {
                 give(&with_suffix(database, suffix), service);
             }
@@ -139,6 +143,7 @@ pub(crate) fn folder_of(path: &Path) -> &Path {
 
 /// True for a file of the search index. `search.folder` may name a folder that has other files too.
 fn is_of_index(name: &str) -> bool {
+    // The index is Tantivy's, which names the files of a segment by an id of 32 characters.
     let is_segment = name.split_once('.').is_some_and(|(id, _)| id.len() == 32);
     is_segment || name.starts_with(".tantivy-") || matches!(name, "meta.json" | ".managed.json")
 }

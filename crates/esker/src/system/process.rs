@@ -1,4 +1,7 @@
 //! The process of the running relay, as `/proc` shows it to root and to the relay's own user.
+//!
+//! Diagnostics use this to judge limits, paths and permissions as the relay sees them, and not as the command does. A
+//! file of `/proc` that cannot be read counts as empty.
 
 use std::{
     fs,
@@ -8,8 +11,9 @@ use std::{
 
 use super::{FileStatus, IS_LINUX, file_status};
 
-/// The permissions in a file's mode.
+/// The read bit among the three permission bits of one class (owner, group or others) in a file's mode.
 pub(crate) const READ: u32 = 4;
+/// The execute bit among those three.
 pub(crate) const EXECUTE: u32 = 1;
 
 /// A process, by its folder in `/proc`.
@@ -115,6 +119,7 @@ impl Process {
         granted & permission == permission
     }
 
+    /// The links in `/proc/PID/fd`, one for each open file.
     fn descriptors(&self) -> impl Iterator<Item = PathBuf> {
         let entries = fs::read_dir(self.0.join("fd")).into_iter().flatten();
         entries.flatten().map(|entry| entry.path())

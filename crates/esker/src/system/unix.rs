@@ -22,7 +22,8 @@ pub(crate) const NULL_DEVICE: &str = "/dev/null";
 /// Raises the limit of open files as far as the system allows.
 pub(crate) fn raise_file_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // macOS reports no maximum, but can refuse more than its kernel allows.
+    // macOS reports no maximum, but can refuse more than its kernel allows. So try ever lower limits, until one is
+    // accepted or already in force.
     for wanted in [maximum.unwrap_or(1 << 20), 61_440, 24_576, 10_240] {
         let raised = Rlimit {
             current: Some(wanted),
@@ -63,6 +64,8 @@ pub(crate) fn chown(folder: &Path, name: &OsStr, (user, group): (u32, u32)) -> i
     let folder = open(folder, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
     let kind = FileType::from_raw_mode(found.st_mode);
+    // Change only root's folders and regular files. A file with several hard links may be a system file that the user
+    // has linked here.
     if found.st_uid != 0 || !(kind.is_dir() || kind.is_file() && found.st_nlink == 1) {
         return Ok(());
     }

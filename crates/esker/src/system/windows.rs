@@ -1,4 +1,4 @@
-//! The calls of Windows.
+//! The Windows versions of the calls in `unix.rs`. Most have nothing to do.
 
 use std::{ffi::OsStr, fs::File, io, path::Path, process::Command};
 
@@ -18,7 +18,8 @@ pub(crate) fn set_mode(_file: &File, _mode: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// The package and its service do not exist here, and so neither do the two calls below.
+/// Always `false`. Only root's commands call `exec` and `chown` for the packaged service, which Windows does not
+/// have.
 pub(crate) fn is_root() -> bool {
     false
 }

@@ -11,7 +11,7 @@ pub struct Address {
     pub kind: u16,
     /// The author.
     pub pubkey: PublicKey,
-    /// The identifier.
+    /// The value of the `d` tag, or an empty text for a replaceable kind.
     pub identifier: String,
 }
 
@@ -30,8 +30,10 @@ impl Address {
         })
     }
 
-    /// The addresses that a filter names, if it names authors, replaceable or addressable kinds, and `d` values. A filter
-    /// that names more than `most` has none.
+    /// Returns every address that a filter's authors, kinds and `d` values combine to.
+    ///
+    /// Returns `None` if the filter lacks one of the three, has a kind without addresses, or has more than `most`
+    /// combinations.
     pub fn named_by(filter: &Filter, most: usize) -> Option<Vec<Self>> {
         let authors = filter.authors.as_ref()?;
         let kinds = filter.kinds.as_ref()?;

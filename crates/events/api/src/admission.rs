@@ -1,4 +1,10 @@
 //! The decision whether an incoming event is stored, and what it removes. Every engine decides in this order.
+//!
+//! An *engine* is a store's implementation, such as the one on SQLite. It answers the lookups of `decide` through
+//! `Facts`, inside the transaction of the insert, and then applies the `Effects`. An event's *owner* is the key that
+//! may delete it: its author, or the recipient of a gift wrap. Its *address* is the kind, author and `d` value that
+//! all versions of a replaceable or addressable event share. A request to *vanish* (NIP-62) removes all of an owner's
+//! events up to its time.
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -37,11 +43,13 @@ impl Effects {
     /// Returns why storing `event` with these effects removes `stored`, or `None` if it stays.
     pub fn remove(&self, event: &Event, stored: &Event, options: &Options) -> Option<Reason> {
         let targets = &self.deleted;
+        // A deletion request names the event by its id, or by its address if the event is not newer than the request.
         let named = targets.name(stored.id(), None)
             || !targets.addresses.is_empty()
                 && deletion::blocks(event.created_at(), stored)
                 && targets.name(stored.id(), Address::of(stored).as_ref());
         let owner = stored.owner();
+        // A request takes effect only if its author owns the event, and the event's kind can be deleted.
         let may_reach =
             || deletion::may_reach(event.pubkey(), owner, stored.kind(), options.revocable_deletions);
         let vanishes = |request| vanish::removes(request, owner, stored.created_at());
@@ -68,6 +76,7 @@ pub fn decide<F: Facts>(
     if is_expired(event.expiration(), now) {
         return refuse(Rejection::Expired);
     }
+    // `holds` is true if this very event is already stored.
     if facts.holds(event)? {
         return Ok(Decision::Refuse(Outcome::Duplicate));
     }
@@ -102,6 +111,7 @@ pub fn decide<F: Facts>(
         return Ok(Decision::Refuse(Outcome::Replaced));
     }
 
+    // True if the event is a request to vanish that applies to this relay.
     let vanished = vanish::honours(event, options.relay_url.as_deref());
     Ok(Decision::Keep(Effects {
         replaced,

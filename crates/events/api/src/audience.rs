@@ -7,6 +7,10 @@
 //! - [`held`] has the replies that wait for a missing parent.
 //! - A [`Reach`] says in which rooms a reader's filter looks.
 //!
+//! A reply is *held* under a reserved audience while its parent is missing and may be private. An event's *stored
+//! form* is its canonical JSON with its audience. An *offset* is a position in the store's change log. A
+//! *reconciliation* (NIP-77) compares two stores by fingerprints, for which a store keeps *sums of ids*.
+//!
 //! # Invariants
 //!
 //! - The audience is part of an event's stored bytes, so every cache, backup and copy has it.
@@ -203,6 +207,7 @@ impl Reach {
         });
 
         // A room's own name allows every kind, which leaves this list empty.
+        // If every name has a list of kinds, the scan needs only those kinds.
         let of_names: Option<Vec<_>> = names.iter().map(|name| Name::kinds_of(name)).collect();
         let mut kinds = of_names.unwrap_or_default().concat();
         kinds.retain(|kind| filter.kinds.as_ref().is_none_or(|asked| asked.contains(kind)));
@@ -237,6 +242,7 @@ pub enum Name<'r> {
 impl Name<'_> {
     /// Returns `false` if no event of these kinds has this name.
     pub fn may_have(self, kinds: Option<&[u16]>) -> bool {
+        // `None` on either side stands for all kinds.
         let own = Self::kinds_of(&Box::from(self));
         own.zip(kinds)
             .is_none_or(|(own, kinds)| own.iter().any(|kind| kinds.contains(kind)))
@@ -244,6 +250,7 @@ impl Name<'_> {
 
     /// Returns the kinds that the events under a stored name can have, or `None` if they can have any kind.
     fn kinds_of(name: &str) -> Option<&'static [u16]> {
+        // The first character tells the variant: see the conversion to `Box<str>` below.
         match name.chars().next() {
             Some('*') => Some(&[METADATA]),
             Some('@') => Some(&ABOUT_PERSON),
@@ -273,6 +280,7 @@ pub fn names(event: &impl EventFields) -> Vec<Box<str>> {
     match event.kind() {
         METADATA => names.push(Name::Metadata.into()),
         kind if ABOUT_OTHERS.contains(&kind) => {
+            // The closure returns `false` so that `any_tag` visits every tag.
             event.any_tag(&mut |name, value| {
                 let key = PublicKey::from_hex(value).filter(|_| name == 'p');
                 names.extend(key.map(|key| Name::Person(key).into()));
@@ -289,6 +297,7 @@ pub fn names(event: &impl EventFields) -> Vec<Box<str>> {
 /// room can have.
 pub fn own(event: &Event) -> Option<&str> {
     match event.kind() {
+        // The rooms' half of an index covers only the times from 0 to 2^53 - 1.
         _ if !half::can_shift(event.created_at()) => None,
         // Marmot's groups are known to no relay, and a request to vanish is meant for everybody.
         kind::GROUP_MESSAGE | kind::VANISH => None,
@@ -310,6 +319,8 @@ pub fn is_reply(event: &Event) -> bool {
 /// none.
 pub fn parent_references(event: &Event) -> impl Iterator<Item = (char, &str)> {
     let kind = event.kind();
+    // These events never inherit a room (STORE-A01): replaceable and addressable events other than an RSVP, encrypted
+    // messages, requests to delete or vanish, ephemeral events, and events whose time the rooms' half cannot hold.
     let is_list = kind::is_replaceable(kind) || kind::is_addressable(kind) && kind != RSVP;
     let is_apart = matches!(
         kind,
@@ -319,6 +330,7 @@ pub fn parent_references(event: &Event) -> impl Iterator<Item = (char, &str)> {
     let may_answer = !is_list && !is_apart && is_stored && own(event).is_none();
 
     let tags = event.tags().take_while(move |_| may_answer);
+    // A tag with the marker `mention` (NIP-10) only cites an event.
     tags.filter(|tag| tag.get(3) != Some("mention"))
         .filter_map(|tag| tag.indexed())
         .filter(|(name, _)| matches!(name, 'e' | 'E' | 'a' | 'A'))
@@ -379,6 +391,8 @@ pub fn remembered(event: &Event) -> Option<&str> {
 
 /// Returns `true` if a stored event is neither in a room nor held. The result is reliable only in a store
 /// that assigns audiences.
+///
+/// `Event::room` is the audience that the store has assigned, and `own` is the room that the event's tags name.
 pub fn is_public(event: &Event) -> bool {
     event.room().is_none() && own(event).is_none()
 }

@@ -6,6 +6,12 @@
 //! With an allocation for each value, the memory of evicted reactions could not hold articles, so the cache
 //! would outgrow its budget whenever the queries change. Readers copy what they need, so a slow client holds
 //! no segment.
+//!
+//! The cache is split into *shards* by key. Each shard has its own ring, and a hash table from keys to locations in
+//! it. A segment is a sequence of entries: a key, a length, and the value. Dropping a value only removes its
+//! location, and its bytes stay until the segment is reused.
+//!
+//! The owner can *set aside* part of the budget for memory that it uses outside the cache.
 
 mod admission;
 
@@ -27,7 +33,7 @@ const SHARD: usize = 4 << 20;
 const MOST_SHARDS: usize = 256;
 /// The size of a segment. A larger value is not kept.
 const SEGMENT: usize = 256 << 10;
-/// A shard shrinks at once when it has to leave this many more bytes to others.
+/// `set_aside` shrinks the shards at once only when a shard's part grows past a multiple of this many bytes.
 const SHRINK_STEP: usize = SEGMENT / 8;
 /// Each read lets a value survive one reuse of its segment, up to this many. So one scan does not evict the
 /// popular values.
@@ -41,7 +47,7 @@ const HEADER: usize = 8 + size_of::<usize>();
 #[derive(Clone)]
 pub struct Cache {
     shards: Arc<[RwLock<Shard>]>,
-    /// The bytes that each shard should leave to others.
+    /// The bytes of its budget that each shard sets aside. All shards share this number.
     aside: Arc<AtomicUsize>,
 }
 
@@ -86,7 +92,8 @@ impl Cache {
         !shard.is_full() || shard.admission.was_offered(key)
     }
 
-    /// Leaves this many of its bytes to others from now on, but at most half.
+    /// Sets aside this many bytes of the budget, but at most half, for memory outside the cache. The number replaces
+    /// that of an earlier call.
     pub fn set_aside(&self, bytes: u64) {
         let share = usize::try_from(bytes).unwrap_or(usize::MAX) / self.shards.len();
         let earlier = self.aside.swap(share, Relaxed);
@@ -124,7 +131,9 @@ fn lock(shard: &RwLock<Shard>) -> RwLockWriteGuard<'_, Shard> {
 
 /// The position of a value in its shard, and the number of reuses of its segment that it will survive.
 struct ValueLocation {
+    /// The segment's number. `Shard::newest` minus this number is its index in `Shard::segments`.
     segment: u16,
+    /// The offset of the entry's header in the segment.
     start: u32,
     uses: AtomicU8,
 }
@@ -150,19 +159,24 @@ struct Shard {
     /// The number of the newest segment. It wraps around.
     newest: u16,
     segment_bytes: usize,
+    /// The limit for `bytes`: the shard's part of the budget, less the table of the admission policy.
     budget: usize,
     aside: Arc<AtomicUsize>,
+    /// Decides whether a full shard takes a missed value.
     admission: AdmissionPolicy,
 }
 
 impl Shard {
     fn new(bytes: usize, aside: Arc<AtomicUsize>) -> Self {
+        // Segment numbers have 16 bits, which limits the size of a shard.
         let bytes = bytes.min(SEGMENT.saturating_mul(u16::MAX.into()));
+        // The admission policy takes one byte for each key that it remembers.
         let offers = bytes.min(4 * SHARD) / BYTES_PER_OFFER;
         Self {
             locations: HashMap::default(),
             segments: VecDeque::new(),
             newest: 0,
+            // A small shard gets smaller segments, so that one eviction drops only about an eighth of it.
             segment_bytes: SEGMENT.min(bytes / 8),
             budget: bytes - offers,
             aside,
@@ -182,7 +196,8 @@ impl Shard {
         Some(entry(&segment[location.start as usize..]).1)
     }
 
-    /// Looks for free space in two segments only, which bounds the work.
+    /// Appends a value to the newest segment, or begins one more segment for it. If the survivors in a reused segment
+    /// leave too little space, the value is not kept, which bounds the work.
     fn keep(&mut self, key: i64, parts: &[&[u8]]) {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         let size = self.segment_bytes;
@@ -207,20 +222,26 @@ impl Shard {
         self.shrink();
     }
 
+    /// Frees the oldest segments with all their values, until the shard is within its budget.
     fn shrink(&mut self) {
         while self.bytes() > self.budget && self.take_oldest(false).is_some() {}
     }
 
+    /// The bytes that count against the budget: those set aside, the hash table, and the segments.
     fn bytes(&self) -> usize {
+        // The table has a power of two of buckets, each with an entry and one control byte.
         let table = self.locations.capacity().next_power_of_two() * (size_of::<(i64, ValueLocation)>() + 1);
         self.aside.load(Relaxed).min(self.budget / 2) + table + self.segments.len() * self.segment_bytes
     }
 
+    /// Returns `true` if another segment would exceed the budget.
     fn is_full(&self) -> bool {
         self.bytes() + self.segment_bytes > self.budget
     }
 
+    /// Starts a new newest segment. A full shard reuses its oldest segment for that.
     fn begin_segment(&mut self) {
+        // Free the memory of a table that has become mostly empty, but leave it room to grow.
         self.locations.shrink_to(4 * self.locations.len());
         let oldest = if self.is_full() {
             self.take_oldest(true)
@@ -232,8 +253,10 @@ impl Shard {
         self.newest = self.newest.wrapping_add(1);
     }
 
-    /// Removes the oldest segment with its values. If it is to become the newest, those that were used stay
-    /// in it.
+    /// Removes the oldest segment from the ring, and evicts its values.
+    ///
+    /// With `is_reused`, the caller makes it the newest segment. Each value that has a use left then spends one,
+    /// moves to the segment's front, and gets the number that the segment is about to have.
     fn take_oldest(&mut self, is_reused: bool) -> Option<Vec<u8>> {
         let mut segment = self.segments.pop_back()?;
         let mut start = 0;
@@ -241,7 +264,8 @@ impl Shard {
         while start < segment.len() {
             let (key, value) = entry(&segment[start..]);
             let end = start + HEADER + value.len();
-            // The value may have been forgotten or replaced.
+            // The value may have been forgotten or replaced, so it is live only if its key still points to this
+            // entry. The removed segment had the index `segments.len()`.
             if let Some(location) = self.locations.get_mut(&key)
                 && usize::from(self.newest.wrapping_sub(location.segment)) == self.segments.len()
                 && location.start as usize == start

@@ -24,7 +24,8 @@ pub struct Removal {
     pub id: EventId,
     /// Why the event was removed.
     pub reason: Reason,
-    /// The event's canonical JSON, if this handle removed it. The JSON is not kept for other handles.
+    /// The event's canonical JSON, if the removal was made through this instance of the store. Other instances, such
+    /// as those of other processes, learn of it from the change log, which does not keep the JSON.
     pub event: Option<Bytes>,
 }
 

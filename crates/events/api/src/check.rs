@@ -8,6 +8,11 @@
 //!
 //! In a healthy store, each table is read once, in its own order. Other writes continue between the slices, so step 3
 //! confirms each difference in a single transaction before it is reported.
+//!
+//! Each *engine* (a store's implementation) provides its tables through `Tables`, and works in *slices*: short
+//! transactions. An event's *offset*, or sequence number (`seq`), is its position in the change log. A *stray* row is
+//! an index row that no stored event should have. For reconciliations (NIP-77), a store keeps the *sum* of the ids of
+//! each *run* of consecutive events, and those sums are checked last.
 
 mod event;
 mod row_balance;
@@ -107,6 +112,9 @@ pub fn found(report: Reporter<'_>, part: Part, text: impl Into<String>, is_mende
 }
 
 /// The problem of a removal in the change log, if it has one. A removal names an event that was accepted before it.
+///
+/// `has_offset_of_event` says that an event has the removal's own offset. `is_stored_before` says that the removed
+/// event is still stored, at an earlier offset.
 pub fn removal_problem(
     id: &[u8],
     reason: &str,
@@ -255,6 +263,7 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
             if !event.missing.is_empty() {
                 found(report, Part::Index, missing::<T>(event), check.repair);
             }
+            // Count the missing rows as present, so that only stray rows remain in the balance.
             balance.has_all(&event.missing);
         }
 
@@ -266,12 +275,15 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
         }
     }
 
+    // Ask for the first balance that is still not zero. If there is one, stray rows exist.
     if !balance.different(0, 1).is_empty() {
         find_extra(tables, check.repair, &balance, report).await?;
     }
     compare_sums(tables, check.repair, report).await
 }
 
+/// Step 1: reports the problems of each event up to the offset `last`, and adds the rows that it should have to the
+/// balance.
 async fn read_events<T: Tables>(
     tables: &T,
     check: Check,
@@ -291,10 +303,13 @@ async fn read_events<T: Tables>(
             }
             match event.rows {
                 Some(rows) => {
+                    // Note that the event is stored. `rows` includes the right value of the event's own row, so
+                    // subtracting the stored one checks that row too.
                     balance.know(event.seq);
                     balance.needs(&rows);
                     balance.has_all([&event.own]);
                 }
+                // The JSON is damaged, so the event's rows are unknown.
                 None => balance.ignore(event.seq),
             }
         }
@@ -308,6 +323,7 @@ async fn read_events<T: Tables>(
     Ok(())
 }
 
+/// Step 2: subtracts the rows of all index tables from the balance.
 async fn read_index<T: Tables>(
     tables: &T,
     repair: bool,
@@ -349,6 +365,7 @@ async fn find_extra<T: Tables>(
     Ok(())
 }
 
+/// Compares the sums with the events, some runs at a time. It reads first, and writes only to repair a wrong sum.
 async fn compare_sums<T: Tables>(tables: &T, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
     let mut next = Some(FIRST);
     while let Some(start) = next {
@@ -389,6 +406,7 @@ async fn report_extra<T: Tables>(
     Ok(())
 }
 
+/// Describes an event that lacks rows, with the names of their tables.
 fn missing<T: Tables>(event: &Incomplete) -> String {
     let mut names: Vec<_> = event.missing.iter().map(|row| T::NAMES[row.table]).collect();
     names.dedup();

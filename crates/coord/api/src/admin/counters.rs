@@ -1,4 +1,7 @@
 //! The check that no counter of a store is below a number in use (DB-33).
+//!
+//! A store takes job ids and the offsets of streams from counters. A counter that lags would give a new job or event
+//! the number of an existing one. `esker check` runs this check.
 
 use std::fmt;
 
@@ -29,6 +32,7 @@ impl fmt::Display for LaggingCounter {
 
 /// Returns the lagging counters of a store. With `repair`, it also moves them forward.
 pub async fn check_counters(store: &Store, repair: bool) -> Result<Vec<LaggingCounter>> {
+    // An engine that gives no access to its tables has nothing to check.
     match engine(store).tables() {
         Some(tables) => tables.check_counters(repair).await,
         None => Ok(Vec::new()),

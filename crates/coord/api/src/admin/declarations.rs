@@ -1,4 +1,9 @@
 //! The settings and schedules that an app's code declares, and those that it has stopped declaring (CD-06).
+//!
+//! An app's workers *declare* the queue settings and schedules in its code when they start. The store records the app
+//! as an *owner* of each such *entry*, and several apps can own the same one. An entry that the code has dropped stays
+//! in effect until `remove_undeclared` gives it up. An operator may override a declared setting, but the next
+//! declaration resets it.
 
 use std::fmt;
 
@@ -14,6 +19,7 @@ pub struct QueueDeclaration {
     schedules: Vec<DeclaredSchedule>,
 }
 
+/// A schedule in an app's code, which enqueues `job` at the times of `spec`: an interval or a cron expression.
 struct DeclaredSchedule {
     /// The queue with the options of the schedule's jobs.
     queue: Queue,
@@ -80,16 +86,19 @@ pub async fn override_warnings(queue: &Queue) -> Result<Vec<String>> {
     Ok(warnings.collect())
 }
 
-/// An app, and the store's entries as it has found them.
+/// Declares and retracts the entries of one app.
 pub struct Declarations {
     store: Store,
+    /// The app's name, or `UNNAMED`, which all apps without a name share.
     app: String,
+    /// All settings and schedules with their owners, as `read` has found them. Later writes do not update this.
     stored: Owners,
 }
 
 impl Declarations {
     /// Reads the entries of all queues at once.
     pub async fn read(store: &Store, app: Option<&str>) -> Result<Self> {
+        // Only validates the name.
         app.map(Name::new).transpose()?;
         Ok(Self {
             store: store.clone(),
@@ -104,7 +113,8 @@ impl Declarations {
         declared.settings.check()?;
         let edit = SettingsEdit::Declare(self.app.clone(), declared.settings);
 
-        // Apply the edit to a copy first, to learn what it changes.
+        // Apply the edit to a copy first, to learn what it changes. `before` and `after` are the owners of the
+        // settings. `apply` edits settings inside a `Gate`, whose other fields do not matter here.
         let (mut settings, before) = self.stored.queues.get(queue.name()).cloned().unwrap_or_default();
         let mut gate = Gate {
             settings,
@@ -128,6 +138,7 @@ impl Declarations {
             }
         }
 
+        // `store.0` is the storage engine.
         if gate.settings != settings || after != before {
             settings = self.store.0.edit_settings(queue.name.clone(), edit).await?;
         }
@@ -187,6 +198,7 @@ impl Declarations {
         let engine = &self.store.0;
         let mut removed = Vec::new();
         for entry in self.undeclared(code) {
+            // The engine deletes an entry when its last owner retracts it. A deleted setting has the value null.
             let is_removed = match entry.clone() {
                 Undeclared::Schedule(name) => engine.retract_schedule(name, self.app.clone()).await?,
                 Undeclared::Setting(queue, setting) => {

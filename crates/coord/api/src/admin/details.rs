@@ -1,4 +1,10 @@
 //! What the dashboard and `esker queue show` know about jobs, and why a job waits (CI-04, CI-06).
+//!
+//! A job is *live* while it is scheduled, ready or running. It ends as *done*, or as *dead* if it has failed for good
+//! or expired. A worker's *claim* is its temporary hold on a running job. A *step* is a named part of a job whose
+//! result is saved; a job can sleep on a step until a timer, a signal or its child jobs give the step a result. A
+//! *serial key* and a *tenant* each limit how many of their jobs run at once, and a *place* is one unit of such a
+//! limit. An *engine* is a storage backend. Times are Unix seconds.
 
 use std::collections::BTreeMap;
 
@@ -109,7 +115,8 @@ impl JobScan {
         scan
     }
 
-    /// The ids that follow one in the list, or all if that is 0. Done jobs keep their order, and others are sorted.
+    /// Returns the page of ids that follows the id `after`, or all ids if that is 0. Done jobs keep their order, and
+    /// the result is empty if `after` is not among them. Other lists are sorted by id.
     pub fn after(&self, list: JobList, after: i64) -> Vec<i64> {
         let mut ids = self.ids.clone();
         if list != JobList::Done {
@@ -179,7 +186,7 @@ pub struct Parent {
     pub queue: String,
     /// Its id.
     pub id: i64,
-    /// The step that has the child.
+    /// The name of the parent's step that spawned the child.
     pub step: String,
 }
 
@@ -200,19 +207,20 @@ pub struct JobFacts {
     pub serial_limit: Option<i64>,
     /// Its other options.
     pub options: Option<JobExtras>,
-    /// True if its changes go into the journal.
+    /// True if its changes of state are recorded in the queue's journal, a stream.
     pub in_journal: bool,
     /// The steps on which it sleeps, one in each line.
     pub sleeps_on: Option<String>,
-    /// Some jobs that have the places of its serial key, if it has none.
+    /// If the job waits for its serial key, some of the jobs that hold that key's places.
     pub serial_holders: Option<Vec<i64>>,
-    /// Some jobs that have the places of its tenant, if it has none.
+    /// If the job waits for its tenant's limit, some of the jobs that hold that tenant's places.
     pub tenant_holders: Option<Vec<i64>>,
     /// Its parent, if that is still stored.
     pub parent: Option<Parent>,
     /// Its latest report, as JSON (CJ-26).
     pub progress: Option<String>,
-    /// The crash that was stored when its previous claim ended, if it is live (CJ-21).
+    /// For a live job, the death of a worker or of its process that ended the previous attempt, if one was stored
+    /// (CJ-21).
     pub crash: Option<Crash>,
 }
 
@@ -240,7 +248,7 @@ pub struct Reason {
     /// A word for programs: `signal`, `sleep`, `children`, `timeout`, `expired`, `retry`, `start`, `serial_key`, `tenant`, `paused`, `concurrency`, `rate`,
     /// `claim` or `worker`.
     pub kind: &'static str,
-    /// A sentence for people. The jobs follow it.
+    /// A sentence for people. `sentence` appends the ids in `jobs` to it.
     pub text: String,
     /// The step that the job waits for.
     pub step: Option<String>,
@@ -268,12 +276,15 @@ impl Reason {
         }
     }
 
-    /// Why a job sleeps on a step, unless the step has its answer.
+    /// Returns why a job sleeps on a step, or `None` if the step's wait is over. `histories` has the failed attempts of
+    /// the job's steps.
     fn of_step(step: &Step, histories: &[StepHistory]) -> Option<Self> {
         let name = &step.name;
         let until = step.deadline.and_then(time);
         let until = until.map(|time| format!(" until {time}")).unwrap_or_default();
 
+        // The second field of `children` counts the children that have not ended. The wait is over if the step has a
+        // value, or if all its children have ended.
         let (kind, text) = match (&step.value, step.children, step.timer) {
             (Some(_), ..) | (_, Some((_, 0)), _) => return None,
             (_, Some((_, 1)), _) => ("children", format!("Waits for 1 child of {name:?}.")),
@@ -370,6 +381,7 @@ impl JobDetails {
     /// Why the job waits. `of_queue` is the result of [`queue_reasons`].
     pub fn reasons(&self, steps: &[Step], of_queue: &[Reason]) -> Vec<Reason> {
         let Self { job, facts } = self;
+        // A job that is not pending waits only if its claim has expired. The queue's reasons then apply to it too.
         if job.state != JobState::Pending {
             let is_lost = crate::is_claim_expired(job, facts.now);
             let lost = Reason::new(
@@ -390,7 +402,7 @@ impl JobDetails {
             )];
         }
 
-        // Keys and limits matter only once the start of the job has come. A pause always does.
+        // Keys and limits matter only once the job's start time has come. A paused queue is always reported.
         let mut reasons = self.own_reasons(steps);
         let is_due = reasons.is_empty();
 
@@ -428,7 +440,7 @@ impl JobDetails {
         reasons
     }
 
-    /// Why the start of a pending job has not come.
+    /// Returns why a pending job's start time is still ahead. The result is empty if the job is due.
     fn own_reasons(&self, steps: &[Step]) -> Vec<Reason> {
         let job = &self.job;
         if job.run_at <= self.facts.now {
@@ -438,7 +450,8 @@ impl JobDetails {
         let awaited: Vec<_> = steps.iter().filter(|step| self.sleeps_on(&step.name)).collect();
         if !awaited.is_empty() {
             let histories = StepHistory::group(steps.to_vec());
-            // On PostgreSQL, only the next claim wakes a job that has an answer.
+            // If the wait of any step is over, the job counts as due and has no reason of its own. On PostgreSQL, its
+            // `run_at` stays in the future until the next claim wakes it.
             let reasons: Option<Vec<_>> = awaited
                 .into_iter()
                 .map(|step| Reason::of_step(step, &histories))
@@ -484,6 +497,7 @@ pub fn engine_of(queue: &Queue) -> (&dyn FullEngine, crate::Name) {
     (&*queue.engine, queue.name.clone())
 }
 
+/// Formats Unix seconds. `None` if they are beyond the range of dates.
 fn time(seconds: i64) -> Option<String> {
     let time = jiff::Timestamp::from_second(seconds).ok()?;
     Some(time.strftime("%F %T UTC").to_string())

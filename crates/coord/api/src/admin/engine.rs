@@ -1,4 +1,8 @@
 //! The internal calls of an engine for the dashboard and the commands.
+//!
+//! An *engine* is a storage backend, such as SQLite or PostgreSQL. Jobs are *live* (scheduled, ready or running),
+//! *dead* (failed for good) or *done*. A `JobList` selects a queue's jobs in one of these five states. A worker
+//! *declines* a job that it cannot run, which puts the job off for another worker without using an attempt.
 
 use crate::{
     BoxFuture, Inspection, Name, Result,
@@ -14,11 +18,11 @@ use crate::{
 
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for the dashboard and the commands.
 pub trait AdminEngine: Send + Sync {
-    /// Like [`inspect`](crate::Engine::inspect), but may leave out the streams, of which there can be millions
-    /// (CI-22). Unless it `counts_jobs`, it may also leave their numbers at 0.
+    /// Like [`inspect`](crate::Engine::inspect), but may leave out the streams, of which there can be millions (CI-22).
+    /// If `counts_jobs` is `false`, it may also leave the queues' job counts at 0.
     fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>>;
 
-    /// Returns all settings and schedules with their owners.
+    /// Returns all queue settings and schedules, with the apps whose code declares them.
     fn owners(&self) -> BoxFuture<'_, Result<Owners>>;
 
     /// Looks up a live, dead or done job (CI-06).
@@ -47,9 +51,10 @@ pub trait AdminEngine: Send + Sync {
     /// Returns the oldest snapshot that keeps the database from removing deleted rows (CI-20).
     fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>>;
 
-    /// The calls for bulk operations in slices (CX-16). Without them, such an operation is one atomic call.
+    /// Returns the calls that split a bulk operation into short transactions (CX-16). With `None`, such an operation is
+    /// one atomic call.
     fn slices(&self) -> Option<&dyn SliceEngine>;
 
-    /// Returns the rows of the store, if it has any that can be copied (CX-15).
+    /// Returns access to the store's raw rows, for a copy to another engine (CX-15). `None` if the engine offers none.
     fn tables(&self) -> Option<&dyn Tables>;
 }

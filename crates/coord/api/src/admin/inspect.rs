@@ -1,4 +1,7 @@
 //! The contents of a store in numbers, for its operators (CI-01).
+//!
+//! A *consumer* is a named reader of a stream that saves its *offset*, the position of the last event that it has
+//! handled. A worker *claims* a job to run it, and a *dead* job has failed for good or expired.
 
 use serde::Serialize;
 
@@ -82,7 +85,7 @@ pub struct ScheduleInspection {
     pub spec: String,
     /// The queue that receives the schedule's jobs.
     pub queue: String,
-    /// The next boundary, in unix seconds.
+    /// The next time at which the schedule is due, in unix seconds.
     pub next: i64,
 }
 
@@ -97,7 +100,9 @@ impl Inspection {
 impl StreamInspection {
     /// The number of events that were trimmed before a consumer of this stream had saved their offsets (CS-10).
     pub fn missed(&self, consumer: &ConsumerInspection) -> i64 {
-        // The lag leaves out the offsets that a jump has skipped (CX-12), so those do not count here either.
+        // `lag` counts the events after the consumer's offset, and `stored` the events that still exist, so the
+        // difference was trimmed. After a restore or a fail-over, offsets skip ahead (CX-12). The lag leaves out the
+        // skipped offsets, so they do not count as missed.
         let stored = self
             .first
             .map_or(0, |first| self.last.saturating_sub(first).saturating_add(1));

@@ -1,4 +1,8 @@
 //! A snapshot that has kept the database from removing deleted rows for long (CI-20).
+//!
+//! PostgreSQL cannot vacuum a deleted row while an open transaction, a replication slot or a standby may still read it.
+//! Queues delete rows all the time, so an old snapshot makes their tables grow. `esker doctor` and the dashboard warn
+//! of it.
 
 use std::fmt;
 
@@ -8,7 +12,7 @@ use crate::{Result, Store};
 const OLD_SECONDS: i64 = 60;
 const OLD_TRANSACTIONS: i64 = 1_000;
 
-/// The limit for a snapshot whose start is unknown.
+/// The age in transactions at which a snapshot is old if its age in seconds is unknown.
 const OLD_TRANSACTIONS_ALONE: i64 = 10_000;
 
 /// A snapshot, and whatever holds it.

@@ -1,27 +1,36 @@
-//! The times that a clock has left in the future when it is set back (CX-14).
+//! Detects stored times that lie too far in the future because the clock was set back (CX-14).
+//!
+//! Such a time would block a lock, a job, a queue or a schedule until the clock catches up. The storage engines use
+//! these functions to find it and to compute its replacement. All times are Unix seconds.
 
 use crate::{Gate, Spec};
 
 /// The seconds by which two readings of a correct clock may disagree.
 pub const CLOCK_TOLERANCE: i64 = 2;
 
-/// The seconds by which a schedule may be too far ahead. After a smaller step back, no boundary fires twice.
+/// The seconds by which a schedule's next run may be too far ahead. After a smaller step back, the schedule waits for
+/// the clock, so that no run is repeated.
 const SCHEDULE_TOLERANCE: i64 = 86_400;
 
-/// Returns the end of a lease that begins now, if the stored end is impossibly far ahead.
+/// Checks the stored `end` of a lease (a lock, or a worker's claim of a job) that lasts `length` seconds. If even a
+/// lease that begins now would end earlier, returns the end of that lease. `None` means that `end` is plausible.
 pub fn cut_lease(end: i64, length: i64, now: i64) -> Option<i64> {
     let latest = now.saturating_add(length);
     (end > latest.saturating_add(CLOCK_TOLERANCE)).then_some(latest)
 }
 
-/// True if the last claim of a queue with a rate or with turns was made in the future. The next claim then starts the rate anew, and moves
-/// the jobs that got their turns in the future back to now.
+/// Returns `true` if a queue's last claim of a job seems to lie in the future. The next claim then starts the rate
+/// limit anew, and moves the jobs that a fair queue has admitted in the future back to now.
+///
+/// The `Gate` holds the queue's settings and the state of its limits. Only a queue that has a rate or is fair records
+/// its claims there (`counts_claims`). `slot_second` is the second in which the rate allows the next claim, which is at
+/// most one period ahead. Without a rate, it is the second of the last claim.
 pub fn is_ahead(gate: &Gate, now: i64) -> bool {
     let period = gate.settings.rate.map_or(0, |rate| rate.seconds);
     gate.counts_claims() && !gate.settings.paused && cut_lease(gate.slot_second, period, now).is_some()
 }
 
-/// Returns the next boundary of a schedule, if the stored one is impossibly far ahead.
+/// Returns the first time after `now` at which a schedule is due, if the stored time `next` is impossibly far ahead.
 pub fn rewind_schedule(spec: &Spec, next: i64, now: i64) -> Option<i64> {
     let first = spec.first(now);
     (next > first.saturating_add(SCHEDULE_TOLERANCE)).then_some(first)

@@ -2,6 +2,13 @@
 //!
 //! An operation selects its jobs once, and keeps their ids. It then reads the sizes of the next jobs, and
 //! hands the engine as many as fit into a slice. Only that last call writes.
+//!
+//! A *slice* is the part of an operation that one transaction handles. A *redrive* makes dead jobs (those that have
+//! failed for good) pending again, and a *purge* deletes them. A *sweep* marks expired jobs as dead. A *trim* deletes a
+//! stream's oldest events, up to an offset called the *horizon*.
+//!
+//! Jobs and events move from `unmeasured` to `measured`, and leave that only after their slice has committed. An engine
+//! (a storage backend) whose `slices` returns `None` does the whole operation in one call instead.
 
 pub(crate) mod engine;
 mod pacer;
@@ -39,21 +46,25 @@ pub struct BulkOperation {
     unmeasured: Unmeasured,
     /// The next jobs or events, whose sizes are known.
     measured: VecDeque<ItemSize>,
+    /// Inserts pauses between slices, in which other writers get SQLite's write lock.
     pacer: Pacer,
     changed: u64,
     blocked: u64,
     is_finished: bool,
 }
 
-/// What an operation has not measured yet.
+/// The jobs or events whose sizes have not been read yet.
 enum Unmeasured {
     Jobs {
         action: BulkAction,
         ids: VecDeque<i64>,
+        /// The time at which the jobs were selected, which becomes the start time of redriven jobs.
         selected_at: i64,
     },
     Events {
+        /// The offset of the last event whose size was read.
         after: i64,
+        /// The highest offset that the trim may delete.
         horizon: i64,
         trim: Trim,
     },
@@ -187,6 +198,7 @@ impl BulkOperation {
         let length = keys.len();
         self.commit(engine, keys).await?;
         self.measured.drain(..length);
+        // `commit` lowers the horizon if a consumer is behind it. The events after the new horizon must stay.
         if let Unmeasured::Events { horizon, .. } = self.unmeasured {
             self.measured.retain(|event| event.key <= horizon);
         }
@@ -213,6 +225,7 @@ impl BulkOperation {
         }
     }
 
+    /// Takes the next items out of `unmeasured`, and returns their sizes. The result is empty at the end.
     async fn measure_next(&mut self, engine: &dyn SliceEngine) -> Result<Vec<ItemSize>> {
         match &mut self.unmeasured {
             Unmeasured::Jobs { ids, .. } if ids.is_empty() => Ok(Vec::new()),
@@ -231,6 +244,8 @@ impl BulkOperation {
         }
     }
 
+    /// Applies the operation to one slice. `keys` has its job ids or event offsets in ascending order, and is not
+    /// empty.
     async fn commit(&mut self, engine: &dyn SliceEngine, keys: Vec<i64>) -> Result<()> {
         let offsets = keys[0]..=keys[keys.len() - 1];
         match self.unmeasured {
@@ -264,7 +279,7 @@ impl BulkOperation {
         Ok(())
     }
 
-    /// An application's own engine has only the atomic calls.
+    /// Does the whole operation in one transaction, for an application's own engine, which has no calls for slices.
     async fn run_atomically(&self) -> Result<u64> {
         let name = self.name.clone();
         match self.unmeasured {

@@ -1,4 +1,9 @@
 //! The rows of a store in a form that every engine reads and writes, for copies between engines (CX-15).
+//!
+//! An *engine* is a storage backend, such as SQLite or PostgreSQL. `esker copy` moves one *object* (a queue, a stream
+//! or a schedule) at a time: it reads each of the object's tables page by page, and writes the rows to the other
+//! engine. A `Table` is a logical one, which each engine maps to its own schema. A copy stores a *fingerprint*, a hash
+//! of the object's rows, to notice later whether the object has changed.
 
 use super::counters::LaggingCounter;
 use crate::{BoxFuture, Result};
@@ -82,13 +87,16 @@ pub enum Table {
     Schedule,
     /// One row with the store's newest job id. Writing it never lowers it.
     JobIds,
-    /// The newest fence of each of the store's locks. Writing one never lowers it.
+    /// The newest fencing token of each of the store's locks. Writing one never lowers it.
     Fences,
     /// The store's secrets. Writing one never replaces another.
     Secrets,
-    /// The progress of a queue's jobs. New variants come last, because stored fingerprints of copies have their numbers.
+    /// The progress of a queue's jobs.
+    ///
+    /// New variants must come last, because stored fingerprints include the numbers of the variants.
     Reports,
-    /// The stored crashes of a queue's live jobs. A further column of `Jobs` would change those fingerprints.
+    /// The worker crashes that are stored with a queue's live jobs. They have their own table, because a further column
+    /// of `Jobs` would change the stored fingerprints.
     Crashes,
     /// A queue's idempotency keys.
     IdempotencyKeys,
@@ -160,7 +168,8 @@ impl Table {
         )
     }
 
-    /// The first two cells of a row, or values below those of every row.
+    /// Returns the position from which `Tables::read` continues after the row `after`. For `None`, it is below every
+    /// row.
     pub fn cursor(self, after: Option<&Row>) -> [Cell; 2] {
         let mut types = self.types();
         [0, 1].map(|index| {
@@ -169,6 +178,8 @@ impl Table {
                 _ => Cell::Integer(0),
             };
             let cell = after.and_then(|row| row.get(index));
+            // Only `Steps` needs two columns to identify a row. The other tables get the lowest value as their second
+            // cell.
             cell.filter(|_| index == 0 || self == Self::Steps)
                 .cloned()
                 .unwrap_or(lowest)
@@ -232,16 +243,18 @@ pub trait Tables: Send + Sync {
     /// Adds rows in one transaction. An event replaces the one at its offset.
     fn write(&self, table: Table, name: String, rows: Vec<Row>) -> BoxFuture<'_, Result<()>>;
 
-    /// Returns one of these ids that a live, dead or done job of another queue has.
+    /// Returns one of `ids` that a job of a queue other than `queue` already has, or `None` if all are free.
     fn taken_id(&self, queue: String, ids: Vec<i64>) -> BoxFuture<'_, Result<Option<i64>>>;
 
     /// Deletes all rows of an object.
     fn clear(&self, kind: ObjectKind, name: String) -> BoxFuture<'_, Result<()>>;
 
-    /// Lets the jobs of a queue go on whose serial keys or steps the source had not settled yet.
+    /// Finishes the copy of a queue: makes the jobs claimable that only seem to wait for a serial key or a step,
+    /// because the source engine had not updated them yet.
     fn settle(&self, queue: String) -> BoxFuture<'_, Result<()>>;
 
-    /// Lets all counters of the store jump, also those of its events, because it has gone back (DB-12, DB-23).
+    /// Advances all counters of the store, also those of its events, past the values that a restore or a fail-over may
+    /// have lost, so that none is handed out twice (DB-12, DB-23).
     fn jump(&self) -> BoxFuture<'_, Result<()>>;
 
     /// Returns the counters that are below a number in use, and with `repair` moves them forward (DB-33).

@@ -1,4 +1,16 @@
 //! The calls of [`Engine`](crate::Engine) that are special cases of the internal ones.
+//!
+//! A storage engine implements two interfaces: the public trait `Engine`, and the more general internal traits that
+//! `FullEngine` combines. Esker's engines implement only the internal form of these calls, and this macro writes the
+//! public one. `Engine` documents what each call does.
+//!
+//! `claim` and `claim_marked` become an `exchange`, which acknowledges and claims jobs in one round trip. A *suspect*
+//! is a job on its last attempt that may have crashed its worker. `Admission::UpToSuspect` ends the claim with the
+//! first one, and `into_marked` returns the jobs together with a flag that says so. `claim` admits all jobs, and drops
+//! that flag.
+//!
+//! `retry`, `fail`, `release` and `snooze` become `end_claim`. Its last argument is `None`, because they record no
+//! crash.
 
 /// Implements those calls inside the `impl Engine` of a [`FullEngine`](crate::internal::FullEngine). It may change in
 /// any release.

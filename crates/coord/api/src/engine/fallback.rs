@@ -1,5 +1,9 @@
-//! Adapts an application's own [`Engine`] to the internal traits. It makes each internal call from the
-//! released ones where it can. The documentation of [`Engine`] lists what is lost.
+//! Adapts an application's own [`Engine`], a storage backend that implements only the public (*released*) trait, to the
+//! internal traits that the store calls. The documentation of [`Engine`] lists what is lost.
+//!
+//! Each internal call is documented on its trait, and is handled in one of three ways. It is built from public calls
+//! where that is possible. If it only serves bookkeeping or statistics, it does nothing and returns an empty result.
+//! Otherwise it fails through `lacking`, with the error "this engine cannot ...".
 
 use std::sync::Arc;
 
@@ -37,6 +41,7 @@ use crate::{
     workflows::{engine::WorkflowEngine, repair::StepReset},
 };
 
+/// Wraps an application's engine, and implements `FullEngine` for it.
 pub(crate) struct Fallback(pub(crate) Arc<dyn Engine>);
 
 impl FullEngine for Fallback {
@@ -149,6 +154,7 @@ impl QueueEngine for Fallback {
     }
 
     fn longest_turn(&self) -> usize {
+        // Each queue costs a call of its own, so it always pays to take as many jobs as possible from one queue.
         usize::MAX
     }
 
@@ -235,7 +241,8 @@ impl LockEngine for Fallback {
         holder: Option<LocalName>,
     ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            // The owner of a held lock gets it again, with the same fence.
+            // The public trait releases a lock only by its fence (fencing token). `try_lock` tells that to the lock's
+            // owner. If the lock was free, this takes it for one second and releases it at once.
             if let Some(holder) = holder
                 && let LockAttempt::Held { fence, .. } = self.0.try_lock(name.clone(), holder, 1).await?
             {
@@ -289,6 +296,7 @@ impl WorkerEngine for Fallback {
     }
 
     fn prune_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<NextTime>>> {
+        // Nothing is pruned, and `i64::MAX` tells the caller never to ask again.
         Box::pin(async move { Ok(vec![NextTime::new(i64::MAX, 0); queues.len()]) })
     }
 }
@@ -355,6 +363,7 @@ impl AdminEngine for Fallback {
 
     fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
         Box::pin(async move {
+            // One further job lets `JobScan::of` see that the list is longer.
             let limit = i64::try_from(MAX_SCANNED).unwrap_or(i64::MAX) + 1;
             let jobs = match list {
                 JobList::Done => Vec::new(),
@@ -415,7 +424,11 @@ impl AdminEngine for Fallback {
     }
 }
 
-/// Makes one call for each part. It cannot leave jobs out of a claim.
+/// Runs an *exchange*, a worker's combined request to acknowledge finished jobs and to claim new ones, with one public
+/// call for each queue and each of the two parts.
+///
+/// A *suspect* is a job on its last attempt that may have crashed its worker, and must run alone. The public calls
+/// cannot stop before a suspect, so every `Admission` other than `All` claims up to and including the first one.
 async fn exchange_in_parts(engine: &dyn Engine, exchange: Exchange) -> Result<ExchangeReply> {
     let mut reply = ExchangeReply::default();
     let acks: Vec<_> = exchange.acks_by_queue().collect();
@@ -423,6 +436,7 @@ async fn exchange_in_parts(engine: &dyn Engine, exchange: Exchange) -> Result<Ex
         match engine.ack(queue.clone(), claims).await {
             Ok(acked) => reply.acked.extend(acked),
             Err(error) if reply.acked.is_empty() => return Err(error),
+            // Earlier acknowledgements are committed, so the error must not say that everything was rolled back.
             Err(error) => return Err(Error::database(error, Outcome::Unknown)),
         }
     }
@@ -436,6 +450,7 @@ async fn exchange_in_parts(engine: &dyn Engine, exchange: Exchange) -> Result<Ex
     } in exchange.claims
     {
         let worker = exchange.worker.clone();
+        // After a suspect, the remaining queues get empty replies, so that no further job is claimed beside it.
         let claimed = if has_suspect {
             Ok((Vec::new(), false))
         } else if admission == Admission::All {
@@ -448,7 +463,8 @@ async fn exchange_in_parts(engine: &dyn Engine, exchange: Exchange) -> Result<Ex
         };
         let (jobs, ends_with_suspect) = match claimed {
             Err(error) if reply.acked.is_empty() && reply.claims.is_empty() => return Err(error),
-            // The earlier parts are committed, so their answers must not be lost.
+            // The earlier parts are committed, and their replies must reach the worker. So a failed claim counts as one
+            // that found no job.
             claimed => claimed.unwrap_or_default(),
         };
 

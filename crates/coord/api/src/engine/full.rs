@@ -1,4 +1,7 @@
 //! The engine as the store sees it: the released calls, and the internal ones of each subject.
+//!
+//! An *engine* is a storage backend. Its *released* calls are those of the public trait `Engine`, which stays
+//! compatible. The internal calls may change, and have one trait for each subject, such as queues or locks.
 
 use std::ops::Deref;
 
@@ -35,8 +38,8 @@ pub trait FullEngine:
     fn released(&self) -> &dyn Engine;
 }
 
-/// Makes the released calls available beside the internal ones. Unlike a supertrait, this leaves the fallback
-/// nothing to forward.
+/// Makes the released calls available beside the internal ones. If `Engine` were a supertrait instead, the adapter in
+/// `fallback.rs` would have to forward each of its methods.
 impl Deref for dyn FullEngine {
     type Target = dyn Engine;
 
@@ -46,12 +49,13 @@ impl Deref for dyn FullEngine {
 }
 
 impl dyn FullEngine {
-    /// Like [`prune_queues`](WorkerEngine::prune_queues), for one queue.
+    /// Deletes some of what one queue's retention settings no longer keep, and returns when to call this again.
     pub async fn prune(&self, queue: Name) -> Result<NextTime> {
         Ok(self.prune_queues(vec![queue]).await?[0])
     }
 
-    /// Returns the minutes of the last day in which a queue was active, each as its distance from the current one.
+    /// Returns what a queue's workers have done in each active minute of the last day, oldest first. A minute is given
+    /// as its distance from the current one.
     pub async fn activity(&self, queue: Name) -> Result<Vec<(i64, Activity)>> {
         let found = self.recent_activity(vec![queue], ACTIVITY_MINUTES).await?;
         Ok(found.into_values().next().unwrap_or_default())

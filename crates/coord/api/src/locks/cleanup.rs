@@ -2,6 +2,9 @@
 //!
 //! A guard or a waiter that is dropped cannot wait for the database, so it spawns a *cleanup*. The store lists its
 //! running cleanups, so that `close` and the next attempt on the same lock can wait for them.
+//!
+//! A guard (`LockGuard`) holds a lock, and its cleanup releases the lock. A waiter has asked for a lock, and its
+//! cleanup cancels that request. If a cleanup fails, the lock still expires after its ttl (time to live).
 
 use std::{
     collections::BTreeMap,
@@ -58,6 +61,7 @@ impl Cleanups {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Registers a cleanup of this lock, which lasts until the returned value is dropped.
     pub(super) fn begin(&self, lock: &Name) -> Cleanup {
         let mut running = self.running();
         running.last_id += 1;
@@ -87,7 +91,8 @@ impl Cleanups {
     }
 }
 
-/// Runs `work` as a task. Its first call is submitted at once, because the runtime may be about to end.
+/// Runs `work` as a task. Inside a runtime, it polls `work` once first. That submits its first database call at once,
+/// even if the runtime ends before it runs the task.
 pub(super) fn spawn(runtime: &Handle, work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if Handle::try_current().is_err() || (&mut work).now_or_never().is_none() {
@@ -116,6 +121,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
     let began = Instant::now();
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
     let mut answer_timeout = ANSWER_TIMEOUT;
+    // True once an attempt has failed that may still have taken effect.
     let mut is_in_doubt = false;
 
     loop {
@@ -138,6 +144,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
             );
             return None;
         }
+        // Only the first failure is logged.
         if backoff.taken() == 0 {
             tracing::warn!(
                 target: log_targets::LOCK,
@@ -150,8 +157,8 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// Frees the lock if a request without an answer takes it late. The request's owner must be unique, or this could free
-/// the lock of another call.
+/// Cancels a request once a second, in case it was never answered and still takes the lock late. The request's owner
+/// must be unique, or this could free the lock of another call.
 pub(super) async fn cancel_repeatedly(store: &Store, request: &LockRequest) {
     for _ in 0..REPEATED_CANCELLATIONS {
         sleep(Duration::from_secs(1)).await;

@@ -5,6 +5,10 @@
 //!
 //! Each waiter has a ticket, one higher than the highest in its line. It is *present* until its entry expires or it
 //! is marked as absent. Its next request makes it present again, with the same ticket.
+//!
+//! An *engine* is a storage backend. A *fence* is a number that increases with each new holder of a lock, so an
+//! unchanged fence shows that nobody has taken the lock. A free lock is *reserved* for the present waiters with earlier
+//! tickets. If they do not take it in time, a later waiter *overtakes* them.
 
 use esker_db_api::{Channel, RESERVED};
 
@@ -37,12 +41,14 @@ pub struct LockRequest {
     pub waiter: i64,
     /// `true` until the waiter has had an answer. Such a request always writes.
     pub is_first: bool,
-    /// The last fence of the lock, if it has been reserved for others for too long (CL-06).
+    /// Set once the waiter has seen the lock reserved for others for too long, to the lock's fence at that time
+    /// (CL-06). The waiter may overtake as long as the fence is still the same.
     pub overtakes_after: Option<i64>,
 }
 
 impl LockRequest {
-    /// Returns `true` if the waiter may take a free lock.
+    /// Returns `true` if the waiter may take a free lock. `ahead` counts the present waiters with earlier tickets, and
+    /// `last_fence` is the fence of the lock's last holder.
     pub fn has_turn(&self, ahead: u32, last_fence: i64) -> bool {
         ahead == 0 || self.overtakes_after == Some(last_fence)
     }

@@ -2,6 +2,11 @@
 //!
 //! A [`GuardRequest`] waits in the lock's line, and becomes a [`LockGuard`]. A tokio task then renews the lock.
 //!
+//! The *line* is the lock's queue of waiters in the database. A *fence* is a number that increases with each new
+//! holder. A *cleanup* is a background task that releases a lock or cancels a request. A *suspension* is a time in
+//! which the process does not run, as when the machine sleeps. `store.0` is the storage engine, and `store.1` lists the
+//! running cleanups.
+//!
 //! Invariants:
 //! - Each request has its own owner, and each release names its fence. So no cleanup frees another holder's lock.
 //! - Until the guard exists, the request is responsible for freeing the lock. From then on, the guard is.
@@ -64,6 +69,7 @@ impl Store {
 
 /// The steps of [`Store::hold_lock`], for any name and owner. Dropping this gives up (CL-07).
 pub struct GuardRequest {
+    /// Sends the requests. If it is dropped before `hand_over`, it leaves the line and frees the lock.
     waiter: Waiter,
 }
 
@@ -78,6 +84,7 @@ impl GuardRequest {
             format!("{owner}-{:016x}", random(|rng| rng.u64(..)))
         });
         let owner = LocalName::new(&owner)?;
+        // `true` says that the owner is unique, which allows the waiter's cleanup to free the lock.
         let waiter = Waiter::new(store, name, owner, ttl.max(MIN_TTL), true);
         Ok(Self { waiter })
     }
@@ -103,7 +110,8 @@ impl GuardRequest {
     pub async fn wait(mut self) -> Result<LockGuard> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
         loop {
-            // Neither the first request nor a retry waits for a wake.
+            // Wait until the lock may be free, except before the first request (`is_first`) and before a retry after a
+            // failure (`backoff.taken() > 0`).
             if backoff.taken() == 0 && !self.waiter.request.is_first {
                 self.waiter.pause().await?;
             }
@@ -131,7 +139,7 @@ impl GuardRequest {
     async fn guard(&mut self, lock: Option<Lock>) -> Result<Option<LockGuard>> {
         let Some(lock) = lock else { return Ok(None) };
 
-        // After a late or lost answer, little may be left of the ttl.
+        // After a late or lost answer, little may be left of the ttl, so renew the lock before the caller relies on it.
         if lock.is_renewal_due() && !lock.renew(self.waiter.request.ttl).await? {
             return Ok(None);
         }
@@ -161,6 +169,7 @@ pub struct LockGuard {
 /// The state that a guard shares with its renewal task.
 struct HeldLock {
     lock: Lock,
+    /// This process's estimate of when the lock expires, which also times the renewals.
     lease: Lease,
     loss: OnceLock<LockLost>,
     /// Cancelled when `loss` is set.
@@ -168,6 +177,7 @@ struct HeldLock {
 }
 
 impl HeldLock {
+    /// Marks the lock as lost, and wakes those who wait for that. Only the first cause is kept.
     fn lose(&self, cause: Option<Error>) {
         self.loss.get_or_init(|| LockLost {
             name: self.lock.name.clone(),
@@ -184,6 +194,7 @@ impl HeldLock {
         self.loss.get()
     }
 
+    /// Renews the lock until it is lost, and then records the loss. This is the renewal task.
     async fn renew(self: Arc<Self>, ttl: i64) {
         let keeping = self.lock.keep_lease(&self.lease, ttl);
         if let Some(kept) = self.lost.run_until_cancelled(keeping).await {
@@ -249,6 +260,7 @@ impl LockGuard {
     pub async fn release(mut self) -> Result<(), LockLost> {
         let was_held = self.is_held();
         let answer = within(CLEANUP_WAIT, self.begin_release()).await;
+        // Only the store's explicit `false` shows a loss. A timeout or an unknown outcome counts as a success.
         if was_held && answer != Some(Ok(false)) {
             return Ok(());
         }
@@ -257,7 +269,8 @@ impl LockGuard {
         self.held.loss.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Returns a receiver for the store's answer. It closes without one if the outcome is unknown.
+    /// Stops the renewal and spawns the release, unless that has happened already. The returned receiver gets whether
+    /// the lock was still held. It closes without a value if the outcome is unknown.
     fn begin_release(&mut self) -> oneshot::Receiver<bool> {
         let (sender, answer) = oneshot::channel();
         let Some(renewal) = self.renewal.take() else {

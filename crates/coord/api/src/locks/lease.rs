@@ -3,6 +3,10 @@
 //! The holder cannot see the store's clock, so it keeps its own estimate: the current *term*. A term has an *expiry*,
 //! from which another process may have the lock or the job, and an earlier *end*, at which the holder stops its work.
 //!
+//! A *claim* is a worker's exclusive hold on a job, which lasts for the job's *visibility timeout* unless it is
+//! renewed. A process is *suspended* while it does not run, as when the machine sleeps; its timers then fire late and
+//! in any order.
+//!
 //! Invariants:
 //! - A term counts from the moment of its request, so a slow answer never makes it last longer than in the store.
 //! - No renewal begins after the expiry, not even if the process was suspended.
@@ -24,9 +28,9 @@ use crate::{BoxFuture, Error, Outcome, Result, wakes::change_signal::ChangeRecei
 /// A lock or a claim as its holder sees it, by this process's clock.
 pub(crate) struct Lease {
     term: Mutex<Term>,
-    /// The time from a renewal to the earliest moment at which another can get the lock or the job.
+    /// The time from a renewal to the earliest moment at which another process can get the lock or the job.
     window: Duration,
-    /// The time that the holder has to stop before that moment.
+    /// The time between a term's end and its expiry, in which the holder stops its work.
     margin: Duration,
     /// The moment of the first renewal. `None` means at once.
     first_renewal: Option<Instant>,
@@ -40,7 +44,8 @@ pub(crate) struct Lease {
 
 type SharedTimer = Shared<BoxFuture<'static, ()>>;
 
-/// The timers for the first renewals of jobs that were claimed together. A timer of its own would be much of the cost of a short job.
+/// The timers for first renewals, by their due times. Jobs that were claimed together share one, because a timer for
+/// each job would be much of the cost of a short job.
 #[derive(Default)]
 pub(crate) struct FirstRenewals(Mutex<BTreeMap<Instant, SharedTimer>>);
 
@@ -56,7 +61,8 @@ struct Term {
 }
 
 impl Term {
-    /// The margin is at most a third of the time that is left.
+    /// Creates a term that ends `margin` before `expiry`. The margin is cut to a third of the time from `now` to
+    /// `expiry`, so that a short term leaves time to work.
     fn new(expiry: Instant, now: Instant, margin: Duration) -> Self {
         let left = expiry.saturating_duration_since(now);
         Self {
@@ -86,12 +92,13 @@ impl Lease {
         }
     }
 
-    /// The lease of a claim that was requested at `asked`.
+    /// The lease of a claim that was requested at `asked`. It is renewed `heartbeats` times in each visibility timeout.
     ///
     /// A claim is still valid in the second of its deadline, so it lasts at least as long as its visibility timeout.
     pub(crate) fn of_claim(asked: Instant, visibility_timeout_s: i64, heartbeats: u32) -> Self {
         let window = Duration::from_secs(u64::try_from(visibility_timeout_s).unwrap_or(0)).min(LONGEST_SLEEP);
-        // Dropping a handler takes a moment, and a timer can be late.
+        // Stop early by a tenth of the window, and at most a second: dropping the job's handler takes a moment, and a
+        // timer can be late.
         let margin = (window / 10).min(Duration::from_secs(1));
         let interval = window / heartbeats;
         Self {
@@ -102,6 +109,7 @@ impl Lease {
 
     /// Postpones the first renewal until an interval of the current term has passed.
     pub(crate) fn renewed_when_due(self) -> Self {
+        // The time that is left of a full term when its renewal is due.
         let left_then = self.window.saturating_sub(self.interval);
         Self {
             first_renewal: self.term().expiry.checked_sub(left_then),
@@ -163,7 +171,8 @@ impl Lease {
         .await
     }
 
-    /// Renews the lease at each interval, and sooner after a failure or a trigger.
+    /// Renews the lease at each interval, and sooner after a failure or a trigger. `renew` asks the store, and returns
+    /// whether the lock or claim is still held. `failed` is told of each error that will be retried.
     ///
     /// Returns `Ok` when the lock or claim is lost. Returns the last error when the lease ends without a renewal,
     /// even if the store does not answer.
@@ -181,6 +190,7 @@ impl Lease {
         .await
     }
 
+    /// The loop of `keep`: waits until a renewal is due, renews, and begins a new term.
     async fn renew_regularly<F: Future<Output = Result<bool>>>(
         &self,
         renew: impl Fn() -> F,
@@ -208,7 +218,8 @@ impl Lease {
                 return Ok(());
             }
 
-            // After a suspension, the term may have ended. The renewal still gets a moment before the expiry.
+            // Retry until the end of the term. After a suspension that end may have passed, so the renewal gets at
+            // least until `late`, but never beyond the expiry.
             let late = now + LATE_RENEWAL.min(self.interval / 2);
             let until = end.max(late.min(expiry));
             let Some(asked) = renew_with_retries(until, self.interval, &renew, &failed).await? else {

@@ -1,4 +1,7 @@
 //! The plain lock, which its owner renews and releases explicitly (CL-01 to CL-04).
+//!
+//! A lock expires after its *ttl* (time to live) unless it is renewed. The store counts whole seconds on its own clock,
+//! so this file keeps a cautious estimate of the expiry on the process's clock. A `Lease` times the automatic renewals.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -97,9 +100,11 @@ impl Lock {
     /// Returns the lease with which [`keep_lease`](Self::keep_lease) renews the lock for `ttl`.
     pub(super) fn lease(&self, ttl: i64) -> Lease {
         let third = Self::margin(ttl);
+        // The same third is both the margin before the expiry and the interval between renewals.
         Lease::new(self.expires(), shortest(seconds(ttl)), third, third)
     }
 
+    /// Renews the lock at the times that `lease` sets, and logs failed attempts. Returns as `keep` does.
     pub(super) async fn keep_lease(&self, lease: &Lease, ttl: i64) -> Result<()> {
         let failed = |error: &Error| {
             tracing::warn!(
@@ -114,6 +119,8 @@ impl Lock {
 
     /// Returns `true` if a third of the ttl may have passed.
     pub(super) fn is_renewal_due(&self) -> bool {
+        // At most two thirds are left. `expiry` cuts a huge ttl to `LONGEST_SLEEP`, so the threshold is cut too.
+        // Otherwise such a lock would always be due.
         self.expires() - Instant::now() <= (Self::margin(self.ttl) * 2).min(LONGEST_SLEEP / 2)
     }
 

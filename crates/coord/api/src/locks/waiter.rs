@@ -4,6 +4,10 @@
 //! *reserved* for the waiters ahead. If they do not take it in time, they seem to be frozen, and this waiter
 //! *overtakes* them.
 //!
+//! The *line* is the lock's queue of waiters in the database. A *wake* is a hint, sent at each release, that may be
+//! lost. A *fence* is a number that increases with each new holder. A *cleanup* is a background task that cancels the
+//! request of a dropped waiter. `store.0` is the storage engine, and `store.1` lists the running cleanups.
+//!
 //! Invariants:
 //! - The first waiter polls more often than any reservation lasts, so a lost wake never costs it its turn.
 //! - A waiter overtakes only at the fence for which it has waited. Each new holder begins a new reservation.
@@ -60,7 +64,9 @@ pub(crate) struct Waiter {
     pub(super) is_in_doubt: bool,
     /// `true` if the store may have this waiter in the line or as the holder.
     needs_cleanup: bool,
+    /// The receiver for the lock's wakes. `None` until listening has succeeded.
     wakes: Option<WakeReceiver>,
+    /// The runtime for the cleanup. Without one, a dropped waiter's entry and lock are left to expire.
     runtime: Option<Handle>,
 }
 
@@ -87,7 +93,7 @@ impl Waiter {
         }
     }
 
-    /// Waits for the lock, and returns the first error.
+    /// Waits for the lock. The first error ends the wait.
     pub(crate) async fn wait(mut self) -> Result<Lock> {
         loop {
             if let Some(lock) = self.request().await? {
@@ -140,7 +146,8 @@ impl Waiter {
 
         let name = self.request.name.clone();
         let ttl = self.request.ttl;
-        // Only a lock that this very request has taken is known to have its whole ttl.
+        // A request also returns `Held` if the owner had the lock already, and does not extend it then. So the whole
+        // ttl is left only if no other call, no request in doubt and no earlier request can have taken the lock.
         let is_new = self.has_unique_owner && !self.is_in_doubt && !was_holder;
         let left = if is_new {
             Duration::from_secs(ttl.unsigned_abs())
@@ -169,6 +176,7 @@ impl Waiter {
             return Ok(());
         }
 
+        // `limit` is the longest time to wait, and `expiry` the time at which the holder's lock expires.
         let (ahead, limit, expiry) = match self.last_reply {
             Some(LockReply::HeldByOther { expiry, ahead }) if expiry.wait.is_zero() => {
                 (ahead, EXPIRY_PAUSE, None)
@@ -214,7 +222,8 @@ impl Waiter {
         self.wakes.is_some()
     }
 
-    /// Returns the time for which the lock stays reserved for those ahead.
+    /// Returns the time for which the lock stays reserved for those ahead. The first call with a new fence starts that
+    /// time.
     fn reservation_left(&mut self, last_fence: i64, ahead: u32) -> Duration {
         let known = self.reserved_since.filter(|(fence, _)| *fence == last_fence);
         let (_, since) = *self
@@ -245,6 +254,8 @@ impl Drop for Waiter {
                 last_reply = reply.and_then(Result::ok).or(last_reply);
             }
 
+            // With a `holder`, the cancellation also releases the lock. That is worth retries, because the lock would
+            // otherwise stay taken until it expires.
             let may_hold = is_in_doubt || matches!(last_reply, Some(LockReply::Held { .. }));
             let holder = (may_hold && has_unique_owner).then(|| request.owner.clone());
             let cancel =
@@ -264,6 +275,7 @@ impl Drop for Waiter {
     }
 }
 
+/// Returns `true` if a request has failed, but may have taken effect.
 fn is_unknown(reply: &Result<LockReply>) -> bool {
     reply
         .as_ref()

@@ -1,4 +1,9 @@
-//! A worker with a typed handler for each task (CJ-27 to CJ-30). It is a thin layer over the dispatcher.
+//! `Worker`, which runs jobs with a typed handler for each task (CJ-27 to CJ-30).
+//!
+//! A *task* is a Rust type that is the payload of one queue's jobs. A *run* is one execution of a job's handler, during
+//! which the worker holds a *claim*: an expiring, exclusive right to the job. The *dispatcher* claims jobs, runs them
+//! in a limited number of *slots*, and stores their outcomes. `Worker` collects the handlers, erases their types, and
+//! runs the dispatcher alongside the stream consumers and the scheduler.
 
 mod consumers;
 mod context;
@@ -81,15 +86,17 @@ type Middleware<S> = Arc<dyn Fn(JobContext<S>, Next) -> RunFuture + Send + Sync>
 pub struct Worker<S = ()> {
     shared: Arc<Shared<S>>,
     options: WorkOptions,
-    /// By the names of their queues.
+    /// The handlers, by the names of their queues.
     handlers: BTreeMap<String, Handler<S>>,
     consumers: Vec<ConsumerSetup>,
     middleware: Vec<Middleware<S>>,
     hooks: ErrorHooks,
     schedules: Vec<TaskSchedule>,
+    /// The latest mistake in a builder method. Those methods cannot fail, so the worker returns it when it starts.
     setup_error: Option<String>,
 }
 
+/// A schedule that was registered with `Worker::schedule`, and that the worker stores when it starts.
 struct TaskSchedule {
     name: String,
     spec: String,
@@ -143,7 +150,11 @@ impl<S: Send + Sync + 'static> Worker<S> {
             let handler = Arc::clone(&handler);
             async move {
                 let running = handler(job.task()?, job.clone());
+
+                // The result is kept in memory, and stored only if the middleware succeeds too.
                 job.hold_result(&running.await?);
+
+                // A workflow must not complete if this code is too old to reach all of the job's saved steps (CP-20).
                 job.admit_completion().await
             }
             .boxed()
@@ -162,6 +173,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
         F: Future<Output = Result<(), JobError>> + Send + 'static,
     {
         let handler = Arc::new(handler);
+
+        // The async block delays the call of the handler until the first poll, as `router` requires.
         let lazy = move |delivery| {
             let handler = Arc::clone(&handler);
             async move { handler(delivery).await }.boxed()
@@ -215,6 +228,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         self.add_workflow(handler, OnChange::Fail)
     }
 
+    /// Registers a workflow as a task. `on_change` is the reaction to code that does not match a job's saved steps.
     fn add_workflow<T, R, F>(
         self,
         handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
@@ -376,6 +390,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
                 batches += ready.batches;
                 failures.wait_for_hooks().await;
 
+                // A consumer is stuck if it has stopped at a failing event, which would fail again in each round.
                 if !ready.is_stuck {
                     consumers.push((consumer, handler));
                 }
@@ -387,6 +402,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         }
     }
 
+    /// Claims and runs one job of the queue. Returns `None` if no job is ready.
     fn run_one<'a>(
         &'a self,
         queue: &'a Queue,
@@ -440,6 +456,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
         }
     }
 
+    /// Runs the dispatcher, the scheduler and the consumers until `stop` is cancelled. Cancelling `grace_expired` then
+    /// ends the grace period of the running handlers early.
     fn work<'a>(
         &'a self,
         stop: &'a CancellationToken,
@@ -456,7 +474,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
                 return Ok(WorkReport::default());
             };
 
-            // A lasting error of any part stops the others.
+            // Each of the three parts holds a guard that cancels `stop` when the part ends, so an error in one part
+            // stops the other two.
             let until = ConsumerStop {
                 stop: stop.clone(),
                 grace: self.options.grace,
@@ -492,6 +511,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         })
     }
 
+    /// Runs the dispatcher on these queues, and spawns each job's handler as a tokio task.
     fn dispatch(
         &self,
         queues: Vec<Queue>,

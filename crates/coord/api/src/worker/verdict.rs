@@ -1,4 +1,12 @@
-//! The end of a run: the job's next state, and the way in which that is stored.
+//! The end of a run: decides the job's next state, and stores it.
+//!
+//! A *run* is one execution of a job's handler, under a *claim*: the worker's expiring, exclusive right to the job. The
+//! handler's result becomes a `Verdict`. Storing the verdict ends the claim. If the claim is no longer valid, nothing
+//! is stored, and the outcome is `RunOutcome::Lost`.
+//!
+//! A *crash* is the death of the process in which a handler ran. Any job in that process may have caused it, so the
+//! crash is stored with the job, and a worker can later *isolate* the job: run it alone, so that another crash is known
+//! to be its own (CJ-21). `Attempt::previous_crash` is the crash because of which this run is isolated.
 
 use std::{any::Any, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -18,14 +26,18 @@ use crate::{
     workflows::retries::note_end_of_run,
 };
 
+/// How long `VerdictWriter::prepare` may continue after the grace period of a stopping worker has expired.
 const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The next state that a run asks for.
 pub(super) enum Verdict {
+    /// The handler has succeeded, so the job is acknowledged as done.
     Ack,
     /// A transaction of the handler has acknowledged the job, if it was committed.
     InTransaction,
+    /// The handler waits for a timer, a signal or child jobs. This request to the store suspends the job until then.
     Sleep(Box<StepCall>),
+    /// The job is retried, delayed, released or marked as dead, as the error's `action` says.
     NotDone(JobError, FailureCause),
 }
 
@@ -43,6 +55,7 @@ impl Verdict {
         }
     }
 
+    /// The verdict of a handler that the worker has dropped before it returned.
     pub(super) fn after(interruption: Interruption) -> Self {
         match interruption {
             Interruption::Timeout => {
@@ -53,6 +66,7 @@ impl Verdict {
         }
     }
 
+    /// The verdict that gives the job back to its queue without counting the attempt.
     pub(super) fn release() -> Self {
         Self::NotDone(JobError::release(), FailureCause::Error)
     }
@@ -65,7 +79,8 @@ impl Verdict {
             Self::Sleep(call) => Box::pin(writer.sleep(&call)).await,
             Self::NotDone(error, cause) => Box::pin(writer.end_claim(error, cause)).await,
             Self::InTransaction => {
-                // The claim is gone if the transaction was committed.
+                // The worker cannot see whether the transaction was committed, so it tries to store a retry. A commit
+                // has ended the claim, so a lost claim counts as an acknowledgement.
                 let error = JobError::retry("the handler's transaction was not committed");
                 let outcome = Box::pin(writer.end_claim(error, FailureCause::Error)).await?;
                 Ok(if outcome == RunOutcome::Lost {
@@ -78,6 +93,7 @@ impl Verdict {
     }
 }
 
+/// Stores the verdict of one run.
 struct VerdictWriter<'a> {
     job: &'a Attempt,
     context: RunContext<'a>,
@@ -88,6 +104,7 @@ impl VerdictWriter<'_> {
         let handle = &self.job.handle;
         let assignment = self.context.assignment();
         let ack = || async move {
+            // A job that a dispatcher has assigned to a slot is acknowledged through that slot.
             match assignment {
                 Some(assignment) => assignment.slot.ack(handle).await,
                 None => handle.ack().await,
@@ -104,16 +121,19 @@ impl VerdictWriter<'_> {
         self.store(RunOutcome::Snoozed, sleep).await
     }
 
+    /// Stores the end of a run that has not completed its job, as `error.action` asks.
     async fn end_claim(&self, error: JobError, cause: FailureCause) -> Result<RunOutcome> {
         let job = self.job;
         let action = error.action;
         self.prepare(action == FailureAction::Crash).await;
 
+        // A saved step may have reset the job's attempts (CP-11), so a failure reads their current number.
         let attempt = match action {
             FailureAction::Retry(_) | FailureAction::Crash | FailureAction::Fail => {
                 job.counted_attempts().await
             }
-            // A release at a stop must not wait for that read.
+
+            // The other actions skip that read, so that a stopping worker can release its jobs at once.
             _ => job.attempts,
         };
         let usual_delay = || backoff(attempt, job.options.backoff_base_s);
@@ -121,6 +141,9 @@ impl VerdictWriter<'_> {
             error: error.text.clone(),
             delay: delay.unwrap_or_else(usual_delay),
         };
+
+        // `end` is the change to store, and `crash` is the crash to store with it. Its extent says whether one process
+        // or the whole worker has died. `Decline` offers the job again after a delay, without counting the attempt.
         let is_spared = action == FailureAction::Crash && self.spares_last_attempt(attempt).await?;
         let (end, crash) = match action {
             FailureAction::Retry(delay) => (retry(delay), None),
@@ -134,7 +157,7 @@ impl VerdictWriter<'_> {
             FailureAction::Crash => (retry(None), Some(self.context.placement().crash_extent())),
             FailureAction::Fail => (ClaimEnd::Fail(error.text.clone()), None),
             FailureAction::Snooze(delay) => (ClaimEnd::Snooze(delay.max(1)), None),
-            // The attempt does not count, so the next one still follows the crash.
+            // These attempts do not count, so the job keeps its previous crash, and its next run is isolated too.
             FailureAction::Release | FailureAction::Replay => {
                 (ClaimEnd::Release, job.previous_crash.get().copied())
             }
@@ -147,6 +170,7 @@ impl VerdictWriter<'_> {
             }
         };
 
+        // Classify the change for the worker's report.
         let panicked = cause == FailureCause::Panic;
         let outcome = match end {
             _ if is_spared => RunOutcome::Retried { panicked },
@@ -182,6 +206,9 @@ impl VerdictWriter<'_> {
 
     /// Returns whether a crash has ended the job's last attempt in a process that it shared with others. That
     /// attempt does not count, and runs again alone (CJ-47).
+    ///
+    /// The job then does not die of a crash that another job may have caused. A job with only one attempt is never
+    /// spared.
     async fn spares_last_attempt(&self, attempt: i64) -> Result<bool> {
         let job = self.job;
         let is_last_retry = attempt > 1 && attempt >= job.options.max_attempts;
@@ -193,7 +220,8 @@ impl VerdictWriter<'_> {
         Ok(is_last_retry && has_shared_process && can_isolate && job.queue_settings().await?.isolate)
     }
 
-    /// Makes the writes that an isolated run owes before its claim ends. A stop does not wait long for them.
+    /// Makes the writes that an isolated run needs before its claim ends. It counts an attempt that was left uncounted
+    /// while the job waited to run alone, and notes whether its unfinished steps `has_crashed` (CP-16).
     async fn prepare(&self, has_crashed: bool) {
         let writing = async {
             // If this fails, the job only gains an attempt.
@@ -207,7 +235,7 @@ impl VerdictWriter<'_> {
         select(pin!(writing), pin!(time_is_over)).await;
     }
 
-    /// Lets a signal correct the value that the job dies of (CP-10).
+    /// Marks the step whose value the job could not decode, so that a signal can replace that value (CP-10).
     async fn mark_unreadable(&self, step: &Name) {
         let handle = &self.job.handle;
         let mark = self
@@ -223,7 +251,9 @@ impl VerdictWriter<'_> {
         }
     }
 
-    /// Returns `outcome` if `write` finds the claim valid. Repeats a failed write while the claim may be.
+    /// Runs `write`, which returns whether the claim was valid. Returns `outcome` if it was, and otherwise `Lost`.
+    ///
+    /// A transient error is retried until the claim has certainly expired, or the worker's grace period is over.
     async fn store<F>(&self, outcome: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
     where
         F: Future<Output = Result<bool>>,

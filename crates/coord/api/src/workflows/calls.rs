@@ -1,8 +1,17 @@
-//! The steps of a job that save results, and what all calls of a handler share (CP-*).
+//! `Attempt::step` and the other methods that save results, and the helpers that all calls of a handler share (CP-*).
 //!
-//! Each call follows one pattern. It registers with the sequencer, and looks its step up in the run's cache. It then
-//! waits for a *permit* from the sequencer, before it returns a saved value or starts new work. The permits make
-//! concurrent calls continue in the same order in every run.
+//! A *step* is a named value that is stored with a job. Each *run* of the job starts its handler from the top, and
+//! saved steps return their values at once: this is a *replay*. `Attempt` is one run. Its writes carry its *claim*, the
+//! worker's expiring right to the job, and the store refuses them once the claim is lost.
+//!
+//! - A *call* is one use of `step`, `sleep`, `spawn` or a similar method. The value that it returns is its *answer*.
+//! - An *order* is a number from a counter of the job. A step stores when it began, and when it was answered.
+//! - A *signal* is a step whose value another program has sent. A *note* is a step that Esker saves for itself.
+//! - `self.replay()` is the run's cache of the saved steps.
+//! - `self.sequencer` lets concurrent calls continue one at a time, by giving a *permit* to the lowest `Rank`.
+//!
+//! Each call registers with the sequencer, and looks its step up in the cache. It then waits for a permit, before it
+//! returns a saved value or starts new work. So concurrent calls continue in the same order in every run.
 
 pub(crate) mod changes;
 mod children;
@@ -79,8 +88,11 @@ impl Attempt {
                     return Err(other_use(&name));
                 }
                 Some(step) if step.is_signal() => return Err(taken_by_signal(&name)),
+                // `answer` returns the saved value in its recorded order. Its last two arguments, a timeout and a
+                // timer, matter only for a step that has no value yet.
                 Some(step) => self.answer(&call, step, 0, None).await?,
                 None => {
+                    // This ends the run if the new step shows that the code no longer fits the job's saved steps.
                     self.admit_new_step(&call, &name).await?;
                     call.wait_for_permit(Rank::Start).await;
                     if self.stopping.is_cancelled() {
@@ -98,7 +110,8 @@ impl Attempt {
         finish(&call, body).await
     }
 
-    /// Saves the result of a step, and returns the value that counts.
+    /// Saves the result of a step, and returns the stored value once the call has its permit. If the step was already
+    /// stored, that earlier value is returned.
     async fn save(&self, call: &Call<'_>, name: &Name, value: Payload) -> Result<Payload, JobError> {
         let order = self.replay().next_order();
         let mut save = self.step_call(name, StepAction::Save(self.handle.claim.clone(), value.clone()));
@@ -110,6 +123,8 @@ impl Attempt {
             ..Step::default()
         };
         let reply = self.write(save).await;
+
+        // If a request to the store was repeated, an equal value may come from this very save.
         let has_retried = self.replay().has_retried;
         match reply {
             Ok(StepReply::Stored(_)) => {
@@ -159,7 +174,7 @@ impl Attempt {
         let body = async {
             let was_loaded = self.replay().is_loaded();
             match self.find(&call, &name).await?.and_then(|step| step.value) {
-                // A signal may have come since.
+                // A signal may have arrived since the cache was filled.
                 None if was_loaded => self.read(&name).await,
                 found => Ok(found),
             }
@@ -190,11 +205,14 @@ impl Attempt {
         name: &str,
         value: &T,
     ) -> Result<(), JobError> {
+        // A workflow saves each attempt of a step under its own name.
         let stored_name = TypedRun::of(self).and_then(|workflow| workflow.stored_name(name));
         let (call, name) = self.begin_call(stored_name.as_deref().unwrap_or(name))?;
         let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(lasting)?);
         match call.run(self.write_in(effects, &name, save)).await? {
             StepReply::Stored(_) => {
+                // The transaction locks the job from here on, so the run's other writes must time out rather than
+                // deadlock.
                 self.has_saved_in.store(true, Relaxed);
                 Ok(())
             }
@@ -205,13 +223,14 @@ impl Attempt {
         }
     }
 
-    /// Begins a call of the handler about the step with this name.
+    /// Counts a call of the handler, registers it with the sequencer, and validates the name of its step.
     pub(super) fn begin_call(&self, name: &str) -> Result<(Call<'_>, Name), JobError> {
         self.count_call();
         Ok((self.sequencer.enter(), step_name(name)?))
     }
 
-    /// Returns the number of a new call of the handler.
+    /// Counts a new call of the handler, and returns its number. A workflow compares these numbers to learn whether the
+    /// handler has made another call after a step's error.
     pub(crate) fn count_call(&self) -> u64 {
         self.calls.fetch_add(1, Relaxed) + 1
     }
@@ -242,6 +261,7 @@ impl Attempt {
             call.wait_for_permit(Rank::Load).await;
         }
 
+        // Read the steps if the cache is empty, or if it may be stale for this step and the store has the step.
         let (is_loaded, may_be_stale) = {
             let replay = self.replay();
             (replay.is_loaded(), replay.may_be_stale(name))
@@ -250,10 +270,12 @@ impl Attempt {
             || may_be_stale && self.act(self.step_call(name, StepAction::Read)).await? != StepReply::Missing
         {
             let steps = self.stored_steps().await?;
+
+            // Tell the sequencer which saved steps the handler should *reach*, which means ask for.
             if !is_loaded {
                 self.sequencer.expect(&steps);
 
-                // This run has written these itself, in a transaction.
+                // This run has saved these steps in a transaction before its first read, so they count as reached.
                 let written = self.replay().unconfirmed_names();
                 for name in written {
                     self.sequencer.reach(name.as_str());
@@ -266,6 +288,7 @@ impl Attempt {
         Ok(self.replay().get(name))
     }
 
+    /// Reads a step's value from the store, bypassing the cache.
     async fn read(&self, name: &Name) -> Result<Option<Payload>, JobError> {
         Ok(match self.act(self.step_call(name, StepAction::Read)).await? {
             StepReply::Value(value) => Some(value),
@@ -288,13 +311,17 @@ impl Attempt {
         held(self.retrying(|| self.handle.engine.step(call.clone())).await?)
     }
 
-    /// Like [`act`](Self::act). The step is unconfirmed until the caller remembers it.
+    /// Like [`act`](Self::act), for a change of a step. The cache distrusts that step until the caller passes its new
+    /// state to `Replay::remember`.
     pub(super) async fn write(&self, call: StepCall) -> Result<StepReply, JobError> {
         self.note_write(&call);
         self.act(call).await
     }
 
-    /// Saves or spawns inside a transaction. Reading the steps first could wait for that transaction.
+    /// Saves or spawns inside the handler's transaction.
+    ///
+    /// This never reads the steps first, because that read could wait for the transaction. If they are not loaded, the
+    /// store chooses the step's order.
     pub(super) async fn write_in(
         &self,
         effects: &mut Effects<'_>,
@@ -311,6 +338,7 @@ impl Attempt {
         held(self.unless_locked(effects.engine().step(call)).await?)
     }
 
+    /// Marks the step's cache entry as stale, and records that a save or a spawn may reset the job's attempts (CP-11).
     fn note_write(&self, call: &StepCall) {
         let mut replay = self.replay();
         replay.mark_unconfirmed(&call.name);
@@ -344,6 +372,7 @@ impl Attempt {
             .transpose()
     }
 
+    /// Reserves a step's name for one call. Fails if another call of this run has the name.
     pub(super) fn reserve(&self, name: &Name) -> Result<Reserved<'_>, JobError> {
         self.replay().reserve(name)?;
         Ok(Reserved {
@@ -374,6 +403,7 @@ pub(super) struct Reserved<'a> {
 }
 
 impl Reserved<'_> {
+    /// Keeps the name reserved for the rest of the run, because its call has got a value.
     pub(super) fn keep(mut self) {
         self.name = None;
     }
@@ -387,7 +417,8 @@ impl Drop for Reserved<'_> {
     }
 }
 
-/// Runs the body of a call, and holds back its error while other steps run.
+/// Runs the body of a call, and holds back its error until no other step's work is running. Otherwise `try_join!` would
+/// drop that work. An error that is marked with `after_permit` has waited already.
 pub(super) fn finish<T>(
     call: &Call<'_>,
     body: impl Future<Output = Result<T, JobError>>,

@@ -1,11 +1,14 @@
-//! The internal calls of an engine for workflows.
+//! The storage operations for workflows that each engine (a database backend) implements, and that are not public API.
+//!
+//! A workflow is a job that saves *steps*: named values from which a later run continues. A step may have child jobs.
+//! To *redrive* a dead job is to make it pending again.
 
 use crate::{BoxFuture, Child, Name, Result, Step, workflows::repair::StepReset};
 
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for workflows.
 pub trait WorkflowEngine: Send + Sync {
-    /// Like [`steps`](crate::Engine::steps), but `None` if the job is gone. A run must not take a job that was
-    /// cancelled for one without steps (CP-01).
+    /// Like [`steps`](crate::Engine::steps), returns a page of the steps whose names come after `after`. Returns `None`
+    /// if the job is gone, so that a run does not mistake a cancelled job for one without steps (CP-01).
     fn existing_steps(
         &self,
         queue: Name,
@@ -13,7 +16,8 @@ pub trait WorkflowEngine: Send + Sync {
         after: String,
     ) -> BoxFuture<'_, Result<Option<Vec<Step>>>>;
 
-    /// Up to `limit` children of a step whose ids come after this one, ordered by id, within a [`Budget`](crate::Budget) (CP-12).
+    /// Returns up to `limit` children of a step whose ids are above `after`, ordered by id (CP-12). The page may be
+    /// shorter, to stay within a [`Budget`](crate::Budget).
     fn children(
         &self,
         queue: Name,

@@ -1,4 +1,11 @@
 //! What an operator does about a job that is stuck: redrive it from a step, run it now, or cancel it with its children.
+//!
+//! To *redrive* a dead job is to make it pending again. Its handler then starts from the top, and gets the saved values
+//! of its *steps* without repeating their work. So a redrive from a step must delete that step and the later ones.
+//!
+//! "Later" is measured in *orders*, from a counter of the job. A step's `begin_order` says when the handler began it,
+//! and its `answer_order` when the handler got its value. A *note* is a step in which Esker records a fact about
+//! another.
 
 use super::step_attempts::AttemptNote;
 use crate::{Error, Queue, Result, Step, Timer};
@@ -7,18 +14,21 @@ use crate::{Error, Queue, Result, Step, Timer};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct StepReset {
-    /// These are deleted, and their children become ordinary jobs.
+    /// The steps to delete. Their children become ordinary jobs.
     pub forget: Vec<String>,
-    /// These count as not yet seen by the handler, as after [`StepAction::Reopen`](crate::StepAction::Reopen).
+    /// The steps to keep, but to mark as not yet seen by the handler, as
+    /// [`StepAction::Reopen`](crate::StepAction::Reopen) does.
     pub reopen: Vec<String>,
 }
 
 impl StepReset {
     /// Undoes `first`, and all that the handler did after it had its answer.
     fn from(first: &Step, steps: &[Step]) -> Self {
+        // Everything after this order is undone. It is `None` if `first` has no outcome, or is too old to have orders.
         let pivot = outcome_order(first, steps);
 
-        // Steps of earlier releases have only a time, and come before all others.
+        // Steps that an earlier release of Esker has saved have no orders. They come before all other steps, and are
+        // compared with each other by time.
         let is_old = |step: &Step| step.begin_order.is_none() && step.signal_order.is_none();
         let is_later = |step: &Step, order: Option<i64>| match (pivot, order) {
             (Some(pivot), Some(order)) => order > pivot,
@@ -45,7 +55,7 @@ impl StepReset {
             } else if is_outdated_timeout {
                 &mut reset.forget
             } else if is_later(step, step.begin_order) {
-                // Nobody would send a signal again.
+                // A signal is kept, because its sender would not send it again.
                 if step.is_signal() {
                     &mut reset.reopen
                 } else {
@@ -63,11 +73,13 @@ impl StepReset {
         reset
     }
 
-    /// A step that runs again must not find the notes about its forgotten attempts.
+    /// Adds the outdated notes to `forget`, so that a step that runs again does not find notes about its deleted
+    /// attempts.
     fn forget_notes(&mut self, steps: &[Step]) {
         for step in steps {
+            // Notes about crashes and about slow branches (`Alone` to `Awaited`) describe past runs, and always go.
             let outdated = match AttemptNote::decode(step) {
-                // This very redrive may write that note.
+                // The redrive itself adds a `Redriven` note for each `Fatal` one, which must go with it.
                 Some((AttemptNote::Fatal, attempt)) if self.forget.contains(&step.name) => {
                     AttemptNote::Redriven.name(attempt)
                 }
@@ -79,6 +91,7 @@ impl StepReset {
                     | AttemptNote::Awaited(_),
                     _,
                 )) => step.name.clone(),
+                // These notes excuse a replay from asking for a step, so they go only with that step.
                 Some((AttemptNote::Lost | AttemptNote::Retired, attempt))
                     if self.forget.iter().any(|name| name == attempt) =>
                 {
@@ -99,7 +112,7 @@ fn outcome_order(step: &Step, steps: &[Step]) -> Option<i64> {
         return step.answer_order;
     }
 
-    // The timeouts of `name#2` are named after `name`.
+    // Repeated calls use the steps `name`, `name#2` and so on, but all their timeouts are named after `name`.
     let call = step
         .name
         .rsplit_once('#')

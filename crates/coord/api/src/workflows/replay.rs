@@ -10,6 +10,10 @@
 //!   token, it is not trusted for a missing step either.
 //! - A name is reserved by one call at a time, so no step gets the value of another.
 //! - Each new order number is higher than all that were loaded or handed out before.
+//!
+//! A *call* is the handler's request for one step, and the value that it gets is an *answer*. An *order* is a number
+//! from a counter of the job, which grows with each step begun and each answer returned. A *note* is a step in which
+//! Esker records a fact about another step.
 
 mod call_waker;
 pub(crate) mod catch_up;
@@ -22,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use super::{signals::numbered_name, step_attempts::AttemptNote};
 use crate::{Name, Step, worker::JobError};
 
+/// The saved steps as one run knows them, and the step names that its calls have used.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Replay {
@@ -33,24 +38,29 @@ pub(crate) struct Replay {
     pub(crate) is_shared: bool,
     /// True if the run may have saved a step or spawned children.
     pub(crate) has_progressed: bool,
-    /// True if a call was repeated, so that a save may have found its own value.
+    /// True if a request to the store was repeated after an error, so that a save may have found its own value.
     pub(crate) has_retried: bool,
     /// True if the run has warned of a changed workflow (CP-17).
     pub(super) has_warned: bool,
+    /// The highest order that was loaded or handed out.
     last_order: i64,
-    /// The saved results whose calls the handler has dropped, until their notes are saved (CP-17).
+    /// The saved results whose calls the handler has dropped, as in a `select!`. Each stays here until a note is saved
+    /// that excuses later replays from asking for it (CP-17).
     losers: BTreeSet<Name>,
     /// The names that calls of this run have reserved.
     used: BTreeMap<Name, ReservedBy>,
-    /// For each numbered name, a number up to which all are reserved. It keeps a replay linear.
+    /// For each series `name`, `name#2`, …, a number up to which all names are reserved. Without it, each search for a
+    /// free name would start at 1.
     reserved_up_to: BTreeMap<String, u64>,
-    /// The step attempts that this run has begun in isolation, each with the note that its end may need (CP-16).
+    /// The step attempts that this run has begun while its job ran alone after a crash. Each has the note that may be
+    /// saved at the end of the run, to tell later runs whether the attempt has crashed too (CP-16).
     pub(super) closing_notes: BTreeMap<String, AttemptNote>,
 }
 
 /// The call that has reserved a name.
 #[derive(PartialEq)]
 enum ReservedBy {
+    /// Any call but `spawn_in`.
     Step,
     /// `spawn_in`, whose transaction may have been rolled back since.
     Spawned,
@@ -109,7 +119,7 @@ impl Replay {
         self.unconfirmed.contains(name) || self.is_shared && is_missing()
     }
 
-    /// The number for the next thing that the handler begins or gets.
+    /// Returns the order for the next step that the handler begins, or the next answer that it gets.
     pub(super) fn next_order(&mut self) -> i64 {
         self.last_order += 1;
         self.last_order

@@ -8,21 +8,28 @@
 //! | `vat (patch) (retired)` | `true`, once the job has passed `retire_patch("vat")` |
 //! | `vat (patch missing)` | the warning of the first worker whose code lacked that patch |
 //! | `(changed)` | the warning of the first replay that did not match the saved steps |
+//!
+//! A *patch* is a named change of a workflow's code, which applies only to jobs that had not passed its place. A
+//! *replay* is a run that gets the steps that earlier runs have saved. The steps above are *notes*: Esker saves them
+//! for itself, and they have no `answer_order`. `Step::unasked_value` returns the value of such a step only.
 
 use crate::Step;
 
 /// The step in which a done job keeps its result. The SQL of `job_status` has this name too.
 pub const RESULT_STEP: &str = "(result)";
 
+/// The step that holds a job's first warning about changed code.
 pub(crate) const CHANGE_NOTE: &str = "(changed)";
 
 const PATCH_SUFFIX: &str = " (patch)";
 const MISSING_PATCH_SUFFIX: &str = " (patch missing)";
 
+/// Returns the name of the step that records whether a patch applies.
 pub(crate) fn patch_note(patch: &str) -> String {
     format!("{patch}{PATCH_SUFFIX}")
 }
 
+/// Returns the name of the step that holds the warning of a worker whose code lacks a patch.
 pub(crate) fn missing_patch_note(patch: &str) -> String {
     format!("{patch}{MISSING_PATCH_SUFFIX}")
 }

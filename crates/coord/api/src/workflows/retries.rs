@@ -4,6 +4,13 @@
 //! A redrive must retry the step that has ended the job, but never one whose error the handler has dealt
 //! with, for example by paying in another way. So a run that is about to die marks steps as *fatal*, the
 //! redrive marks those as *redriven*, and a replay gives the redriven ones new attempts (CP-15).
+//!
+//! Each *run* of a job starts its handler from the top, and *replays* the steps that earlier runs have saved. A
+//! *redrive* makes a dead job pending again. The marks are *notes*: extra steps, which `Attempt::save_note` writes.
+//! `Attempt::saved_order` returns a step's position in the job's history, or `None` if the step does not exist.
+//!
+//! Notes also detect a step that kills its process (CP-16). After a crash, a worker *isolates* the job: it runs the job
+//! alone, so that another crash is the job's own. `begin_alone` describes those notes.
 
 use std::{
     collections::BTreeMap,
@@ -66,16 +73,19 @@ pub enum StepOutcome {
 #[derive(Default)]
 pub struct WorkflowRun(Mutex<Failures>);
 
+/// The steps that have run out of attempts, as one run has met them.
 #[derive(Default)]
 struct Failures {
     /// The final errors that the handler has received in this run, by the names of their steps.
     received: BTreeMap<String, FinalFailure>,
-    /// The failures that this run has skipped, each with the order of its redrive.
+    /// The saved failures that the handler did not get, because a redrive has given their steps new attempts. Each
+    /// comes with the order of that redrive.
     redriven: Vec<(FinalFailure, i64)>,
 }
 
 /// A step that has run out of attempts.
 struct FinalFailure {
+    /// The stored name of the step's last attempt.
     last_attempt: String,
     /// The number of the step's call among the calls of the handler.
     call: u64,
@@ -89,6 +99,7 @@ impl FinalFailure {
         job.latest_call() > self.latest_call
     }
 
+    /// Returns `true` if the handler had called each of the two steps before the other one failed.
     fn ran_in_parallel_with(&self, other: &Self) -> bool {
         self.call <= other.latest_call && other.call <= self.latest_call
     }
@@ -126,6 +137,8 @@ impl WorkflowRun {
                 stored_name: stored_name.clone(),
             };
             let running = run_attempt(job, attempt, policy, &mut work);
+
+            // `run_step` awaits `running` only if the attempt has no saved value.
             let value: Json = job.run_step(&stored_name, || running).await?;
 
             // A failed attempt with a delay is retried.
@@ -201,16 +214,18 @@ impl Failures {
         // Saving a note may reset the job's attempts, so a retry would no longer end it.
         error.action = FailureAction::Fail;
 
+        // The culprit is the failed step whose error the handler has returned.
         let culprit = error
             .step
             .as_ref()
             .and_then(|step| self.received.remove(step.as_str()));
         if let Some(culprit) = culprit {
-            // The error is not about a value that a signal could correct.
+            // With `step` set, the worker would mark that step's value as undecodable, which it is not.
             error.step = None;
             job.save_note(&AttemptNote::Fatal.name(&culprit.last_attempt), None)
                 .await?;
 
+            // The job then does not die: it runs again, and the culprit gets new attempts.
             if let Some(redrive) = self.redrive_that_covers(job, &culprit) {
                 job.save_note(&AttemptNote::Redriven.name(&culprit.last_attempt), Some(redrive))
                     .await?;
@@ -321,11 +336,12 @@ fn has_crashed_alone(job: &Attempt, attempt: &str) -> bool {
         || (runs > 0 && !began_in_this_run && !has_note(AttemptNote::Survived(runs)))
 }
 
-/// Notes that an attempt begins in an isolated job.
+/// Saves the opening note of an attempt that begins in an isolated job, and chooses its closing note.
 ///
-/// If the job is alone in its worker, any crash is its own. A dead worker can write nothing, so the crash
-/// shows as the lack of the note that ends every other run. If the job only has a process of its own, another
-/// job may still kill the whole worker. Then only a crash that the worker has seen and noted counts.
+/// - If the job is alone in its worker, any crash is its own. A dead worker can write nothing, so the run saves `Alone`
+///   first, and `Survived` if it ends normally. `Alone` without `Survived` shows a crash.
+/// - If the job only has a process of its own, another job may still kill the whole worker. The run saves `OwnProcess`,
+///   and only a crash that the worker has seen counts, for which it saves `Crashed`.
 async fn begin_alone(job: &Attempt, attempt: &str) -> Result<(), JobError> {
     let (opening_note, closing_note) = if job.previous_crash.get() == Some(&Crash::Process) {
         let run = count_notes(job, attempt, AttemptNote::OwnProcess) + 1;
@@ -347,6 +363,8 @@ async fn begin_alone(job: &Attempt, attempt: &str) -> Result<(), JobError> {
 pub(crate) async fn note_end_of_run(job: &Attempt, has_crashed: bool) {
     let notes = take(&mut job.replay().closing_notes);
     for (attempt, note) in notes {
+        // `Crashed` is saved only after a crash, and `Survived` only without one. An attempt with a saved value has
+        // finished, and needs neither.
         let applies = has_crashed == (note == AttemptNote::Crashed);
         if applies
             && job.saved_order(&attempt).is_none()

@@ -1,11 +1,16 @@
 //! The warning before a redrive retries a step whose failure the workflow has already reacted to (CI-16).
+//!
+//! A *redrive* makes a dead job pending again, and retries the step whose error ended it. If the workflow had already
+//! compensated for that error, such as with a refund, the redrive does not undo the compensation. So the command line
+//! and the dashboard name the steps that finished after the failure. A step's `begin_order` is its position in the
+//! job's history.
 
 use std::fmt;
 
 use super::{replay_notes::decode_patch, step_attempts::StepHistory};
 use crate::{Phase, Queue, Result, Step, admin::details::JobList, workflows::replay_notes::RESULT_STEP};
 
-/// The most dead jobs that are checked before all are redriven. Each costs a statement.
+/// The most dead jobs that are checked before a redrive of a whole queue. Each check costs a query.
 pub const MAX_CHECKED_JOBS: usize = 1000;
 
 /// The most later steps that a warning names.

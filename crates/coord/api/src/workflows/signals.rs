@@ -1,4 +1,7 @@
-//! Sending values to jobs (CP-04, CP-09).
+//! Signals: named values that any program sends to a job, whose handler waits for them (CP-04, CP-09).
+//!
+//! A signal is stored as a *step*, one of the job's named values, so it may arrive before the handler asks for it. A
+//! job that has failed permanently is *dead*, until a *redrive* makes it pending again.
 
 use serde::Serialize;
 
@@ -69,7 +72,7 @@ pub fn numbered(name: &str) -> impl Iterator<Item = String> {
     (1..u64::MAX).map(move |number| numbered_name(name, number))
 }
 
-/// One of those names. The numbers start at 1.
+/// Returns the name of the step that holds the signal with this number. The numbers start at 1.
 pub(crate) fn numbered_name(name: &str, number: u64) -> String {
     if number == 1 {
         name.to_owned()

@@ -8,6 +8,10 @@
 //! | `pay`, `pay (attempt 2)` | the result, or `{"(failed)": ERROR, "retry_in": SECONDS}` |
 //! | `pay (back-off 1)` | the sleep after the first attempt |
 //! | `pay (attempt 2) (fatal)` | `true`: a [`AttemptNote`] about that attempt |
+//!
+//! A *step* is a named value that is stored with a job. Each run starts the handler from the top, and *replays* the
+//! saved steps. A *redrive* makes a dead job pending again. A *note* is a step in which Esker records a fact about
+//! another step.
 
 use std::collections::HashMap;
 
@@ -38,6 +42,10 @@ pub(crate) fn backoff_name(step: &str, number: i64) -> String {
 }
 
 /// A fact about an attempt. It is stored as a step that no call of the handler asks for.
+///
+/// Four notes detect an attempt that kills its process (CP-16). After a crash, a job is run alone, so that another
+/// crash is its own. A dead worker cannot write, so `Alone` without its `Survived` shows a crash. If the job only has a
+/// child process of its own, the worker outlives it, and `OwnProcess` is followed by `Crashed`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttemptNote {
     /// The attempt's error has ended the job.
@@ -54,9 +62,10 @@ pub(crate) enum AttemptNote {
     Crashed,
     /// The handler has dropped the call before it got the saved value, as in a race (CP-17).
     Lost,
-    /// A replay has missed the step. Until the job has a step with a higher order than this, replays wait for it.
+    /// A replay has not asked for this saved step, perhaps because the branch that leads to it was slow. Until the job
+    /// has a step with a higher order (position in its history) than this, replays wait for that branch.
     Awaited(i64),
-    /// The step is a patch that the code has retired, so a replay need not ask for it (CP-21).
+    /// The step records a patch, a named code change. The code has retired it, so a replay need not ask for it (CP-21).
     Retired,
 }
 
@@ -212,7 +221,8 @@ impl StepHistory {
         let mut ungrouped: HashMap<String, Step> =
             steps.into_iter().map(|step| (step.name.clone(), step)).collect();
 
-        // A first attempt has a shorter name than all that belongs to it, so it collects those in time.
+        // The names of later attempts and back-offs extend the name of the first attempt. So with the shortest names
+        // first, `collect` takes them before they could start groups of their own.
         let mut shortest_first: Vec<&String> = names.iter().collect();
         shortest_first.sort_by_key(|name| name.len());
         let mut groups = HashMap::new();
@@ -267,6 +277,7 @@ impl StepHistory {
         }
     }
 
+    /// Builds the history of one step, and removes its attempts and back-offs from `ungrouped`.
     fn collect(name: &str, ungrouped: &mut HashMap<String, Step>) -> Self {
         let mut history = Self {
             name: name.to_owned(),

@@ -1,4 +1,17 @@
-//! Steps: the named values of a job, each written once (CP-*). This is the part that engines and other processes see.
+//! Steps: the named values of a job, each written once (CP-*). This module has their stored form, and the requests
+//! (`StepCall`) and replies (`StepReply`) with which an engine, or database backend, reads and writes them.
+//!
+//! Each run of a job starts its handler from the top, and saved steps return their values at once: this is a *replay*.
+//! A value that the handler gets is an *answer*. A step is one of these:
+//!
+//! - The result of some work.
+//! - A *wait*, which has a deadline. Its value is a *signal* that another program sends, or is empty after the
+//!   deadline.
+//! - A *spawn*, which has child jobs. Its value is their *join*: the counts of how they have ended.
+//! - A *note*, which Esker saves for itself, and which the handler never asks for.
+//!
+//! A `Claim` is a worker's expiring right to run a job. A handler's writes carry it, so a worker that has lost the job
+//! cannot change its steps.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -149,7 +162,8 @@ impl Step {
         self.timer == Some(Timer::Timeout) && self.name.starts_with(&timeout_of(name))
     }
 
-    /// True if somebody has sent its value. In earlier releases, only a signal that was awaited shows that.
+    /// True if the step is a signal. Earlier releases stored no `signal_order`, so a wait with a non-empty value counts
+    /// too.
     #[doc(hidden)]
     pub fn is_signal(&self) -> bool {
         let has_value = self
@@ -204,7 +218,7 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// These counts.
+    /// Creates the counts.
     pub fn new(done: u64, dead: u64, cancelled: u64) -> Self {
         Self {
             done,
@@ -311,7 +325,7 @@ impl StepCall {
         }
     }
 
-    /// The call as one parameter of a statement. The value and the worker are in hexadecimal digits.
+    /// Encodes the call as one JSON parameter for an engine's SQL. The value and the worker's name are hex-encoded.
     pub fn to_json(&self, now: i64) -> String {
         let mut call = serde_json::json!({ "queue": self.queue.as_str(), "job": self.job, "name": self.name.as_str(), "now": now });
         if let Some(claim) = self.claim() {
@@ -359,7 +373,7 @@ pub enum StepReply {
     Open,
     /// The step has this value.
     Value(Payload),
-    /// The action was done.
+    /// The action was done. After `StepAction::Spawn`, this has the job's serial key, if it has one.
     Stored(Option<String>),
 }
 
@@ -435,6 +449,7 @@ pub(crate) async fn read_all(engine: &dyn FullEngine, queue: &Name, job: i64) ->
     }
 }
 
+/// Reads all children that a job has spawned under a name, page by page.
 pub(crate) async fn read_children(
     engine: &dyn FullEngine,
     queue: &Name,

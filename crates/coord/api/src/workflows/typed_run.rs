@@ -2,6 +2,10 @@
 //!
 //! The job's [`Attempt`] points to this run. So a helper function that takes a plain `Attempt` runs the same kind of
 //! step as the workflow's own handler.
+//!
+//! A *run* is one execution of the handler. It starts from the top, and *replays* the steps that earlier runs have
+//! saved, including their errors. The handler must therefore see only errors that are saved. Any other error, such as a
+//! lost connection to the store, *interrupts* the run: the step never returns, and `TypedRun::run` drops the handler.
 
 use std::{
     collections::BTreeMap,
@@ -25,8 +29,10 @@ use super::{
 };
 use crate::{Attempt, JobError, Name, Payload, StepError, log_targets, worker::error::FailureAction};
 
+/// Wraps `WorkflowRun`, which handles only JSON, for a handler with typed values.
 #[derive(Default)]
 pub(crate) struct TypedRun {
+    /// Retries the steps, and saves their values and errors.
     steps: WorkflowRun,
     /// The stored name of the latest attempt of each step that has worked in this run.
     stored_names: Mutex<BTreeMap<String, String>>,
@@ -35,13 +41,15 @@ pub(crate) struct TypedRun {
 }
 
 impl TypedRun {
-    /// The job is a workflow until the result is dropped. Middleware around the handler keeps its plain steps.
+    /// Starts a run, and links the job to it. The link is weak, so middleware that runs before or after the handler
+    /// gets plain steps, without retries of their own.
     pub(crate) fn begin(job: &Attempt) -> Arc<Self> {
         let run = Arc::default();
         job.workflow.get_or_init(|| Arc::downgrade(&run));
         run
     }
 
+    /// Returns the job's run, or `None` unless a workflow's handler is running.
     pub(super) fn of(job: &Attempt) -> Option<Arc<Self>> {
         job.workflow.get()?.upgrade()
     }
@@ -52,7 +60,8 @@ impl TypedRun {
         job: &Attempt,
         handler: impl Future<Output = Result<R, JobError>>,
     ) -> Result<R, JobError> {
-        // The code that enqueues a task does not know that it is a workflow, so the worker sets this option itself.
+        // In a workflow, each saved step resets the job's attempts (CP-11). The code that enqueues a task does not know
+        // that it is a workflow, so the worker sets that option. A first attempt has nothing to reset.
         if job.attempts > 1 {
             job.count_attempts_per_step().await?;
         }
@@ -95,6 +104,8 @@ impl TypedRun {
             lock(&self.stored_names).insert(name.to_owned(), attempt.stored_name);
             outcome_of(name, attempt.number, catch_unwind(AssertUnwindSafe(&mut work)))
         };
+
+        // The inner `Err` is the step's saved error, which the handler gets. The outer one interrupts the run.
         let error = match Box::pin(self.steps.step(job, name, policy, begin_attempt)).await {
             Ok(Ok(value)) => match decode_step(job, name, &value) {
                 Ok(value) => return Ok(value),
@@ -153,6 +164,8 @@ impl TypedRun {
 /// Waits until no step's work is running. The handler gets no other answer meanwhile, so a replay sees the same order.
 async fn wait_for_running_steps(job: &Attempt) {
     let call = job.sequencer.enter();
+
+    // The sequencer lets concurrent calls continue by rank. The order 0 goes before all numbered answers.
     call.run(call.wait_to_fail(Rank::Recorded(0))).await;
 }
 
@@ -183,6 +196,7 @@ async fn outcome_of<T: Serialize>(
     let delay = match error.action {
         FailureAction::Retry(delay) => delay,
         FailureAction::Fail => None,
+        // A snooze, a release or the like is a request about the whole job, and not a failure of the step.
         _ => return Err(error),
     };
     let message = error.text().unwrap_or_default();

@@ -1,4 +1,8 @@
-//! `doctor`: checks an app's job database (CI-09). `esker doctor` uses the modules for a relay too.
+//! `doctor`: checks an app's job database, and prints a *finding* for each check, with a remedy if it needs one
+//! (CI-09).
+//!
+//! The program `esker` also uses the public submodules to check a Nostr relay. Remedies are written for `esker`, and
+//! `with_own_name` puts in the name of the running program.
 
 pub mod clock;
 mod consumers;
@@ -55,6 +59,7 @@ pub async fn run(context: &Context) -> anyhow::Result<Exit> {
 
         #[cfg(feature = "postgres")]
         if let Location::Postgres(url) = &context.location {
+            // A job database has no read replicas, and no command that starts a relay.
             findings.extend(postgres::check(url, &[], None).await);
         }
 
@@ -77,7 +82,9 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
         Location::Postgres(_) => esker_coord::postgres::SCHEMA.upgrades,
         _ => esker_coord::sqlite::SCHEMA.upgrades,
     };
-    // The versions are checked first, because opening the store would create or upgrade its tables.
+
+    // The versions are checked first, because opening the store would create or upgrade its tables. `coord` names the
+    // tables of queues, streams, locks and schedules, and version 0 means that they are missing.
     let versions = versions(context).await?;
     if versions.of("coord") == 0 || matches!(versions.need("coord", upgrades), Need::Upgrade(_)) {
         let outdated =
@@ -98,6 +105,9 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
         slowest_consumers(&store)
     );
     store.close().await;
+
+    // `controls` has the queues' settings and the paused schedules. `slowest` lists the consumers that most need
+    // attention.
     let ((found, waits), controls, live, slowest) = read?;
 
     let mut findings = vec![TABLES.ok("they are up to date")];
@@ -115,6 +125,7 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
+/// Returns the state of the store and, by queue, a job that waits for a worker whose code can run it.
 async fn inspect_with_waits(
     store: &Store,
 ) -> esker_coord::Result<(Inspection, BTreeMap<String, WorkerWait>)> {
@@ -140,6 +151,7 @@ fn refusal_warning(queue: &str, wait: &WorkerWait) -> Finding {
         .remedy("unless a deploy is under way, deploy code that has the job's task, arguments and patches")
 }
 
+/// Warns if a ready job has waited too long, and if the queue has dead jobs.
 fn queue_warnings(queue: &QueueInspection, is_paused: bool) -> Vec<Finding> {
     let name = &queue.name;
     let mut warnings = Vec::new();
@@ -181,6 +193,7 @@ fn workers(found: &Inspection, controls: &Controls, live: &[LiveWorker]) -> Vec<
     findings
 }
 
+/// Warns if a schedule is active, but no process runs the scheduler.
 fn schedules(found: &Inspection, controls: &Controls) -> Finding {
     let mut names = found.schedules.iter().map(|schedule| &schedule.name);
     if names.all(|name| controls.paused_schedules.contains(name)) {

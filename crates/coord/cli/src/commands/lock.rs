@@ -1,4 +1,7 @@
 //! `esker lock`: runs a command under a lock, lists the held locks, and releases a lock whose holder is gone.
+//!
+//! A lock in the store has an owner, and expires unless that owner renews it. Its *fence* is a number that grows with
+//! each new holder, so that a database can reject the writes of an earlier one.
 
 mod run;
 
@@ -58,14 +61,16 @@ pub(crate) async fn run(context: Context, args: LockArgs) -> anyhow::Result<Exit
     .await
 }
 
+/// Releases a lock that another process holds.
 async fn release(store: &Store, name: &str, json: bool) -> anyhow::Result<Exit> {
     let mut locks = inspect_without_streams(store).await?.locks;
-    // The store's own lock has a reserved name and cannot be released.
+
+    // The locks that Esker itself holds have reserved names, which `Name::new` rejects. They cannot be released.
     locks.retain(|lock| Name::new(&lock.name).is_ok());
     Name::new(name)?;
     let owner = unknown_name::find("held lock", name, locks, |lock| &lock.name)?.owner;
 
-    // The owner of a held lock gets it again, with the same fence.
+    // Only a holder can release a lock. So acquire it for one second under the owner's name, which keeps its fence.
     let released = match store.try_lock(name, &owner, 1).await? {
         Some(lock) => lock.release().await?,
         None => false,
@@ -93,6 +98,8 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     }
 
     let mut rows = table::new(["lock", "owner", "fence", "expires in"]);
+
+    // Align the owner's column to the left.
     table::left(&mut rows, [1]);
     for lock in locks {
         rows.add_row([

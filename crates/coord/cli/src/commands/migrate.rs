@@ -1,4 +1,8 @@
 //! `esker migrate`: creates or upgrades a store's tables, or prints the SQL that does (DB-29).
+//!
+//! The tables belong to two *components*, each with its own version, which is 0 if its tables are missing. `coord` has
+//! the queues, streams, locks and schedules. `events` has the Nostr events of a relay. Only the program `esker` can
+//! migrate those, and only there is `context.relay` set.
 
 use esker_coord::Location;
 use esker_db_api::internal::versions::Versions;
@@ -152,6 +156,7 @@ pub async fn versions(context: &Context) -> anyhow::Result<Versions> {
     not(feature = "postgres"),
     expect(clippy::unused_async, reason = "only PostgreSQL is asked")
 )]
+/// Returns the SQL that upgrades `coord` from the `found` versions, and on PostgreSQL grants its tables to the roles.
 async fn script(location: &Location, found: &Versions, roles: &[String]) -> anyhow::Result<String> {
     match location {
         #[cfg(feature = "postgres")]

@@ -1,4 +1,7 @@
 //! `esker queue`: enqueues, shows and works on jobs, and controls their queues.
+//!
+//! A job that has failed permanently is *dead*, and a *redrive* makes it pending again. `Store::inspected_queue` opens
+//! a queue by the name that `queue list` shows, which may be that of an outbox.
 
 mod jobs;
 mod repair;
@@ -158,6 +161,7 @@ struct EnqueueArgs {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exit> {
+    // `Announce` creates a missing store, and says so. The other kinds of access need a store that exists.
     let access = match args.command {
         Command::Work(args) => return work::run(&context, args).await,
         Command::Enqueue(_) => Access::Announce,
@@ -165,6 +169,7 @@ pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exi
         _ => Access::Change,
     };
 
+    // Bulk commands commit in several transactions, and stop between two of them to report their count.
     store::run(&context, access, async |store| match args.command {
         Command::Redrive(args) if args.is_for_all() => repair::redrive_all(store, &args, &context).await,
         Command::Purge(args) => {
@@ -203,6 +208,7 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
             settings::change(store, &args.queue, SettingsChange::new().paused(false), context).await?;
         }
         Command::Jobs { page, state } => jobs::list(store, page, state, json).await?,
+        // The flag says whether the signal may be repeated.
         Command::Signal(args) => repair::signal(store, args, false, json).await?,
         Command::Send(args) => repair::signal(store, args, true, json).await?,
         Command::RunNow(args) => {
@@ -287,6 +293,7 @@ async fn report(store: &Store, queue: &str, verb: &str, count: u64, json: bool) 
 #[derive(Default)]
 struct ChangedJobs {
     count: u64,
+    /// The ids that were not changed, because no such job was in the required state.
     missing: Vec<i64>,
 }
 
@@ -358,6 +365,8 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
         "oldest ready",
         settings_heading,
     ]);
+
+    // Align the column of the settings to the left.
     table::left(&mut rows, [6]);
 
     for queue in queues {

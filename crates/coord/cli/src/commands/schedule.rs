@@ -1,4 +1,6 @@
 //! `esker schedule`: adds and removes schedules, and runs them.
+//!
+//! A *schedule* is stored in the database, and enqueues a job at each time that its interval or cron expression names.
 
 use esker_coord::{SchedulerOptions, Store};
 use esker_coord_api::internal::{engine, inspect_without_streams};
@@ -132,6 +134,7 @@ async fn change(
 ) -> anyhow::Result<Exit> {
     let changing = async {
         if !work.await? {
+            // `find` fails with a suggestion for the unknown name, unless the schedule was added in between.
             let schedules = inspect_without_streams(store).await?.schedules;
             unknown_name::find("schedule", name, schedules, |schedule| &schedule.name)?;
             anyhow::bail!(
@@ -164,6 +167,7 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     let paused = store.controls().await?.paused_schedules;
 
     if json {
+        // `owners` has each schedule's further options, which the inspection lacks.
         let mut options = engine(store).owners().await?.schedules;
         let mut all = json!(found.schedules);
         for (index, schedule) in found.schedules.iter().enumerate() {

@@ -1,4 +1,7 @@
 //! `esker stream`: publishes, prints and deletes events, and shows and moves the offsets of consumers.
+//!
+//! A *stream* is a log of events, each with an increasing *offset*. A *consumer* is a named reader that saves the
+//! offset of the last event that it has handled. To *trim* a stream is to delete its oldest events.
 
 mod delete;
 mod seek;
@@ -144,7 +147,8 @@ struct TailArgs {
 /// The number of events in one read.
 const PAGE: i64 = 256;
 
-/// The longest time that `tail` waits for a wake before it reads again, as a wake may be lost.
+/// The longest time that `tail` waits for a *wake*, the notification of a new event. It then reads anyway, because a
+/// wake may be lost.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command.
@@ -196,6 +200,7 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
         },
         Command::Trim(_) | Command::Delete(_) => unreachable!("work in slices handles interrupts itself"),
         Command::Offsets(args) => {
+            // This only validates the name.
             store.stream(&args.stream)?;
             list_consumers(&find(store, &args.stream).await?, json)?;
         }
@@ -253,6 +258,7 @@ async fn print_range(store: &Store, args: &ReadArgs, json: bool) -> anyhow::Resu
     Ok(())
 }
 
+/// Prints events as they are published, until the output is closed. It waits out failures of the database.
 async fn tail(store: &Store, args: TailArgs, json: bool) -> anyhow::Result<()> {
     let stream = store.stream(&args.stream)?;
     // Listens before the first read, so that no event is missed in between.
@@ -297,6 +303,8 @@ async fn tail(store: &Store, args: TailArgs, json: bool) -> anyhow::Result<()> {
 /// Reads a page, and warns of the events that were trimmed before it (CS-10).
 async fn read(stream: &Stream, after: i64, limit: i64) -> esker_coord::Result<Vec<StreamEvent>> {
     let events = stream.read_since(after, limit).await?;
+
+    // This logs the warning.
     count_missed(stream, None, after, &events).await?;
     Ok(events)
 }

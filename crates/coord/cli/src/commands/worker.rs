@@ -1,4 +1,7 @@
 //! `esker worker`: feeds jobs to long-lived processes that speak the worker protocol.
+//!
+//! This module only passes the arguments to the `Supervisor`, which starts the processes and gives them their jobs.
+//! `WorkerService` opens the store, and serves the metrics and health probes.
 
 use std::{ffi::OsString, net::SocketAddr};
 

@@ -126,6 +126,7 @@ fn complete_utf16_line(
     code_unit: fn([u8; 2]) -> u16,
 ) -> io::Result<()> {
     loop {
+        // `read_until` may have stopped in the middle of a two-byte code unit.
         if line.len() % 2 == 1 {
             input.by_ref().take(1).read_to_end(line)?;
         }

@@ -1,14 +1,16 @@
 //! Signals and the main thread on Linux and macOS.
+//!
+//! `windows.rs` has the same interface, and `lib.rs` selects one of the two as the module `system`.
 
 use std::{fs, io, process::Command};
 
 use esker_external::internal::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
 
-/// Whether Linux-only features are available.
+/// Whether Linux-only features are available. Tests set `esker_portable` to run the code paths of macOS on Linux.
 pub const IS_LINUX: bool = cfg!(all(target_os = "linux", not(esker_portable)));
 
-/// Runs the program's main function.
+/// Runs the program's main function. Only the Windows version does more, because it needs a larger stack.
 pub fn run_main<T>(main: fn() -> T) -> T {
     main()
 }
@@ -50,7 +52,8 @@ impl Hangups {
     /// Returns `true` under `nohup`, or if that cannot be known.
     pub fn are_ignored() -> bool {
         if !IS_LINUX {
-            // A child inherits the ignored signals.
+            // A child inherits the ignored signals. So a shell that sends itself SIGHUP survives only if SIGHUP is
+            // ignored.
             let probe = Command::new("sh").args(["-c", "kill -HUP $$"]).status();
             return probe.ok().is_none_or(|status| status.success());
         }

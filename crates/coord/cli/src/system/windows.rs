@@ -1,4 +1,6 @@
 //! Signals and the main thread on Windows.
+//!
+//! `unix.rs` has the same interface, and `lib.rs` selects one of the two as the module `system`.
 
 use std::{future::pending, io, panic::resume_unwind, thread};
 
@@ -50,6 +52,7 @@ impl Hangups {
         pending().await
     }
 
+    /// Returns `true`, so that callers do not wait for the signal.
     pub fn are_ignored() -> bool {
         true
     }

@@ -1,4 +1,9 @@
 //! The engine's internal calls for the dashboard and the commands.
+//!
+//! An *outline* is an inspection without the streams. The *owners* of a setting or a schedule are the apps that have
+//! declared it. A *declined* job is one that a worker could not run and has left to other workers.
+//!
+//! `self.view` runs a closure on the store's state, with the current time in unix seconds.
 
 use esker_coord_api::{
     BoxFuture, Inspection, Name, Result,
@@ -66,6 +71,7 @@ impl AdminEngine for MemoryEngine {
     }
 
     fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
+        // Only PostgreSQL has snapshots that can block its vacuum.
         Box::pin(async { Ok(None) })
     }
 
@@ -73,6 +79,7 @@ impl AdminEngine for MemoryEngine {
         Some(self)
     }
 
+    // This engine does not offer the row-by-row access with which stores are copied.
     fn tables(&self) -> Option<&dyn Tables> {
         None
     }

@@ -1,4 +1,4 @@
-//! The inspection of a store.
+//! Builds an `Inspection`: a summary of the store's queues, streams, held locks and schedules, for operators.
 
 use esker_coord_api::{
     ConsumerInspection, Inspection, JobState, LockInspection, Name, QueueInspection, ScheduleInspection,
@@ -37,6 +37,7 @@ pub(crate) fn inspect(state: &State, now: i64) -> Inspection {
     }
 }
 
+/// Counts a queue's jobs by state.
 fn queue(jobs: &Jobs, name: &Name, now: i64) -> QueueInspection {
     let mut queue = QueueInspection {
         name: name.to_string(),
@@ -57,6 +58,7 @@ fn queue(jobs: &Jobs, name: &Name, now: i64) -> QueueInspection {
     queue
 }
 
+/// The streams that have had events, except those that were deleted and not used since.
 pub(crate) fn streams(state: &State) -> impl Iterator<Item = StreamInspection> {
     let listed = state.streams.all().filter(|(_, stream)| stream.is_listed());
     listed.map(|(name, of)| stream(name, of))

@@ -1,4 +1,12 @@
 //! Bulk operations in slices (CX-16).
+//!
+//! A *slice* is the part of a bulk operation that one write handles, so that other writes can run in between. The
+//! caller selects the jobs or events, reads their sizes to cut them into slices, and then changes one slice at a
+//! time. A *redrive* makes dead jobs pending again, and a *purge* deletes them. A *sweep* marks expired and exhausted
+//! jobs as dead, and deletes dead jobs past their retention.
+//!
+//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
+//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
 
 use std::ops::RangeInclusive;
 
@@ -9,11 +17,13 @@ use esker_coord_api::{
 
 use crate::{MemoryEngine, queues::is_past_retention};
 
+/// Returns `true` if a bulk action applies to this job.
 fn qualifies(job: &Job, action: BulkAction, now: i64) -> bool {
     let is_dead = job.state == JobState::Dead;
     match action {
         BulkAction::Redrive | BulkAction::Purge => is_dead,
         BulkAction::Sweep if is_dead => is_past_retention(job, now),
+        // `true` asks for the rules of a sweep, which also takes expired jobs from their workers.
         BulkAction::Sweep => death_reason(job, now, true).is_some(),
     }
 }
@@ -41,6 +51,7 @@ impl SliceEngine for MemoryEngine {
             match slice.action {
                 BulkAction::Redrive => {
                     counts.changed = jobs.redrive(queue, slice.selected_at, &StepReset::default(), is_wanted);
+                    // A job stays dead if a live job has its unique key.
                     let stored = slice.ids.iter().filter_map(|id| jobs.get(queue, *id));
                     counts.blocked = stored.filter(|job| job.state == JobState::Dead).count() as u64;
                     wakes.extend((counts.changed > 0).then(|| channels::queue(queue)));
@@ -82,6 +93,7 @@ impl SliceEngine for MemoryEngine {
     }
 
     fn trim_slice(&self, stream: Name, offsets: RangeInclusive<i64>) -> BoxFuture<'_, Result<u64>> {
+        // A slice has the stream's oldest events, so its end is enough.
         self.trim_to(stream, *offsets.end())
     }
 

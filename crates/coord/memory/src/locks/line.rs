@@ -1,4 +1,9 @@
 //! The lines in which the waiters for locks take turns (CL-05).
+//!
+//! A free lock is reserved for the first waiter in its line. A waiter keeps its place by repeating its request, and
+//! loses it after `WAITER_TTL_S`. If the lock stays reserved for too long, a later waiter *overtakes* the waiters
+//! ahead, which may be frozen (CL-06). A *fence* is a fencing token: a number that increases whenever a free or
+//! expired lock is acquired.
 
 use esker_coord_api::{
     BoxFuture, Channel, Engine as _, LocalName, LockAttempt, Name, Result,
@@ -11,7 +16,10 @@ use crate::MemoryEngine;
 #[derive(Clone)]
 pub(super) struct Waiter {
     id: i64,
+    /// When the waiter loses its place, unless it asks again.
     expires_at: i64,
+    /// Set when a waiter has overtaken others. An absent waiter keeps its place, but blocks nobody until it asks
+    /// again.
     is_absent: bool,
 }
 
@@ -33,7 +41,7 @@ impl LockRow {
         }
     }
 
-    /// Makes a waiter present, and returns the number of those ahead.
+    /// Appends a waiter or renews its place, and returns the number of present waiters ahead of it.
     fn join_line(&mut self, id: i64, now: i64) -> u32 {
         let present = Waiter {
             id,
@@ -57,6 +65,8 @@ impl Locks {
         self.0.entry(name.clone()).or_default()
     }
 
+    /// Gives the waiter the lock if it is free, and the waiter is first or may overtake. Otherwise the waiter stays
+    /// in the line.
     fn request(&mut self, request: &LockRequest, now: i64, wakes: &mut Vec<Channel>) -> LockReply {
         let row = self.row(&request.name);
         let ahead = row.join_line(request.waiter, now);
@@ -97,6 +107,7 @@ impl LockEngine for MemoryEngine {
             let row = state.locks.row(&name);
             let waiters = row.line.len();
             row.line.retain(|other| other.id != waiter);
+            // The cancelled request may already have got the lock for `holder`.
             let released = row.holder.take_if(|held| Some(&held.owner) == holder.as_ref());
 
             let has_changed = released.is_some() || row.line.len() < waiters;

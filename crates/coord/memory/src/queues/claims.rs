@@ -1,7 +1,17 @@
 //! Which jobs a claim gets under the queue's settings, and from when (CQ-02).
 //!
-//! A queue's *gate* is its settings together with the state of its rate and its turns. A job with a serial key or a
-//! tenant also needs a *slot*: only as many of those jobs as their limit allows may start.
+//! To *claim* is to take ready jobs for one worker until a deadline. A queue's *gate* is its settings together with
+//! the state of its rate limit and its turns. A job with a serial key or a tenant also needs a *slot*: only as many
+//! of those jobs as their limit allows may start.
+//!
+//! In a fair queue, keys and tenants take *turns*. Once a job has a slot, the next claim moves it behind the ready
+//! jobs, and stores its own number in the job's `fair_round`. That field is 0 until then.
+//!
+//! A *suspect* is a job on its last attempt whose previous attempt ended in a crash of the worker. If the queue has
+//! the setting `isolate`, a suspect runs alone, so that a further crash can be blamed on it (CJ-21).
+//!
+//! `Row::is_held` is set while an open transaction holds a job. `Row::sleeps_on` is `None` until the job has snoozed
+//! or saved a step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,12 +37,15 @@ impl Jobs {
         if request.admission.isolates() && self.gate(queue).settings.isolate {
             self.spare_last_attempts(queue, now);
         }
+        // Bring the queue up to date: mark expired and exhausted jobs as dead (`false`: this is not a sweep), and
+        // wake the parents that waited for them.
         let dead = self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM, |_| true);
         self.settle_steps(now);
         self.rewind(queue, now);
 
         let gate = self.gate(queue);
         let (valid_claims, _) = self.valid_claims(queue, now);
+        // The number of jobs that the queue's limits let this claim take.
         let room = gate.room(request.count, valid_claims, now);
         let waiting = self.waiting_for_others(queue);
         let mut claimable: Vec<&mut Row> = self
@@ -63,10 +76,12 @@ impl Jobs {
                 job.payload.as_bytes().len()
             })
             .collect::<Vec<_>>();
+        // The request may stop at a suspect or a last attempt, which `risky` then describes.
         let (count, risky) = request.select(ready.into_iter(), gate.settings.isolate);
 
         let claim = |row: &mut Row| {
             row.token = token;
+            // A job gives up its unique key when it starts, unless it keeps the key while it runs.
             if let Some(key) = row.unique.take_if(|(_, keeps)| !*keeps) {
                 row.former_unique = Some(key);
             }
@@ -83,6 +98,7 @@ impl Jobs {
         };
         let claimed: Vec<_> = claimable.into_iter().take(count).map(claim).collect();
 
+        // Count the claim against the rate limit, and advance the turns.
         if !claimed.is_empty() && gate.counts_claims() {
             self.gates
                 .entry(queue.clone())
@@ -95,13 +111,15 @@ impl Jobs {
             risky,
             dead,
         };
+        // The stored crash shows later that the suspect has run alone, so that it is not spared again.
         if let Some(suspect) = reply.claimed_suspect().and_then(|id| self.rows.get_mut(&id)) {
             suspect.crash = Some(Crash::Worker);
         }
         reply
     }
 
-    /// Gives jobs their last attempts back, which they have lost beside others (CJ-47).
+    /// Gives a job its last attempt back if that claim has expired while other jobs ran too, because any of them may
+    /// have caused the crash (CJ-47). The job becomes a suspect.
     fn spare_last_attempts(&mut self, queue: &Name, now: i64) {
         for row in self.rows_mut(queue) {
             if !row.is_held && is_spared(&row.job, row.crash, now) {
@@ -130,12 +148,13 @@ impl Jobs {
         held.map(|row| (row.job.id, row.crash)).collect()
     }
 
+    /// Returns when a claim next has work, and the highest priority of the claimable jobs.
     pub(crate) fn poll(&self, queue: &Name, now: i64) -> QueuePoll {
         let waiting = self.waiting_for_others(queue);
         let ready = self
             .all()
             .filter(|job| job.queue == *queue && is_claimable(job, now) && !waiting.contains(&job.id));
-        // The death of a job may let a more urgent one go.
+        // The priority is unknown if a job is about to die, because its slot may go to a more urgent job.
         let is_known = self.next_death(queue, now) != Some(now);
         QueuePoll::new(
             self.next_work(queue, now),
@@ -143,12 +162,14 @@ impl Jobs {
         )
     }
 
+    /// The time at which a claim next takes a job or marks one as dead.
     fn next_work(&self, queue: &Name, now: i64) -> Option<NextTime> {
         let times = [self.next_ready(queue, now), self.next_death(queue, now)];
         times.into_iter().flatten().min().map(|at| NextTime::new(at, now))
     }
 
-    /// Undoes what a claim in the future has done to the rate and the turns (CX-14).
+    /// Handles a clock that was set back behind the last claim: restarts the rate limit, and moves the jobs that got
+    /// their turns in the future back to now (CX-14).
     fn rewind(&mut self, queue: &Name, now: i64) {
         let Some(gate) = self.gates.get_mut(queue).filter(|gate| is_ahead(gate, now)) else {
             return;
@@ -159,6 +180,8 @@ impl Jobs {
             .rows_mut(queue)
             .filter(|row| row.fair_round != 0 && row.job.state == JobState::Pending)
         {
+            // The start of a job that was retried or snoozed is a real delay, and must stay. A tenant's job loses its
+            // turn when its claim ends, so its start always comes from the turn.
             if row.extras.tenant.is_some() || row.job.attempts == 0 && row.sleeps_on.is_none() {
                 row.job.run_at = row.job.run_at.min(now);
             }
@@ -190,6 +213,7 @@ impl Jobs {
 
     /// The time of the next claimable job.
     pub(crate) fn next_ready(&self, queue: &Name, now: i64) -> Option<i64> {
+        // The clock was set back. A claim must run at once, to call `rewind`.
         if is_ahead(&self.gate(queue), now) {
             return Some(now);
         }
@@ -213,6 +237,7 @@ impl Jobs {
             .filter_map(claimable_from)
             .min()?;
 
+        // The queue's settings may delay the job further.
         let (held, deadline) = self.valid_claims(queue, now);
         self.gate(queue).allows_from(ready, held, deadline)
     }
@@ -220,6 +245,7 @@ impl Jobs {
     /// The time at which a claim next marks a job as dead.
     pub(crate) fn next_death(&self, queue: &Name, now: i64) -> Option<i64> {
         let death = |job: &Job| {
+            // The first time at which no valid claim protects the job.
             let free = job
                 .claim_expires_at
                 .map_or(now, |deadline| deadline.saturating_add(1).max(now));
@@ -242,7 +268,8 @@ impl Jobs {
         &self.behind_tenant(queue, &behind_key) | &behind_key
     }
 
-    /// The other jobs that lack a slot of their tenant (CQ-16).
+    /// The jobs that lack a slot of their tenant (CQ-16). Those in `behind_key` already wait for their serial key,
+    /// and do not compete.
     pub(super) fn behind_tenant(&self, queue: &Name, behind_key: &BTreeSet<i64>) -> BTreeSet<i64> {
         let has_no_turn = |row: &Row| row.job.state == JobState::Pending && row.fair_round == 0;
 
@@ -262,7 +289,8 @@ impl Jobs {
             }
         }
 
-        // Jobs get slots in this order. The lowest limit of a job and those before it applies.
+        // Jobs that run or have a turn get slots first, and then the others by start time. The lowest limit of a job
+        // and those before it applies.
         let mut waiting = BTreeSet::new();
         for mut rows in tenants.into_values() {
             rows.sort_by_key(|row| (has_no_turn(row), row.job.run_at, row.job.id));

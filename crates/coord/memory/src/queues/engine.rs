@@ -1,4 +1,12 @@
 //! The engine's internal calls for queues and their claims.
+//!
+//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
+//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
+//! `self.write_holding` first waits until no transaction holds the new jobs' keys.
+//!
+//! A *claim* is a worker's exclusive, temporary hold on a job. An *exchange* acknowledges a worker's finished jobs
+//! and claims new ones in one call. `channels::queue` wakes the workers that wait for jobs, and `channels::taken`
+//! makes workers check whether they have lost a claimed job.
 
 use esker_coord_api::{
     BoxFuture, Claim, Enqueued, LocalName, Name, QueueSettings, Result, channels,
@@ -31,6 +39,7 @@ impl QueueEngine for MemoryEngine {
         self.write_holding(resources, Some(channels::queue(&queue)), move |state, now| {
             let last_id = state.jobs.last_id;
             let id = state.jobs.enqueue(&queue, job, now);
+            // Ids only grow, so an old id means that the job repeats an existing one.
             Enqueued::new(id, id <= last_id)
         })
     }
@@ -54,6 +63,7 @@ impl QueueEngine for MemoryEngine {
     }
 
     fn longest_turn(&self) -> usize {
+        // This engine sets no limit on the jobs that a claim should take from one queue at a time.
         usize::MAX
     }
 

@@ -1,4 +1,7 @@
-//! Idempotency keys (CJ-32). The module of this name in `esker-coord-api` explains their fields.
+//! Idempotency keys (CJ-32). A queue remembers a job's key, and answers a repeated enqueue with that job's id.
+//!
+//! A key lasts as long as its job, and then for its time to live. An acknowledgement starts that time at once. A job
+//! that disappears in another way, such as a cancellation, is noticed by the periodic `sweep`.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +19,11 @@ pub(crate) struct IdempotencyKeys(BTreeMap<(Name, String), StoredKey>);
 #[derive(Clone)]
 struct StoredKey {
     job_id: i64,
+    /// The seconds for which the key outlives its job.
     ttl_s: i64,
+    /// `true` once the job is known to be done or gone.
     has_ended: bool,
+    /// If the job has ended, when the key expires. Otherwise, when `sweep` next checks whether the job exists.
     due_at: i64,
 }
 
@@ -63,7 +69,8 @@ impl IdempotencyKeys {
         }
     }
 
-    /// Deletes or checks a slice of the keys that are due, and returns their number.
+    /// Handles at most `MAX_PRUNED` keys that are due, and returns their number. It deletes the keys of ended jobs,
+    /// and checks for the others whether their job still exists.
     pub(super) fn sweep(&mut self, queue: &Name, jobs: &BTreeMap<i64, Row>, now: i64) -> usize {
         let due = self
             .0

@@ -2,6 +2,8 @@
 //!
 //! No operation writes to a journal itself. The engine takes a snapshot of the journaled jobs before each operation,
 //! and afterwards derives the changes from the difference.
+//!
+//! A *journal* is a stream that records every state change of a queue's jobs.
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -14,12 +16,14 @@ use super::{Jobs, Row};
 pub(crate) struct JournaledState {
     queue: Name,
     state: JobState,
+    /// The token of the job's claim. A new token reveals that the job was claimed again.
     token: i64,
     attempts: i64,
     error: Option<String>,
 }
 
 impl Jobs {
+    /// Turns the queue's journal on or off for new jobs.
     pub(crate) fn keep_journal(&mut self, queue: Name, keep: bool) {
         if keep {
             self.journals.insert(queue);
@@ -43,6 +47,8 @@ impl Jobs {
     /// The changes since a [snapshot](Self::journal_snapshot), each with its queue.
     pub(crate) fn changes_since(&mut self, before: &BTreeMap<i64, JournaledState>) -> Vec<(Name, JobChange)> {
         let after = self.journal_snapshot();
+        // Operations list the jobs that they cancel or replace, because the snapshots cannot tell those from done
+        // jobs.
         let cancelled = take(&mut self.cancelled);
         let replaced = take(&mut self.replaced);
 

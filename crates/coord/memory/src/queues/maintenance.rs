@@ -1,4 +1,8 @@
-//! What operators see of jobs and do to them, and what workers delete.
+//! The methods of `Jobs` for operators (details, lists, search, activity) and for retention.
+//!
+//! `self.rows` has the live and dead jobs. `self.done` has the done jobs that their queues keep, each with the time
+//! of its end. A *step* is a named part of a job whose result is saved, so that later attempts skip it. A job with a
+//! serial key or a tenant needs one of their limited *slots* to start.
 
 use std::cmp::Reverse;
 
@@ -22,12 +26,12 @@ impl Jobs {
         Some(&self.stored(id)?.job.queue)
     }
 
-    /// True if the queue has a job that can have steps.
+    /// True if the queue has this job, whether live, dead or done. Only then are its steps visible.
     pub(crate) fn has_steps(&self, queue: &Name, id: i64) -> bool {
         self.queue_of(id) == Some(queue)
     }
 
-    /// [`QueueEngine::run_now`](esker_coord_api::internal::QueueEngine::run_now).
+    /// Makes a scheduled job ready now, and ends the sleeps that it is in. Returns `false` if it is not scheduled.
     pub(crate) fn run_now(&mut self, queue: &Name, id: i64, now: i64) -> bool {
         if self
             .get(queue, id)
@@ -53,7 +57,8 @@ impl Jobs {
         family
     }
 
-    /// Deletes old done jobs, dead jobs and idempotency keys, and returns the greatest number of one kind.
+    /// Deletes old done jobs, dead jobs and idempotency keys, at most `MAX_PRUNED` of each. Returns the greatest of
+    /// the three counts, which tells the caller whether more may be left.
     pub(crate) fn prune(&mut self, queue: &Name, now: i64) -> usize {
         let settings = self.gate(queue).settings;
         let is_over = |ended: i64, kept: i64| ended.saturating_add(kept) <= now;
@@ -61,6 +66,7 @@ impl Jobs {
             row.job.queue == *queue && settings.keep_done_s.is_none_or(|kept| is_over(*done_at, kept))
         };
         let is_old_dead = |_: &i64, Row { job, .. }: &mut Row| {
+            // Dead jobs are pruned only if the queue has a retention. A job's own retention then overrides it.
             let kept = settings
                 .keep_dead_s
                 .map(|kept| job.options.dead_letter_retention_s.unwrap_or(kept));
@@ -77,12 +83,14 @@ impl Jobs {
         done.max(dead).max(keys)
     }
 
+    /// Adds counts of runs to the current minute, and forgets the minutes that are too old.
     pub(crate) fn add_activity(&mut self, queue: Name, activity: Activity, now: i64) {
         let minute = now.div_euclid(60);
         self.activity.retain(|key, _| minute - key.1 < ACTIVITY_MINUTES);
         self.activity.entry((queue, minute)).or_default().add(activity);
     }
 
+    /// The counts of runs in the last `minutes`, each with its age in minutes.
     pub(crate) fn recent_activity(&self, queues: &[Name], minutes: i64, now: i64) -> ActivityByQueue {
         let mut found = ActivityByQueue::new();
         for ((queue, minute), activity) in &self.activity {
@@ -140,7 +148,9 @@ impl Jobs {
         Some(JobDetails::new(row.job.clone(), facts))
     }
 
+    /// The first jobs of one of a queue's lists.
     pub(crate) fn scan(&self, queue: &Name, list: JobList, now: i64) -> JobScan {
+        // The only list without a phase is that of the done jobs, which has the newest first.
         let JobList::In(phase) = list else {
             let done = self.done.values().filter(|(row, _)| row.job.queue == *queue);
             let mut done: Vec<_> = done.map(|(row, done_at)| (row.job.id, *done_at)).collect();
@@ -177,6 +187,7 @@ impl Jobs {
             .collect()
     }
 
+    /// Finds the jobs that have `text` as their id, key or tenant, or in their payload or error.
     pub(crate) fn search(&self, text: &str) -> FoundJobs {
         let is_found = |row: &&Row| {
             let unique = [&row.unique, &row.former_unique]

@@ -1,4 +1,10 @@
 //! The engine's internal calls for schedules.
+//!
+//! To *retract* a schedule is to withdraw one app's declaration of it. To *rewind* schedules is to correct their due
+//! times after the clock was set back.
+//!
+//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
+//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
 
 use esker_coord_api::{
     BoxFuture, CheckedSchedule, Name, Result, channels,

@@ -1,4 +1,10 @@
 //! The engine's internal calls for streams.
+//!
+//! A consumer saves the *offset* (position) of the last event that it has processed.
+//!
+//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
+//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
+//! `self.write_holding` first waits until no transaction holds the stream.
 
 use esker_coord_api::{
     BoxFuture, ConsumerFailure, LocalName, Name, Result, StreamInspection, channels,
@@ -47,6 +53,7 @@ impl StreamEngine for MemoryEngine {
         lock: Name,
     ) -> BoxFuture<'_, Result<ConsumerDeletion>> {
         self.write(|state, now, _| {
+            // A worker holds this lock while it runs the consumer.
             if state.locks.held(now).any(|(name, _)| *name == lock) {
                 return ConsumerDeletion::Running;
             }
@@ -68,6 +75,7 @@ impl StreamEngine for MemoryEngine {
             move |state, _| {
                 let stream = state.streams.stream(&name);
                 let deleted = stream.events.len() as u64;
+                // The last offset stays, so that offsets are never reused.
                 *stream = Stream {
                     last: stream.last,
                     was_deleted: stream.last > 0,
@@ -98,6 +106,8 @@ impl StreamEngine for MemoryEngine {
                 }
                 ConsumerQuery::Failing => found.retain(|status| status.failure.is_some()),
                 ConsumerQuery::Slowest => {
+                    // Failing consumers come first, then those with unread events. Within each group, the longest lag
+                    // leads.
                     found.sort_by_key(|status| (status.failure.is_none(), status.unread == 0, -status.lag_s));
                 }
             }
@@ -121,8 +131,10 @@ fn statuses(streams: &Streams, now: i64) -> Vec<ConsumerStatus> {
                 name: consumer.to_string(),
                 offset,
                 unread,
+                // The events that were trimmed before the consumer read them.
                 missed: stream.last - offset - unread,
                 lag_s: next.map_or(0, |event| now.saturating_sub(event.created_at).max(0)),
+                // A failure no longer counts once the consumer has moved on.
                 failure: failure
                     .filter(|failure| failure.saved_offset == offset)
                     .and_then(|failure| ConsumerFailure::from_json(&failure.json)),

@@ -23,9 +23,10 @@ pub(crate) enum Resource {
     IdempotencyKey(Name, String),
 }
 
-/// A transaction or a publish, and the handle that it belongs to.
+/// A transaction or a single write that can hold resources.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Holder {
+    /// The number of the `MemoryEngine` that it belongs to.
     pub(crate) handle: u64,
     number: u64,
 }
@@ -41,6 +42,7 @@ pub(crate) enum AfterWork {
     Release,
 }
 
+/// Grants resources to holders. A request gets all of its resources at once.
 #[derive(Default)]
 pub(crate) struct LockManager(Mutex<LockTable>);
 
@@ -48,6 +50,7 @@ pub(crate) struct LockManager(Mutex<LockTable>);
 struct LockTable {
     last_holder: u64,
     held: BTreeMap<Resource, Holder>,
+    /// The requests that are not granted yet, oldest first.
     waiting: Vec<ResourceRequest>,
 }
 

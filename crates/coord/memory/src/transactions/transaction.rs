@@ -2,6 +2,10 @@
 //!
 //! Recorded changes always succeed, whatever others do meanwhile. Therefore a transaction blocks nobody, except those who
 //! need a part of the store that it holds: the next offset of a stream (CS-04) or the offset of a consumer (CS-06).
+//!
+//! A read replays the recorded changes on a clone of the committed state. A transaction also holds the keys and steps
+//! that it uses, and keeps workers from claiming the jobs that it depends on. A *step* is a named part of a job whose
+//! result is saved, so that later attempts skip it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,6 +42,7 @@ pub(crate) struct MemoryTransaction {
     changes: Vec<Change>,
     /// The number of its events in each stream.
     published: BTreeMap<Name, i64>,
+    /// The channels whose listeners the commit wakes.
     wakes: Vec<Channel>,
     /// The jobs that it has acknowledged.
     acked: Vec<i64>,
@@ -61,6 +66,7 @@ impl MemoryTransaction {
         }
     }
 
+    /// Fails if the transaction was rolled back, or its engine was closed.
     fn check(&self) -> Result<()> {
         if self.rolled_back {
             Err(deadlock())
@@ -71,6 +77,7 @@ impl MemoryTransaction {
         }
     }
 
+    /// Records a change for the commit, and a channel that the commit wakes.
     fn record(&mut self, wake: Option<Channel>, change: impl Fn(&mut State) + Send + 'static) -> Result<()> {
         self.check()?;
         self.changes.push(Box::new(change));
@@ -108,7 +115,8 @@ impl MemoryTransaction {
         held.and_then(|()| self.check())
     }
 
-    /// Holds the stream if the transaction has published to it, because the offsets of its events count from now on.
+    /// Holds the stream if the transaction has published to it. The caller is about to rely on the offsets of those
+    /// events, which another publisher would shift.
     async fn hold_published(&mut self, stream: &Name) -> Result<()> {
         if self.published.contains_key(stream) {
             self.hold(Resource::Stream(stream.clone())).await?;
@@ -152,6 +160,7 @@ impl MemoryTransaction {
             }
         };
 
+        // Workers must not claim the job that has the key, or the placement would be wrong at the commit.
         let key_holder = match placement {
             Placement::New(replaced) => replaced,
             Placement::Taken(id, _) => Some(id),
@@ -324,6 +333,8 @@ impl EngineEffects for MemoryTransaction {
                 .view(|state| state.jobs.step(&call, now))?
                 .ok_or_else(|| call.unknown())?;
 
+            // The call has run on a clone. The commit repeats it without checking the claim, so the job is held until
+            // then, and no other worker can take it over.
             if reply != StepReply::Refused {
                 if call.claim().is_some() {
                     self.shared.state().jobs.set_held(call.job, true);
@@ -373,6 +384,7 @@ impl EngineTransaction for MemoryTransaction {
     }
 
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        // Dropping `self` releases everything, and the recorded changes are never applied.
         Box::pin(ready(self.check()))
     }
 }

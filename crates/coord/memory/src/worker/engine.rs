@@ -1,4 +1,10 @@
 //! The engine's internal calls for a worker's registration and maintenance.
+//!
+//! A queue's *activity* is its counts of runs per minute. To *prune* a queue is to delete what is past its retention,
+//! including old entries of its *journal*, the stream of its jobs' state changes.
+//!
+//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
+//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
 
 use esker_coord_api::{
     BoxFuture, Name, NextTime, Result, StreamEvent,
@@ -43,5 +49,6 @@ fn prune(state: &mut State, queue: &Name, now: i64) -> NextTime {
         .collect();
 
     state.streams.trim_to(&journal, old.last().copied().unwrap_or(0));
+    // The largest count of one kind shows whether the limit `MAX_PRUNED` has left work undone.
     next_pruning(state.jobs.prune(queue, now).max(old.len()), now)
 }

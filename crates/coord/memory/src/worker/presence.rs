@@ -1,9 +1,12 @@
 //! The registry of live workers (CI-12).
+//!
+//! A worker registers again and again as a heartbeat. It counts as live for `WORKER_TTL_S` after each time.
 
 use std::collections::BTreeMap;
 
 use esker_coord_api::internal::WORKER_TTL_S;
 
+/// The workers by id.
 #[derive(Clone, Default)]
 pub(crate) struct Workers(BTreeMap<i64, Entry>);
 
@@ -16,6 +19,7 @@ struct Entry {
 
 impl Entry {
     fn is_live(&self, now: i64) -> bool {
+        // An entry far in the future, from before the clock was set back, expires too.
         self.seen_at.abs_diff(now) <= WORKER_TTL_S.unsigned_abs()
     }
 }
@@ -38,6 +42,7 @@ impl Workers {
         self.0.remove(&id);
     }
 
+    /// The description and the start time of each live worker.
     pub(crate) fn list(&self, now: i64) -> Vec<(String, i64)> {
         let live = self.0.values().filter(|entry| entry.is_live(now));
         live.map(|entry| (entry.description.clone(), entry.started_at))

@@ -1,4 +1,10 @@
 //! The engine's internal calls for workflows.
+//!
+//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. Its *children* are the
+//! jobs that it has spawned. A *redrive* makes a dead job pending again.
+//!
+//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
+//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
 
 use esker_coord_api::{
     BoxFuture, Child, Name, Result, Step, channels,

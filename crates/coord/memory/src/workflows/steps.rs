@@ -2,6 +2,15 @@
 //!
 //! The SQL engines update a parent's step when a child ends. This engine derives all of that from the jobs instead,
 //! in [`Jobs::settle_steps`].
+//!
+//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. A step without a value is
+//! *open*: the job may sleep on it until a deadline, until a *signal* from outside stores a value, or until the
+//! *children* (jobs that the step has spawned) have ended. Waiting for children is a *join*. A *redrive* makes a dead
+//! job pending again.
+//!
+//! A counter per job records the order of events, for replays. A step's `begin_order` is when the handler began it,
+//! and its `answer_order` is when the handler first got its value. `signal_order` numbers the job's signals. A signal
+//! that the handler has not asked for yet has only a `signal_order`.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +21,12 @@ use esker_coord_api::{
 
 use crate::{queues::Jobs, transactions::lock_manager::Resource};
 
+/// The steps and children of all jobs.
 #[derive(Clone, Default)]
 pub(crate) struct Steps {
     /// The steps by job and name. A stored `Step::children` only tells whether the step has any, and lacks their counts.
     rows: BTreeMap<(i64, String), Step>,
-    /// The step of each child, and the child without its queue.
+    /// By the child's id: the parent's id and step name, and the child without its queue.
     children: BTreeMap<i64, ((i64, String), Child)>,
 }
 
@@ -38,6 +48,7 @@ impl Steps {
         Some(step)
     }
 
+    /// The steps of a job, by name.
     fn of(&self, job: i64) -> impl Iterator<Item = &Step> {
         self.rows
             .range((job, String::new())..)
@@ -80,6 +91,7 @@ impl Steps {
             .and_modify(|(_, child)| child.result = Some(result));
     }
 
+    /// Deletes and reopens the steps that a redrive runs again.
     pub(crate) fn reset(&mut self, job: i64, reset: &StepReset) {
         self.rows
             .retain(|key, _| key.0 != job || !reset.forget.contains(&key.1));
@@ -88,7 +100,8 @@ impl Steps {
         }
     }
 
-    /// Notes a redrive for each of the job's fatal errors that has had none (CP-15).
+    /// Records a redrive as an extra step beside each step that notes a fatal error, unless that record exists. The
+    /// failed step thereby gets new attempts (CP-15).
     pub(crate) fn note_redrive(&mut self, job: i64, now: i64) {
         let order = self.next_order(job);
         let names: Vec<String> = self.of(job).filter_map(redrive_note).collect();
@@ -102,6 +115,7 @@ impl Steps {
         }
     }
 
+    /// The next value of the job's counter.
     fn next_order(&self, job: i64) -> i64 {
         let orders = self
             .of(job)
@@ -131,7 +145,8 @@ fn is_among(names: &str, name: &str) -> bool {
     names.split('\n').any(|line| line == name)
 }
 
-/// Gives a step its deadline, and the value that is due.
+/// Gives an open step a deadline in `seconds` unless it has one. Then stores the value that is due: the counts of the
+/// children once none is live, or an empty value after the deadline of a step without children.
 fn wait(step: &mut Step, seconds: i64, now: i64) {
     if step.value.is_some() {
         return;
@@ -190,9 +205,11 @@ impl Jobs {
             .filter(|_| self.has_steps(&call.queue, call.job));
         let mut step = found.clone().unwrap_or_else(|| new_step(&key.1, now));
         let order = call.order.or_else(|| Some(self.steps.next_order(call.job)));
+        // The reply for a step that exists.
         let read = |step: &Step| step.value.clone().map_or(StepReply::Open, StepReply::Value);
 
         let mut reply = StepReply::Stored(None);
+        // An arm that does not return early has `step` stored below.
         match (&call.action, &found) {
             (StepAction::Read, None) => return Some(StepReply::Missing),
             (StepAction::Read | StepAction::Save(..) | StepAction::Spawn(_), Some(found)) => {
@@ -202,15 +219,18 @@ impl Jobs {
                 step.value = Some(value.clone());
                 step.answered_at = Some(now);
                 step.begin_order = order;
+                // `is_answer` says that the handler gets the value from this call.
                 step.answer_order = order.filter(|_| call.is_answer);
                 self.note_progress(call.job);
             }
             (StepAction::Spawn(_), None) => {
                 step.children = Some(Default::default());
                 step.begin_order = order;
+                // The reply to a spawn carries the parent's serial key.
                 reply = StepReply::Stored(self.serial_key(call.job));
                 self.note_progress(call.job);
             }
+            // Links newly enqueued jobs to the step that has spawned them.
             (StepAction::Adopt(ids), _) => {
                 let child = |id: &i64| (*id, (key.clone(), Child::stored(*id, None, None, None)));
                 self.steps.children.extend(ids.iter().map(child));
@@ -231,6 +251,7 @@ impl Jobs {
                 }
                 reply = read(&step);
             }
+            // The job sleeps until the earliest deadline of the steps that it waits for.
             (StepAction::Sleep(_), _) => {
                 let names = call.sleeps_on();
                 let deadlines = self
@@ -266,6 +287,7 @@ impl Jobs {
             step.is_unreadable && !is_send || is_open && (is_send || job.state != JobState::Dead)
         };
 
+        // A `Signal` tries only the step `name`. A `Send` goes on to `name#2`, `name#3` and so on.
         let names = numbered(call.name.as_str()).take(if is_send { usize::MAX } else { 1 });
         let mut steps = names.map(|name| {
             self.steps

@@ -1,4 +1,12 @@
 //! What the dashboard and `esker queue show` read (CI-04, CI-06). Only a thorough search costs more as the store grows.
+//!
+//! A queue's jobs are shown in *lists*, one for each state. A *scan* reads the start of a list, up to `MAX_SCANNED`
+//! jobs. One further job is read to learn whether the list was *cut* there.
+//!
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time. `OFFSET 0` keeps the planner from merging a
+//! subquery into the outer query. `read_planned` with `Planner::ByIndex` and `Duration::MAX` forces index scans, and
+//! sets no time limit.
 
 use std::time::Duration;
 
@@ -18,6 +26,8 @@ use crate::{
     text::{escape, unescape},
 };
 
+/// Selects a job's further facts as JSON, and then the columns of `job::read`. The job may be live, dead or done. A
+/// done job reads as `dead`, because `JobState` has no variant for it. Its facts tell the two apart.
 const DETAILS: &str = concat!(
     "SELECT {schema}.job_facts($3, $2)::text, found.* FROM (SELECT ",
     live_columns!(),
@@ -43,6 +53,7 @@ pub(crate) async fn details(database: &Database, queue: &Name, id: i64) -> Resul
     }))
 }
 
+/// Returns one row: the time, and arrays of the jobs' ids and start times.
 const SCAN: &str = "SELECT c.now_s, s.* FROM (SELECT {schema}.clock($1) AS now_s) c, \
     LATERAL (SELECT coalesce(array_agg(id), '{}'), coalesce(array_agg(run_at), '{}') FROM {schema}.scan_jobs(c.now_s, $2, $3, $4)) s";
 
@@ -61,7 +72,10 @@ pub(crate) async fn scan(database: &Database, queue: &Name, list: JobList) -> Re
     Ok(JobScan::of(list, ids.into_iter().zip(starts), now))
 }
 
-/// Counts as [`JobScan::of`] does, so that no ids are sent.
+/// Counts each list `$3` of each queue `$2` as [`JobScan::of`] does, so that no ids are sent. A row has the time, the
+/// count, the start of the oldest ready job, and whether the list was cut.
+///
+/// `scan_jobs` mixes the ready and scheduled jobs that wait for a key, so `is_listed` tells them apart.
 const COUNT: &str = "SELECT c.now_s, counted.* FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c, \
     unnest($2) WITH ORDINALITY q (name, place), unnest($3) WITH ORDINALITY l (name, place), \
     LATERAL (SELECT count(*) FILTER (WHERE is_listed), \
@@ -105,6 +119,8 @@ const DECLINED: &str = "SELECT q.name, found.*, c.now_s FROM (SELECT {schema}.cl
         ORDER BY j.id LIMIT $6) found \
     ORDER BY q.place, found.id";
 
+/// Returns the scheduled jobs that a worker could not run, and that are soon offered again (CI-21). The prefix of
+/// their last error identifies them.
 pub(crate) async fn declined(database: &Database, queues: &[Name]) -> Result<Vec<DeclinedJob>, Error> {
     let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
     let most_scanned = i64::try_from(MAX_SCANNED).expect("the limit is small");
@@ -131,6 +147,8 @@ pub(crate) async fn declined(database: &Database, queues: &[Name]) -> Result<Vec
     Ok(jobs.collect())
 }
 
+/// Finds the jobs that have `text` as their id, key or tenant, or in their payload or error. Unless it `is_thorough`,
+/// it covers only the newest jobs of each table.
 pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {
     let mut found = FoundJobs::default();
     let id = text.parse::<i64>().ok();
@@ -139,6 +157,7 @@ pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -
         .await?)?;
     found.jobs.extend(queue.zip(id));
 
+    // Only a live job has a column for the unique key that it has given up.
     for (table, former) in [
         ("jobs", "former_key"),
         ("dead_jobs", "NULL"),

@@ -1,4 +1,9 @@
 //! The engine's internal calls for the dashboard and the commands.
+//!
+//! An *outline* is an inspection without the streams. The *owners* of a setting or a schedule are the apps that have
+//! declared it. A *declined* job is one that a worker could not run and has left to other workers.
+//!
+//! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
 
 use esker_coord_api::{
     BoxFuture, Inspection, Name, Result,
@@ -17,6 +22,7 @@ use crate::{
 
 impl AdminEngine for PostgresEngine {
     fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
+        // The 0 is the number of streams to read.
         self.run(move |database| async move { inspect::inspect(&database, counts_jobs, 0).await })
     }
 

@@ -1,4 +1,7 @@
 //! Counts of everything in the store (CI-01).
+//!
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time.
 
 use esker_coord_api::{
     ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
@@ -11,9 +14,13 @@ use crate::{Error, text::unescape};
 const QUEUES: &str =
     "SELECT queue, ready, scheduled, running, dead, oldest, now_s FROM {schema}.counts($1) ORDER BY queue";
 
+/// The columns of `QUEUES` with all counts at 0, which avoids reading the jobs.
 const NAMES: &str = "SELECT DISTINCT name, 0::bigint, 0::bigint, 0::bigint, 0::bigint, NULL::bigint, $1 FROM {schema}.queues ORDER BY name";
 
-/// Up to `$2` streams from the name `$1` on, with a row for each consumer, or one row without.
+/// Up to `$2` streams from the name `$1` on, with a row for each consumer, or one row without. A deleted stream is
+/// listed only if it has events or consumers again.
+///
+/// The columns are the stream's name, first and last offset, and the consumer's name, offset and lag.
 pub(crate) const STREAMS: &str = "SELECT s.*, coalesce(c.long_name, c.consumer), c.saved_offset, \
         {schema}.lag_after(c.stream, c.saved_offset) \
     FROM (SELECT s.name, e.first, s.last_offset FROM {schema}.streams s, \
@@ -28,14 +35,17 @@ const LOCKS: &str = "SELECT * FROM {schema}.held_locks($1) ORDER BY name COLLATE
 
 const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM {schema}.schedules ORDER BY name";
 
+/// The bytes of all tables of the schema, with their indexes.
 const SIZE: &str = "SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1 AND c.relkind = 'r'";
 
-/// The queues with jobs that may have their answers, as far as this session can write.
+/// The queues with sleeping jobs whose workflow steps have changed, for example by a signal. A commit lists such jobs
+/// in `unsettled_keys`, and leaves it to the next claim to wake them. A session that cannot write finds none.
 const ANSWERED: &str = "SELECT DISTINCT queue FROM {schema}.unsettled_keys WHERE job_id IS NOT NULL \
     AND current_setting('transaction_read_only') = 'off' AND has_table_privilege('{schema}.unsettled_keys', 'DELETE')";
 
-/// Wakes the jobs that have their answers, as a claim would. Without a free worker, they would otherwise look asleep.
+/// Wakes the jobs whose awaited steps have a value, as a claim would. While no worker is free to claim, they would
+/// otherwise be counted as scheduled.
 async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Error> {
     for row in database.read(ANSWERED, &[]).await? {
         let settle = "SELECT {schema}.settle_keys({schema}.clock($1), $2)";

@@ -1,4 +1,10 @@
 //! Cuts the claims and schedules that lie in the future because the clock was set back (CX-14).
+//!
+//! A *claim* is a worker's exclusive, temporary hold on a job. Without a cut, it would last longer by as much as the
+//! clock was set back, and a schedule would pause for that long.
+//!
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time.
 
 use esker_coord_api::{
     Name, channels,
@@ -9,7 +15,10 @@ use tokio_postgres::types::Type;
 
 use crate::Error;
 
-/// The clock is read after the snapshot is taken, so no claim that the statement sees is younger.
+/// Restarts at the current time each claim of queue `$2` that began more than `$3` seconds in the future. Returns an
+/// empty row for each. The two states of a claimed job are searched apart, because each has its own index.
+///
+/// The clock is read after the snapshot is taken, so a claim that was just made cannot appear to be in the future.
 const CUT_LEASES: &str = "WITH c AS MATERIALIZED (SELECT {schema}.clock($1) AS now_s), \
     claims AS (UPDATE {schema}.jobs j \
         SET claimed_at = now_s, claim_expires_at = least(j.claim_expires_at, {schema}.after(now_s, j.visibility_timeout_s)) \
@@ -20,6 +29,7 @@ const CUT_LEASES: &str = "WITH c AS MATERIALIZED (SELECT {schema}.clock($1) AS n
     SELECT FROM claims";
 
 const SCHEDULES: &str = "SELECT name, spec, next_at, {schema}.clock($1) FROM {schema}.schedules";
+/// Changes nothing if another process has moved the schedule since it was read.
 const MOVE_SCHEDULE: &str = "UPDATE {schema}.schedules SET next_at = $3 WHERE name = $1 AND next_at = $2";
 
 pub(crate) async fn cut_leases(database: &Database, queue: &Name) -> Result<(), Error> {
@@ -37,6 +47,7 @@ pub(crate) async fn cut_leases(database: &Database, queue: &Name) -> Result<(), 
     Ok(())
 }
 
+/// Moves back each due time that is impossibly far ahead. Skips schedules that this version cannot parse.
 pub(crate) async fn rewind_schedules(database: &Database) -> Result<(), Error> {
     for row in database.read(SCHEDULES, &[(&database.now(), Type::INT8)]).await? {
         let name: &str = row.get(0);

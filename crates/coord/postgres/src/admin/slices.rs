@@ -1,4 +1,13 @@
 //! Bulk operations in slices (CX-16). `slices.sql` has the functions that change jobs.
+//!
+//! A *slice* is the part of a bulk operation that one write handles, so that other writes can run in between. The
+//! caller selects the jobs or events, reads their sizes to cut them into slices, and then changes one slice at a
+//! time. A *redrive* makes dead jobs pending again, and a *purge* deletes them. A *sweep* marks expired and exhausted
+//! jobs as dead, and deletes dead jobs past their retention.
+//!
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time. `self.run` runs an operation with the database
+//! handle, and lets it finish even if the caller drops the future.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -13,6 +22,7 @@ use crate::{Error, PostgresEngine, queues::job::one};
 
 const SELECT_DEAD: &str =
     "SELECT ARRAY(SELECT id FROM {schema}.dead_jobs WHERE queue = $2), {schema}.clock($1)";
+/// The ids for a sweep, and the time: expired jobs, last attempts whose claims have expired, and old dead jobs.
 const SELECT_SWEPT: &str = "SELECT ARRAY( \
     SELECT id FROM {schema}.jobs WHERE queue = $2 AND expires_at <= now_s \
     UNION ALL SELECT id FROM {schema}.jobs \
@@ -20,7 +30,8 @@ const SELECT_SWEPT: &str = "SELECT ARRAY( \
     UNION ALL SELECT id FROM {schema}.dead_jobs WHERE queue = $2 AND delete_at <= now_s), now_s \
     FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) clock";
 
-/// `octet_length` does not load a large value.
+/// For each job: its id, the number of its steps and children, and the bytes of all of these. `octet_length` does not
+/// load a large value.
 const JOB_SIZES: &str = "SELECT job, size.* FROM unnest($1) job, \
     LATERAL (SELECT coalesce(sum(is_part), 0), coalesce(sum(bytes), 0) FROM ( \
         SELECT 1 AS is_part, octet_length(value) AS bytes FROM {schema}.job_steps WHERE job_id = job \
@@ -30,6 +41,8 @@ const JOB_SIZES: &str = "SELECT job, size.* FROM unnest($1) job, \
         UNION ALL SELECT 0, octet_length(payload) + octet_length(last_error) \
             FROM {schema}.dead_jobs WHERE id = job) parts) size ORDER BY job";
 
+/// This and the next two statements return the numbers of changed and blocked jobs. Only a redrive can be blocked, by
+/// a live job with the same unique key.
 const REDRIVE: &str = "SELECT changed, blocked FROM {schema}.redrive_slice($1, $2, $3)";
 const PURGE: &str = "SELECT {schema}.purge_slice($1, $2, $3), 0::bigint";
 const SWEEP: &str = "SELECT {schema}.sweep_slice($1, $2, $3), 0::bigint";
@@ -40,6 +53,7 @@ const EVENT_SIZES: &str = "SELECT event_offset, 1::bigint, octet_length(payload)
 /// The lower bound skips the rows that earlier slices have deleted, which stay in the index until a vacuum.
 const TRIM: &str = "WITH trimmed AS (DELETE FROM {schema}.stream_events \
     WHERE stream = $1 AND event_offset BETWEEN $2 AND $3 RETURNING 1) SELECT count(*) FROM trimmed";
+/// Like `TRIM`, but keeps the events that a consumer has not read. Also returns the lowest saved offset.
 const TRIM_CONSUMED: &str = "WITH consumed AS MATERIALIZED (SELECT coalesce(min(saved_offset), 0) AS lowest \
         FROM {schema}.consumers WHERE stream = $1), \
     trimmed AS (DELETE FROM {schema}.stream_events \
@@ -120,6 +134,7 @@ impl SliceEngine for PostgresEngine {
     }
 }
 
+/// Runs `JOB_SIZES` or `EVENT_SIZES`, with index scans and without a time limit.
 async fn sizes(
     database: &Database,
     select: &str,
@@ -136,6 +151,7 @@ async fn sizes(
     Ok(sizes.collect())
 }
 
+/// Applies the action to one slice of jobs, and wakes the workers that it affects.
 async fn change(database: &Database, slice: &JobSlice) -> Result<SliceCounts, Error> {
     let (statement, time) = match slice.action {
         BulkAction::Redrive => (REDRIVE, Some(slice.selected_at)),
@@ -156,6 +172,7 @@ async fn change(database: &Database, slice: &JobSlice) -> Result<SliceCounts, Er
     match slice.action {
         BulkAction::Redrive if changed > 0 => database.wake([channels::queue(&slice.queue)]),
         BulkAction::Sweep if changed > 0 => {
+            // The handle counts obsolete row versions, to know when to vacuum.
             database.note_dead_rows("jobs", changed);
             database.wake([channels::taken(&slice.queue)]);
         }

@@ -1,4 +1,7 @@
 //! Finds the holder of the oldest snapshot (CI-20).
+//!
+//! A transaction that stays open for long keeps PostgreSQL's vacuum from removing the rows of finished jobs. The
+//! dashboard and `doctor` therefore report its holder.
 
 use esker_coord_api::internal::HeldSnapshot;
 use esker_db_postgres::Database;

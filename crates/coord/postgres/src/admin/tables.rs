@@ -1,6 +1,11 @@
-//! The rows of the store in the form that all engines share (CX-15).
+//! Reads and writes the store's rows in the form that all engines share, to copy a store (CX-15).
 //!
-//! In every statement, `$1` is the queue, stream or schedule. Reads have their cursor in `$2` and `$3`, and writes their rows in `r`.
+//! A `Table` is a logical table of that form, and its cells are integers, text or bytes. An *object* is a queue, a
+//! stream or a schedule, and `$1` is its name. A read returns one page after a *cursor*, the key of the last row
+//! read, which is in `$2` and `$3`. A write passes one array for each column, which become the rows `r`.
+//!
+//! This file fills in `{in_queue}` and `{columns}`, and the database handle fills in `{schema}`. `self.run` runs an
+//! operation with the database handle, and lets it finish even if the caller drops the future.
 
 use std::time::Duration;
 
@@ -16,11 +21,12 @@ use crate::{
     text::{escape, key, unescape},
 };
 
+/// The condition that a row's `job_id` is a live, dead or done job of the queue `$1`.
 const IN_QUEUE: &str = "(EXISTS (SELECT FROM {schema}.jobs j WHERE j.id = job_id AND j.queue = $1) \
     OR EXISTS (SELECT FROM {schema}.dead_jobs d WHERE d.id = job_id AND d.queue = $1) \
     OR EXISTS (SELECT FROM {schema}.done_jobs d WHERE d.id = job_id AND d.queue = $1))";
 
-/// The columns of type `boolean`.
+/// The columns of type `boolean`, which are 0 or 1 in the shared form.
 const FLAGS: [&str; 9] = [
     "keeps_journal",
     "paused",
@@ -33,7 +39,7 @@ const FLAGS: [&str; 9] = [
     "is_unreadable",
 ];
 
-/// The rows after the cursor, in order.
+/// The text after `FROM` that selects a table's rows after the cursor, in order.
 fn source(table: Table) -> &'static str {
     match table {
         Table::Queue => {
@@ -74,6 +80,7 @@ fn source(table: Table) -> &'static str {
 fn insert(table: Table) -> &'static str {
     match table {
         Table::Queue => {
+            // `isolate` is null if the queue has no row of settings.
             ", old AS (DELETE FROM {schema}.queues WHERE name = $1), \
              new AS (INSERT INTO {schema}.queues SELECT $1, nullif(keeps_journal, false) FROM r) \
              INSERT INTO {schema}.queue_settings SELECT $1, paused, concurrency, rate_jobs, rate_seconds, fair, isolate, \
@@ -122,6 +129,7 @@ fn insert(table: Table) -> &'static str {
     }
 }
 
+/// The statement that deletes an object's rows.
 fn delete(kind: ObjectKind) -> &'static str {
     match kind {
         ObjectKind::Queue => {
@@ -143,21 +151,26 @@ fn delete(kind: ObjectKind) -> &'static str {
     }
 }
 
+/// Lists the serial keys, tenants and sleeping jobs of a copied queue in `unsettled_keys`. The next claim then
+/// decides for each which jobs may run.
 const SETTLE: &str = "INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit, job_id) \
     SELECT DISTINCT queue, serial_key, serial_limit, NULL::bigint FROM {schema}.jobs WHERE queue = $1 AND serial_key IS NOT NULL \
     UNION SELECT queue, tenant, 0, NULL FROM {schema}.jobs WHERE queue = $1 AND tenant IS NOT NULL \
     UNION ALL SELECT queue, '', 0, id FROM {schema}.jobs WHERE queue = $1 AND sleeps_on <> ''";
 
+/// Advances all counters past the values that a restore or a fail-over may have lost, so that none is used twice.
 const JUMP: &str = "WITH marked AS (\
     INSERT INTO {schema}.job_id_marks (id) VALUES ({schema}.resumed({schema}.last_job_id()))) \
     SELECT {schema}.rewind()";
 
+/// Finds the counters that are behind a value that is already in use.
 const LAGGING_COUNTERS: &str = "SELECT * FROM {schema}.lagging_counters()";
 const REPAIR_COUNTERS: &str = "SELECT * FROM {schema}.repair_counters()";
 
 const REPLACE_SECRET: &str = "INSERT INTO {schema}.secrets (name, secret) VALUES ($1, $2) \
     ON CONFLICT (name) DO UPDATE SET secret = excluded.secret";
 
+/// Finds one of the ids `$2` that a job of another queue has.
 const TAKEN_ID: &str = "SELECT id FROM {schema}.jobs WHERE id = ANY ($2) AND queue <> $1 \
     UNION ALL SELECT id FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue <> $1 \
     UNION ALL SELECT id FROM {schema}.done_jobs WHERE id = ANY ($2) AND queue <> $1 LIMIT 1";
@@ -171,6 +184,7 @@ fn each_column(table: Table, text: impl Fn(usize, &str) -> String) -> String {
     texts.collect::<Vec<_>>().join(", ")
 }
 
+/// Builds the query for one page of a table.
 fn select_sql(table: Table) -> String {
     let values = each_column(table, |_, column| {
         let cast = if FLAGS.contains(&column) {
@@ -178,6 +192,7 @@ fn select_sql(table: Table) -> String {
         } else {
             ""
         };
+        // A queue may have no row of settings. Its required columns then read as 0.
         let is_optional =
             ["concurrency", "rate_jobs", "rate_seconds", "isolate", "options"].contains(&column);
         if table == Table::Queue && !is_optional {
@@ -201,6 +216,7 @@ fn select_sql(table: Table) -> String {
     }
 }
 
+/// Builds the statement that writes rows. The columns' arrays begin at `$2`, after the object's name.
 fn insert_sql(table: Table) -> String {
     let columns = each_column(table, |_, column| column.to_owned());
     let arrays = each_column(table, |index, _| format!("${}", index + 2));
@@ -215,6 +231,7 @@ fn insert_sql(table: Table) -> String {
     format!("WITH r AS (SELECT {values} FROM unnest({arrays}) AS u({columns})) {insert}")
 }
 
+/// An owned parameter with its SQL type.
 type Value = (Box<dyn ToSql + Send + Sync>, Type);
 
 fn parameters<'p>(name: &'p String, values: &'p [Value]) -> Vec<Parameter<'p>> {
@@ -222,6 +239,7 @@ fn parameters<'p>(name: &'p String, values: &'p [Value]) -> Vec<Parameter<'p>> {
     [(name as _, Type::TEXT)].into_iter().chain(values).collect()
 }
 
+/// The text of a cell for PostgreSQL. Free text is escaped because it may contain NUL, which names cannot.
 fn text(cell: &Cell, of: ColumnType) -> Option<String> {
     match cell {
         Cell::Text(text) if of == ColumnType::Text => Some(escape(text).into_owned()),

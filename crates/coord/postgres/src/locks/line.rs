@@ -1,4 +1,12 @@
 //! The lines in which the waiters for locks take turns (CL-05). The logic is in `line.sql`.
+//!
+//! A free lock is reserved for the first waiter in its line. A waiter keeps its place by repeating its request, and
+//! loses it after `WAITER_TTL_S`. If the lock stays reserved for too long, a later waiter *overtakes* the waiters
+//! ahead, which may be frozen (CL-06). A *fence* is a fencing token: a number that increases whenever a free or
+//! expired lock is acquired.
+//!
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time.
 
 use esker_coord_api::{
     BoxFuture, Engine as _, LocalName, Name, Result,
@@ -14,6 +22,7 @@ use crate::{Error, PostgresEngine, queues::next_time, text::escape};
 const REQUEST: &str = "SELECT held_fence, held_until, wait_ms, last_fence, ahead, wakes \
     FROM {schema}.request_lock($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
+/// Takes the lock if it is this waiter's turn. Otherwise adds the waiter to the line, or renews its place.
 async fn request_lock(database: &Database, request: &LockRequest) -> Result<LockReply, Error> {
     let rows = database
         .write(
@@ -39,6 +48,8 @@ async fn request_lock(database: &Database, request: &LockRequest) -> Result<Lock
 
     let ahead = u32::try_from(row.get::<_, i64>("ahead")).unwrap_or(MAX_WAITERS_AHEAD);
     let until = next_time(row.get("held_until"), row.get("wait_ms"));
+    // A fence means that the waiter has the lock. Without an expiry, the lock is free but reserved for another
+    // waiter.
     Ok(match (row.get("held_fence"), until) {
         (Some(fence), Some(until)) => LockReply::Held { fence, until },
         (_, Some(expiry)) => LockReply::HeldByOther { expiry, ahead },
@@ -51,6 +62,7 @@ async fn request_lock(database: &Database, request: &LockRequest) -> Result<Lock
 
 const CANCEL: &str = "SELECT {schema}.cancel_lock_request($1, $2, $3, $4)";
 
+/// Removes a waiter from the line, and releases the lock if `holder` has it. Wakes the line if the lock is free.
 async fn cancel(
     database: &Database,
     name: &Name,

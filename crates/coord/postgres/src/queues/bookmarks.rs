@@ -44,7 +44,8 @@ const CHECK: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::xid::text, 
 pub(crate) struct Bookmarks {
     by_queue: Mutex<BTreeMap<String, String>>,
     created: Instant,
-    /// The listener's reconnects at that time. A further one may mean that the server has lost commits.
+    /// How often the handle's listening connection had reconnected at `created`. A further reconnect may mean that
+    /// the server has lost commits, which makes the bookmarks wrong.
     reconnects: u64,
 }
 
@@ -75,7 +76,7 @@ impl Bookmarks {
     }
 }
 
-/// Decides whether claims use bookmarks. Without an old snapshot, a search from the head is cheaper.
+/// Decides whether claims use bookmarks. Without an old snapshot, a search from the start of the index is cheaper.
 #[derive(Default)]
 pub(crate) struct SnapshotWatch(Mutex<WatchState>);
 
@@ -120,13 +121,15 @@ impl SnapshotWatch {
             .calls_since_check
             .map_or(CALLS_PER_CHECK, |calls| calls + weight);
 
-        // A call that asks for no job checks early, so that an idle worker's next job does not wait for that.
+        // A poll asks for no job. It checks one claim's weight early, so that an idle worker's next claim does not
+        // have to wait for the check.
         let early_by = if jobs == 0 { MAX_WEIGHT } else { 0 };
         let is_due = calls + early_by >= CALLS_PER_CHECK;
         state.calls_since_check = Some(if is_due { 0 } else { calls });
         is_due
     }
 
+    /// Asks the server whether a snapshot from before the previous check is still open.
     async fn check(&self, database: &Database) {
         let checked_at = lock(&self.0).checked_at.clone();
         let rows = database.read(CHECK, &[(&checked_at, Type::TEXT)]).await;

@@ -1,4 +1,11 @@
 //! The engine's internal calls for queues and their claims.
+//!
+//! A *claim* is a worker's exclusive, temporary hold on a job. An *exchange* acknowledges a worker's finished jobs
+//! and claims new ones in one call.
+//!
+//! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
+//! `share` batches a call with concurrent calls of its kind into one commit. `self.snapshots` detects an old snapshot
+//! that blocks the vacuum, so that claims and polls can skip the rows of finished jobs.
 
 use std::sync::Arc;
 
@@ -50,6 +57,7 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn longest_turn(&self) -> usize {
+        // This engine sets no limit on the jobs that a claim should take from one queue at a time.
         usize::MAX
     }
 

@@ -1,4 +1,17 @@
 //! Claims, the acknowledgements that share their statement, and polls of many queues (CQ-20).
+//!
+//! An *exchange* is one call of a worker, which acknowledges finished jobs and claims new ones. Its *token*
+//! identifies those claims. Concurrent exchanges run as one batch.
+//!
+//! A *suspect* is a job on its last attempt whose previous attempt ended in a crash of the worker. It runs alone, so
+//! that a further crash can be blamed on it (CJ-21). A request's `Admission` says whether it may take suspects and
+//! other last attempts. The job at which it stops for that reason is its *risky* job.
+//!
+//! A *bookmark* says where a queue's live jobs begin in an index. Claims use bookmarks only while an old snapshot
+//! blocks the vacuum.
+//!
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -65,6 +78,7 @@ impl Call for ExchangeCall {
             .fold(0, usize::saturating_add);
         let bookmarks = calls[0].snapshots.bookmarks(database, wanted).await;
 
+        // A lone request for one job first tries a cheaper statement.
         if let [call] = calls
             && bookmarks.is_none()
             && let Some(claimed) = call.claim_single(database).await?
@@ -87,6 +101,7 @@ impl Call for ExchangeCall {
         for row in &rows {
             let rank: i64 = row.get(RANK);
             match usize::try_from(row.get::<_, i32>(REQUEST)) {
+                // The value is -1, an acknowledgement: `send` has removed the rows of bookmarks.
                 Err(_) => acked[usize::try_from(rank - 1).expect("positions are counted from 1")] = true,
                 Ok(0) => {
                     let request = usize::try_from(rank - 1).expect("positions are counted from 1");
@@ -145,6 +160,9 @@ impl ExchangeCall {
 }
 
 /// Adds a row of the function `claim` to the reply of its request.
+///
+/// Three states mark the risky job. `suspect` and `last_attempt` stand for a job that was not claimed, and `alone` is
+/// a suspect that was claimed.
 fn read_row(row: &Row, queue: &Name, token: i64, reply: &mut ClaimReply) {
     let state: &str = row.get(STATE);
     let is_claimed = !matches!(state, "suspect" | "last_attempt");
@@ -174,8 +192,10 @@ struct Requests<'a> {
     workers: Vec<Cow<'a, str>>,
     tokens: Vec<i64>,
     counts: Vec<i64>,
+    /// Whether each request ends with the first suspect that it claims.
     isolates: Vec<bool>,
     min_priorities: Vec<i64>,
+    /// The riskiest job that each request may take: 0 excludes all last attempts, 1 only suspects, and 2 nothing.
     max_risks: Vec<i32>,
 }
 
@@ -247,9 +267,10 @@ const POLL: &str = "SELECT ready_at, wait_ms, top_priority FROM {schema}.poll_qu
 const POLL_BOOKMARKS: &str =
     "SELECT ready_at, wait_ms, top_priority, bookmark FROM {schema}.poll_bookmarks($1, $2, $3)";
 
-/// Tells a dispatcher how urgent each queue is, or when to poll it again.
+/// Returns for each queue the highest priority of its ready jobs, or when to poll it again.
 ///
-/// It claims nothing, but may write: it handles the queue's `unsettled_keys`, which can make a job ready.
+/// It claims nothing, but may write: it does the work that commits have left in the table `unsettled_keys`, such as
+/// giving a serial key to its next job, which can make a job ready.
 pub(crate) async fn poll(
     database: &Database,
     snapshots: &SnapshotWatch,
@@ -281,7 +302,7 @@ pub(crate) async fn poll(
         .collect())
 }
 
-/// Each state has an index of its own.
+/// The two states of a claimed job are searched apart, because each has an index of its own.
 const CLAIMS_OF_CALL: &str = "SELECT id, crash FROM {schema}.jobs WHERE queue = $2 AND state = 'processing' \
         AND claim_expires_at >= (SELECT {schema}.clock($1)) AND token = $3 AND worker = $4 \
     UNION ALL SELECT id, crash FROM {schema}.jobs WHERE queue = $2 AND state = 'final_attempt' \

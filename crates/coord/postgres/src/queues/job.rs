@@ -1,4 +1,5 @@
-//! Jobs as rows of the database.
+//! Converts between jobs and SQL: reads a `Job` from a row, and builds the parameters of enqueues and of statements
+//! about a claim, which is a worker's temporary hold on a job.
 
 use esker_coord_api::{
     Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Start, internal::FullJob,
@@ -86,7 +87,8 @@ pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
     }
 }
 
-/// Selects the ids that an enqueue returns, and then the flags of its repeats (CJ-40).
+/// Selects the ids that an enqueue returns, and then a flag for each that says whether it is a *repeat*: the id of an
+/// existing job with the same key (CJ-40). `OFFSET 0` makes the enqueue run before the flags are read.
 macro_rules! with_repeats {
     ($($ids:expr),+) => {
         concat!("SELECT ids, {schema}.noted_repeats() FROM (SELECT ", $($ids,)+ " AS ids OFFSET 0) enqueued")
@@ -97,20 +99,25 @@ macro_rules! with_repeats {
 #[derive(Default)]
 pub(crate) struct NewJobs<'a> {
     now: Option<i64>,
+    /// The distinct queues of the batch.
     names: Vec<&'a str>,
     /// The position of each job's queue in `names`, counted from 1.
     queues: Vec<i32>,
     delays: Vec<Option<i64>>,
     run_ats: Vec<Option<i64>>,
     priorities: Vec<i64>,
+    /// The seconds after which each job expires.
     expiries: Vec<Option<i64>>,
     attempts: Vec<i64>,
     visibilities: Vec<i64>,
     backoffs: Vec<i64>,
     retentions: Vec<Option<i64>>,
+    /// For a job of a schedule, the due time for which it was enqueued.
     boundaries: Vec<Option<i64>>,
     payloads: Vec<&'a [u8]>,
+    /// This column and the following ones are `None` while no job has a value.
     unique_keys: Option<Vec<Option<&'a str>>>,
+    /// What each job does if its unique key is taken.
     repeats: Option<Vec<Option<&'a str>>>,
     serial_keys: Option<Vec<Option<&'a str>>>,
     serial_limits: Option<Vec<Option<i64>>>,
@@ -119,6 +126,7 @@ pub(crate) struct NewJobs<'a> {
 }
 
 impl<'a> NewJobs<'a> {
+    /// Stores the jobs. It waits if an open transaction holds one of their keys.
     pub(crate) const SQL: &'static str = with_repeats!(enqueue!("enqueue_once"));
 
     /// As [`SQL`](Self::SQL), but without a wait: null if another transaction has locked one of the unique keys.
@@ -208,7 +216,7 @@ impl<'a> NewJobs<'a> {
     }
 }
 
-/// Adds a value of the next job. There is no column as long as no job has a value.
+/// Adds a value of the next job, which follows `before` jobs. The column stays `None` until a job has a value.
 fn add_optional<T: Clone>(column: &mut Option<Vec<Option<T>>>, before: usize, value: Option<T>) {
     if column.is_some() || value.is_some() {
         column.get_or_insert_with(|| vec![None; before]).push(value);
@@ -234,7 +242,7 @@ pub(crate) async fn with_claim(
     database.write(template, &[&first, more].concat()).await
 }
 
-/// The only value of an answer with one row and one column.
+/// The first column of a result's first row. Fails with `Error::Lost` if there is no row.
 pub(crate) fn one<'r, T: FromSql<'r>>(rows: &'r [Row]) -> Result<T, Error> {
     let row = rows.first().ok_or(Error::Lost)?;
     Ok(row.try_get(0)?)

@@ -1,4 +1,8 @@
 //! The settings of queues (CQ-11). The functions of `settings.sql` obey them.
+//!
+//! A queue's *gate* is its settings together with the state of its rate limit (`slot_second`, `slot_part`) and of its
+//! fair turns (`round`). The *owners* of a setting are the apps that have declared it. The column `options` has the
+//! owners, and the settings that have no column of their own.
 
 use esker_coord_api::{
     Controls, Gate, Name, QueueSettings, Rate, channels,
@@ -9,13 +13,16 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::Error;
 
+/// Takes the lock under which claims of a limited queue update its gate.
 const LOCK: &str = "SELECT pg_advisory_xact_lock({schema}.gate_lock($1))";
+/// The gate of the queue `$1`, or of all queues if that is null.
 const GATES: &str = "SELECT queue, paused, concurrency, rate_jobs, rate_seconds, fair, isolate, slot_second, slot_part, round, options \
     FROM {schema}.queue_settings WHERE queue = $1 OR $1 IS NULL";
 const STORE: &str = "SELECT {schema}.configure(ROW($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11))";
 const PAUSED_SCHEDULES: &str = "SELECT name FROM {schema}.schedules WHERE paused";
 const SCHEDULE_OPTIONS: &str = "SELECT name, options FROM {schema}.schedules";
 
+/// Applies an edit to a queue's settings and their owners under the gate's lock, and returns the new settings.
 pub(crate) async fn edit(
     database: &Database,
     queue: &Name,
@@ -46,12 +53,14 @@ pub(crate) async fn edit(
         (&gate.round, Type::INT8),
         (&options, Type::TEXT),
     ];
+    // The commit wakes both the idle and the busy workers of the queue.
     transaction.wake(channels::queue(queue));
     transaction.wake(channels::taken(queue));
     transaction.commit_with(STORE, &row).await?;
     Ok(settings)
 }
 
+/// Reads the settings of all queues, and the names of the paused schedules.
 pub(crate) async fn controls(database: &Database) -> Result<Controls, Error> {
     let mut controls = Controls::default();
     let gates = database.read(GATES, &[(&None::<&str>, Type::TEXT)]).await?;
@@ -65,6 +74,7 @@ pub(crate) async fn controls(database: &Database) -> Result<Controls, Error> {
     Ok(controls)
 }
 
+/// Reads the owners of all settings and schedules.
 pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
     let mut all = Owners::default();
     for row in database.read(GATES, &[(&None::<&str>, Type::TEXT)]).await? {

@@ -1,4 +1,9 @@
 //! The engine's internal calls for schedules.
+//!
+//! To *retract* a schedule is to withdraw one app's declaration of it. To *rewind* schedules is to correct their due
+//! times after the clock was set back.
+//!
+//! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
 
 use esker_coord_api::{
     BoxFuture, CheckedSchedule, Name, Result,

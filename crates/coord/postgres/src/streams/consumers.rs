@@ -1,4 +1,11 @@
 //! The failures, lag and deletion of consumers (CS-15, CS-18, CI-23).
+//!
+//! A consumer saves the *offset* (position) of the last event that it has processed. A failure is stored with the
+//! offset that was saved at the time, and counts only while the consumer stays there.
+//!
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time. `lag_after` counts a stream's offsets after a
+//! given one.
 
 use esker_coord_api::{
     ConsumerFailure, Name,
@@ -29,7 +36,9 @@ const DELETE: &str = "WITH held AS (SELECT FROM {schema}.locks \
         WHERE stream = $1 AND consumer = $2 AND NOT EXISTS (TABLE held) RETURNING 1) \
     SELECT EXISTS (TABLE held), EXISTS (TABLE deleted)";
 
-/// Each consumer with its next event and its failure. Only the selected ones get their lag counted.
+/// Selects up to `$2` consumers. The columns are the stream, the name, the saved offset, the number of stored events
+/// after it, the number of all offsets after it, the age of the next event, and the failure. The counts are made
+/// after the `LIMIT`, for the selected consumers only.
 macro_rules! statuses {
     ($filter:literal, $order:literal) => {
         concat!(
@@ -51,6 +60,7 @@ macro_rules! statuses {
 }
 const OF_STREAM: &str = statuses!("stream = $3 AND name > $4", "name");
 const FAILING: &str = statuses!("failure IS NOT NULL", "stream, name");
+/// Failing consumers come first, and then those whose next event is oldest.
 const SLOWEST: &str = statuses!("true", "failure IS NULL, created_at, stream, name");
 
 pub(super) async fn read(database: &Database, consumer: &Consumer) -> Result<Option<StoredConsumer>, Error> {
@@ -135,6 +145,7 @@ fn status(row: &Row) -> ConsumerStatus {
         name: unescape(row.get(1)),
         offset: row.get(2),
         unread,
+        // The events that were trimmed before the consumer read them.
         missed: row.get::<_, i64>(4) - unread,
         lag_s: row.get(5),
         failure: row.get::<_, Option<&str>>(6).and_then(ConsumerFailure::from_json),

@@ -1,4 +1,10 @@
 //! The engine's internal calls for streams.
+//!
+//! An *offset* is an event's position in its stream. The statements about consumers are in `consumers.rs`.
+//!
+//! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
+//! `write_waiting` is for a statement that may wait for an open transaction, and so must not use the pool's reserved
+//! connections.
 
 use esker_coord_api::{
     BoxFuture, LocalName, Name, Result, StreamInspection, channels,

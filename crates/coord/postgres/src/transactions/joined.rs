@@ -2,6 +2,9 @@
 //!
 //! They happen in the functions of `schema/plain.sql`, which assign offsets and wake listeners at the commit.
 //! So that any driver can run them, all statements take text and return at most one text value.
+//!
+//! Numbers are therefore passed as decimal text, bytes as hex, and lists as JSON. `watch_client()` makes the server
+//! end the transaction if the client's host dies, so that its locks on jobs and consumers are freed (CJ-61).
 
 use std::{borrow::Cow, ops::RangeInclusive};
 
@@ -30,6 +33,7 @@ use crate::{
 const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2, $3::json, $4::boolean) \
     || pg_current_xact_id()::text::bigint)::text";
 
+/// Acknowledges the claims in the JSON `$3`, and returns the positions of the valid ones, counted from 1.
 const ACK: &str = "SELECT coalesce(json_agg(a.rank), '[]')::text FROM (SELECT array_agg($2) AS queues, \
         array_agg(c.id) AS ids, array_agg(c.token) AS tokens, \
         array_agg(convert_from(decode(c.worker, 'hex'), 'UTF8')) AS workers \
@@ -58,6 +62,7 @@ const NOTIFY: &str = "SELECT pg_notify($1, $2)::text";
 const SAVE_OFFSET: &str = "SELECT row_to_json(s)::text \
     FROM {schema}.save_consumer($1, $2, $3, $4::bigint, $5::bigint, $6::bigint) s";
 
+/// Returns a consumer's saved offset, and locks it until the transaction ends.
 const GET_OFFSET: &str = "SELECT {schema}.lock_offset($1, $2, $3)::text FROM {schema}.watch_client()";
 
 const READ: &str = "SELECT coalesce(json_agg(json_build_object('offset', e.event_offset, 'created_at', e.created_at, \
@@ -77,6 +82,7 @@ fn get_job_sql() -> String {
     )
 }
 
+/// Runs the store's effects in an application's transaction. The application commits it.
 pub(crate) struct Joined<'t> {
     database: Database,
     transaction: Box<dyn ForeignTransaction + 't>,
@@ -90,6 +96,7 @@ impl<'t> Joined<'t> {
         }
     }
 
+    /// Fills the schema's name into a statement, runs it in the transaction, and returns its one value.
     async fn query(&mut self, template: &str, parameters: &[Option<&str>]) -> Result<Option<String>> {
         if self.database.is_closed() {
             return Err(Error::Closed);
@@ -103,7 +110,8 @@ impl<'t> Joined<'t> {
         self.database.now().map(|now| now.to_string())
     }
 
-    /// Stores a plain job with a simpler statement. Returns `None` if its queue does not exist yet.
+    /// Stores a job without times, keys or further options, by a simpler statement with the same result as `ENQUEUE`.
+    /// Returns `None` if its queue does not exist yet.
     async fn enqueue_plain(
         &mut self,
         queue: &Name,
@@ -148,6 +156,7 @@ impl EngineEffects for Joined<'_> {
 
     fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
+            // Commits that send `NOTIFY` slow each other down, so under load this one does not.
             let notifies = self.database.should_notify();
             let mut stored = match &jobs[..] {
                 [job] if single_row::is_plain(job) => self.enqueue_plain(&queue, job, notifies).await?,
@@ -215,6 +224,7 @@ impl EngineEffects for Joined<'_> {
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
         Box::pin(async move {
+            // A name that is too long for an index is stored under a digest, its key.
             let (key, long_name) = key(consumer.as_str());
             let [new, lowest, highest] =
                 [offset, *from.start(), *from.end()].map(|number| number.to_string());

@@ -30,7 +30,9 @@ const LOCK_CONSUMER: &str = "SELECT {schema}.lock_consumer($1, $2)";
 /// appends are therefore kept back until then, or until the transaction itself publishes to their stream or
 /// reads it.
 pub struct PostgresTransaction {
+    /// The open database transaction, on a connection of its own. Its `wake` takes effect at the commit.
     held: HeldTransaction,
+    /// The events that are kept back, by stream.
     late: BTreeMap<Name, Vec<LateEvent>>,
 }
 
@@ -89,6 +91,7 @@ impl PostgresTransaction {
         Ok(())
     }
 
+    /// Appends the events that are still kept back, and commits.
     async fn finish(self) -> Result<(), Error> {
         let Self { held, late } = self;
         if late.is_empty() {
@@ -260,6 +263,7 @@ impl EngineTransaction for PostgresTransaction {
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
         let Self { held, late } = *self;
         Box::pin(async move {
+            // `end_with` runs the commit in its own task, so that dropping this future does not undo it (CX-10).
             let committed = held.end_with(|held| Self { held, late }.finish());
             Ok(committed.await?)
         })

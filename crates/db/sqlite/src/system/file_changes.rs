@@ -2,6 +2,8 @@
 //!
 //! Nothing here opens the database file or its `-shm`, because closing a descriptor of either drops SQLite's locks. An
 //! inotify watch is set by path and is no descriptor of the file.
+//!
+//! The *watcher* thread (`watcher.rs`) waits on these notifications to detect the commits of other processes.
 
 use std::{
     io,
@@ -31,7 +33,7 @@ pub(crate) enum FileChanges {
 
 #[allow(clippy::unnecessary_wraps, reason = "only inotify can fail")]
 impl FileChanges {
-    /// Notifies of all changes from now on.
+    /// Starts to watch the database and its log. It falls back to a timer if `inotify` is false or unavailable.
     pub(crate) fn new(database: &Path, inotify: bool) -> io::Result<Self> {
         #[cfg(all(target_os = "linux", not(esker_portable)))]
         if inotify {
@@ -43,6 +45,7 @@ impl FileChanges {
                 done => return done.map(Self::Inotify),
             }
         }
+        // Both parameters are unused on systems without inotify.
         let _ = (database, inotify);
         Ok(Self::Timer(Timer::default()))
     }
@@ -156,7 +159,7 @@ mod inotify {
             }
         }
 
-        /// Reads all events that wait.
+        /// Drains the pending events, and returns the most serious change: `File` outranks `Log`.
         fn read(&self) -> io::Result<FileChange> {
             let mut change = FileChange::None;
             let mut buffer = [MaybeUninit::uninit(); 4096];

@@ -8,8 +8,8 @@ use super::Identity;
 
 /// Creates an empty file for its owner alone, and fails if it exists (DB-04).
 ///
-/// This needs no descriptor. Closing one would drop the locks of a connection that another thread has just
-/// opened.
+/// `mknodat` opens no descriptor. Closing one would drop the process's POSIX locks on the file, including those of a
+/// SQLite connection that another thread has just opened.
 pub(crate) fn create_private(path: &Path) -> io::Result<()> {
     Ok(mknodat(
         CWD,
@@ -20,7 +20,8 @@ pub(crate) fn create_private(path: &Path) -> io::Result<()> {
     )?)
 }
 
-/// Returns `None` for any error, such as a sandbox that forbids `statx`.
+/// Reads a file's device, inode and size without its timestamps. Returns `None` for any error, such as a sandbox that
+/// forbids `statx`.
 ///
 /// Since Linux 6.13, asking for a file's times makes its next write store a new, exact time. The flush after
 /// that can have to write the inode too, which takes a third longer.

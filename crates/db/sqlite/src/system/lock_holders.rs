@@ -1,4 +1,8 @@
 //! Finds the processes that hold SQLite's locks on a store, and names them for messages. Only Linux lists its locks.
+//!
+//! SQLite takes POSIX locks on fixed byte ranges of two files: the database, and the *index* of its write-ahead log,
+//! which is the `-shm` file. The range shows what the holder does. This module matches the ranges against
+//! `/proc/locks`.
 
 use std::{
     fs::{self, File},
@@ -42,7 +46,8 @@ pub(crate) fn other_programs(database: &Path) -> Option<String> {
     (!others.is_empty()).then(|| describe(&others))
 }
 
-/// Returns `true` only if the system confirms it. It does not show the program of another user's process.
+/// Returns `true` if the process runs the same executable file as this one. Returns `false` if that is unknown, as it
+/// is for another user's process.
 fn runs_this_program(pid: u32) -> bool {
     let program = |pid: u32| fs::metadata(format!("/proc/{pid}/exe")).map(|program| file_id(&program));
     matches!((program(pid), program(process::id())), (Ok(other), Ok(own)) if other == own)

@@ -1,4 +1,4 @@
-//! macOS's replacements for the calls that only Linux has.
+//! Portable replacements for the functions of `linux.rs`. They are used on macOS and other Unix systems.
 
 use std::{
     fs::{self, OpenOptions},
@@ -11,8 +11,8 @@ use super::rename_exclusively;
 
 /// Creates an empty file for its owner alone, and fails if it exists (DB-04).
 ///
-/// The file gets its name after it is closed. Closing it later would drop the locks of a connection that
-/// another thread has just opened.
+/// The file is created under a temporary name, closed, and then renamed. Closing it under its final name would drop the
+/// POSIX locks of a SQLite connection that another thread has just opened.
 pub(crate) fn create_private(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Err(io::ErrorKind::AlreadyExists.into());
@@ -31,7 +31,8 @@ pub(crate) fn create_private(path: &Path) -> io::Result<()> {
     create(&draft)?;
     rename_exclusively(&draft, path).or_else(|_| {
         fs::remove_file(&draft)?;
-        // A plain rename could replace a store that another process has just created.
+        // The file exists by now, or the file system has no exclusive rename. A plain rename could replace a store that
+        // another process has just created, so create the file directly.
         create(path)
     })
 }
@@ -49,7 +50,7 @@ pub(crate) fn network_file_system(path: &Path) -> io::Result<Option<&'static str
     })
 }
 
-/// Checks only that the path exists.
+/// Reports every existing path as local, because network file systems are not detected on these systems.
 #[cfg(not(target_vendor = "apple"))]
 pub(crate) fn network_file_system(path: &Path) -> io::Result<Option<&'static str>> {
     fs::metadata(path).map(|_| None)

@@ -1,4 +1,6 @@
 //! The calls that Linux and macOS share.
+//!
+//! SQLite uses POSIX locks. A process loses all of its locks on a file when it closes any descriptor of that file.
 
 pub(crate) use std::fs::canonicalize;
 use std::{
@@ -35,6 +37,7 @@ pub(crate) fn has_access(path: &Path, wanted: Access) -> bool {
     access(path, mode).is_ok()
 }
 
+/// Renames a file atomically, and fails if `to` exists.
 pub(super) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
     Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
 }

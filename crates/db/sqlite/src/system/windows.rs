@@ -21,7 +21,8 @@ pub fn disk(path: &Path) -> io::Result<Disk> {
     })
 }
 
-/// A folder always counts as accessible, because only creating a file in it would tell.
+/// Returns `true` if the file can be opened with this access. A folder always counts as accessible, because only
+/// creating a file in it would tell.
 pub(crate) fn has_access(path: &Path, wanted: Access) -> bool {
     let mut options = OpenOptions::new();
     options
@@ -45,9 +46,10 @@ pub(crate) fn network_file_system(path: &Path) -> io::Result<Option<&'static str
     Ok(matches!(prefix.kind(), Prefix::UNC(..) | Prefix::VerbatimUNC(..)).then_some("SMB"))
 }
 
+/// Renames a file, and fails if `to` exists. Unlike a rename, a hard link never replaces a file.
 pub(super) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
     fs::hard_link(from, to)?;
-    // The file has its name, even if a virus scanner still holds the old one.
+    // The new name exists, so it is no failure if a virus scanner prevents the removal of the old one.
     let _ = fs::remove_file(from);
     Ok(())
 }
@@ -67,7 +69,8 @@ pub(crate) fn keep_open(file: File) -> File {
     file
 }
 
-/// Does nothing: a new file inherits the access rights of its folder.
+/// On Unix, this gives `_file` the access rights of another file. On Windows it does nothing, because a new file
+/// inherits the access rights of its folder.
 #[expect(clippy::unnecessary_wraps, reason = "it can fail on other systems")]
 pub(crate) fn share_access(_file: &File, _other: &Metadata) -> io::Result<()> {
     Ok(())

@@ -1,4 +1,7 @@
 //! Copies a long log to the database file while the writer goes on. The writer's own checkpoint then has only the rest to copy.
+//!
+//! The writer thread starts a copier during a bulk load, shortly before the write-ahead log reaches its limit
+//! (`wal.rs`).
 
 use std::{
     sync::Arc,
@@ -9,7 +12,8 @@ use rusqlite::OpenFlags;
 
 use crate::{Error, checkpoint, open::connect, savepoint::data_version, shared::Shared};
 
-/// The thread of one passive checkpoint. Dropping it waits for the thread's end.
+/// The thread of one passive checkpoint, or `None` if it could not start. Dropping the copier waits for the thread. The
+/// thread's result is ignored, because the writer checkpoints afterwards in any case.
 pub(super) struct Copier(Option<JoinHandle<bool>>);
 
 impl Copier {
@@ -38,9 +42,10 @@ fn spawn(shared: &Arc<Shared>) -> Result<JoinHandle<bool>, Error> {
         OpenFlags::SQLITE_OPEN_READ_WRITE,
         &shared.options,
     )?;
+    // Closing this connection must not checkpoint or remove the log.
     checkpoint::keep_log(&conn);
 
-    // The first read opens the log, which must still be the writer's (DB-01).
+    // Any first query makes SQLite open the log. The check then confirms that it is still the writer's file (DB-01).
     data_version(&conn)?;
     shared.check_files()?;
 

@@ -1,7 +1,11 @@
-//! Checkpoints for other programs that leave them to Esker (DB-18).
+//! Checkpoints the write-ahead log for other programs that write to the file and leave checkpoints to Esker (DB-18).
 //!
-//! The writer polls for their commits, because a handle without listeners has no watcher. It steps in well
-//! above the limit of the log, so that another Esker process restarts its own log undisturbed.
+//! The writer thread polls for their commits, because the watcher thread runs only if somebody listens for wakes. It
+//! acts only well above the configured limit of the log, so that another Esker process restarts its own log
+//! undisturbed.
+//!
+//! To *reset* the log is to restart or truncate it. This file extends `Checkpoints` (`wal.rs`), whose `limit` is that
+//! configured limit, and whose `warn_at` is the size at which the next warning is due. Both are in pages.
 //!
 //! A restart keeps the log's file, because a commit that extends it takes about twice as long to flush. Only
 //! a file that has grown too large all the same is truncated: other programs set no `journal_size_limit`.
@@ -29,10 +33,11 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct OtherWriters {
     poll_at: Instant,
     interval: Duration,
+    /// SQLite's counter of other connections' commits, at the last poll.
     data_version: Option<i64>,
-    /// Their commits have left a log that is still too large.
+    /// Another connection has committed, and the log has not been found small enough since.
     is_pending: bool,
-    /// The frames that the last unfinished attempt could copy.
+    /// The number of frames that were in the database file after the last failed reset. `None` after a successful one.
     copied: Option<i32>,
 }
 
@@ -68,7 +73,8 @@ impl OtherWriters {
     /// Checkpoints the whole log in this mode, so that the next commit restarts it.
     fn reset(&mut self, db: &WriterConnection, shared: &Shared, mode: CheckpointMode) -> Result<(), Error> {
         let checkpoint = |mode| shared.checkpoint(&db.conn, mode);
-        // A repeated attempt adds no stamp, or a long read would let the stamps fill the log.
+        // The stamp is a small commit that shows which log belongs to the file (`pairing.rs`). A repeated attempt adds
+        // none, or a long read would let the stamps fill the log.
         if self.copied.is_none() {
             stamp_before_checkpoint(db, shared);
         }
@@ -109,12 +115,13 @@ impl Checkpoints {
 
         let copied = self.others.copied;
         let reset = self.others.reset(db, shared, mode);
-        // However long that took, this handle's own writes come first now.
+        // Postpone the next poll, so that this handle's own writes get a turn even after a slow checkpoint.
         self.others.poll_at = Instant::now() + self.others.interval;
         match reset {
             Ok(()) => self.note_restart(shared),
             Err(error) => {
                 shared.counters.checkpoints_held_up.increment();
+                // Warn only if this attempt has made no progress.
                 if self.others.copied == copied && pages >= self.warn_at {
                     self.warn_at = 2 * pages;
                     warn(&error, pages, shared);
@@ -123,7 +130,8 @@ impl Checkpoints {
         }
     }
 
-    /// The checkpoint that the log needs, if its file has this many pages.
+    /// The checkpoint that the log needs if its file has this many pages: a truncation above 1.5 times the limit, and a
+    /// restart if more than 1.25 times the limit is in use.
     fn due_reset(&self, db: &WriterConnection, file_pages: u64) -> Option<CheckpointMode> {
         if file_pages > self.limit + self.limit / 2 {
             return Some(CheckpointMode::TRUNCATE);

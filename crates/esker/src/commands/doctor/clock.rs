@@ -11,7 +11,9 @@ const SYNCHRONISED: &str = "/run/systemd/timesync/synchronized";
 
 const CLOCK: Check = Check("clock");
 
-/// `skew` is the difference to the server at the public URL. Agreement proves nothing, as that is usually this machine.
+/// Checks the clock. `skew` is its difference from the clock of the server at the public URL, and `compare` returns a
+/// finding only if that is too large. Agreement proves nothing, because that server is usually this machine, so
+/// systemd-timesyncd is consulted next.
 pub(super) fn check(skew: Option<Duration>) -> Finding {
     match skew.and_then(|skew| compare(CLOCK, skew, "the server at the public URL")) {
         Some(finding) => finding,

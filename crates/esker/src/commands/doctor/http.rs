@@ -13,7 +13,9 @@ use serde_json::Value;
 
 use crate::public_url::PublicUrl;
 
+/// The time limit for one request, including its connection.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
+/// The most bytes of a response's body that are read.
 const BODY_BYTES: usize = 4 << 20;
 
 /// A server to which `doctor` sends requests.
@@ -83,6 +85,7 @@ impl Server {
         .await
     }
 
+    /// Sends a GET request. `path` builds the path from this end's IP address, which is known only after connecting.
     async fn request(
         &self,
         path: impl FnOnce(IpAddr) -> String,
@@ -91,6 +94,7 @@ impl Server {
         in_time(async {
             let connection = self.connect().await?;
             let from = connection.local_address;
+            // This URL only supplies the `Host` header and the path. The connection has already decided on TLS.
             let url = format!("http://{}{}", self.url.authority(), path(from));
             let request = Request::get(url).header("accept", accept).body(Vec::new())?;
 

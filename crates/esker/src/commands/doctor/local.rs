@@ -51,7 +51,8 @@ pub(super) async fn add_report(findings: &mut Vec<Finding>, listen: SocketAddr, 
     }
 }
 
-/// Returns the finding, and the information document if a relay answers.
+/// Checks that a relay answers at `listen`, runs with this configuration, and is ready. Returns the finding, and the
+/// relay's information document (NIP-11) if it answers.
 pub(super) async fn check(
     config: &Config,
     listen: SocketAddr,
@@ -87,6 +88,7 @@ pub(super) async fn check(
         return (RELAY.problem(found).remedy(remedy), None);
     };
 
+    // A relay that has another operator key, or does not know the URL's host, was started with another configuration.
     let stale = |key| {
         let found = format!("the relay at {address} runs with another `{key}` than this configuration");
         RELAY.problem(found).remedy(&restart)

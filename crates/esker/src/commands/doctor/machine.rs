@@ -1,4 +1,6 @@
 //! Checks what the relay needs from its machine: enough open files, and the store's file (RELAY-77).
+//!
+//! In both checks, `relay` is the running relay's process, or `None` if there is none or this user cannot see it.
 
 use std::{fs, io, path::Path};
 
@@ -13,6 +15,7 @@ use crate::{
 const FILES: Check = Check("open files");
 const STORE: Check = Check("store");
 
+/// The remedy for a check that was skipped because the relay's process or file is not accessible.
 const AS_ROOT: &str = "run `esker doctor` while the relay runs, with sudo or as the relay's user";
 
 /// Checks that the relay's limit of open files allows `limits.connections`.
@@ -27,6 +30,7 @@ pub(super) fn open_files(config: &Config, relay: Option<&Process>) -> Finding {
     };
 
     let wanted = u64::from(config.limits.connections);
+    // Each connection needs one descriptor. The rest are the files that are open now, and a reserve for later ones.
     let other_files = relay.files() + RESERVED_FILES;
     let room = limit.saturating_sub(other_files);
     let found = format!("the relay's limit of {} allows", number(limit));
@@ -74,6 +78,7 @@ pub(super) fn store_file(config: &Config, path: &Path, relay: Option<&Process>) 
     let max_bytes = config.sqlite.max_bytes.unwrap_or(0);
     match relay {
         Some(relay) if !relay.has_open(&file) => elsewhere(),
+        // Warn from 90% of the limit.
         _ if max_bytes > 0 && size >= max_bytes / 10 * 9 => STORE
             .warning(format!(
                 "{name} has {} of at most {}",

@@ -12,6 +12,7 @@ pub(super) async fn check(config: &Config) -> Option<Finding> {
     outbound::warn_of_unused_variable(config);
     let (_scheme, server) = config.outbound.proxy.as_ref()?.split_once("://")?;
 
+    // Any proxy, even a SOCKS one, is addressed as `http://`, because only the TCP connection is tested.
     let url = format!("http://{server}");
     let connected = in_time(async { Ok(Connector::default().connect(&url).await?) }).await;
     Some(match connected {

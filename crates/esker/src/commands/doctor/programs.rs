@@ -1,4 +1,8 @@
 //! Checks that the relay can start the programs of its plugins and hooks. None is run, as that may have effects (RELAY-77).
+//!
+//! A command is a line for the shell, of which only simple forms are analysed. Paths and permissions are judged as the
+//! relay's process sees them, because systemd hides some folders from it. `Process::view` translates such a path into
+//! one that this process can open.
 
 use std::{
     fs::{self, File},
@@ -65,6 +69,7 @@ fn commands(config: &Config) -> Vec<(String, &str)> {
 
 /// Checks one command: its program, the interpreter in that program's `#!` line, and a script that is its argument.
 fn examine(key: &str, command: &str, relay: Option<&Process>) -> Finding {
+    // A plain word has no quotes, variables or other characters that the shell would interpret.
     let is_plain = |word: &&str| {
         word.chars()
             .all(|letter| letter.is_alphanumeric() || "/._-+".contains(letter))
@@ -134,7 +139,7 @@ fn find(process: &Process, program: &str) -> Result<PathBuf, Fault> {
         })
 }
 
-/// Checks the program that the first line of a script names.
+/// Checks the interpreter in a script's `#!` line. A file without such a line passes.
 fn interpreter(process: &Process, script: &Path) -> Result<(), Fault> {
     let mut head = Vec::new();
     let _ = File::open(process.view(script)).and_then(|file| file.take(256).read_to_end(&mut head));

@@ -20,9 +20,10 @@ const HOST: Check = Check("Host header");
 const ADDRESS: Check = Check("client address");
 const METRICS: Check = Check("metrics");
 
-/// Returns the findings, and how far the server's clock is from this machine's.
+/// Runs the five checks above. Returns the findings, and how far the server's clock is from this machine's.
 ///
-/// `own` is the information document of the relay on this machine, if it runs.
+/// `url` is the parsed `relay.url`, or `None` if it is not set. `own` is the information document (NIP-11) of the relay
+/// on this machine, if it runs.
 pub(super) async fn check(
     config: &Config,
     listen: SocketAddr,
@@ -96,7 +97,9 @@ fn server_at(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Se
     }
 }
 
-/// Checks that the answer comes from this relay. After an `Err`, further checks would describe another server.
+/// Checks that the answer at the public URL comes from this machine's relay, which listens at `relay`. `has_tls` is
+/// true if that relay serves TLS itself. Both variants hold the finding, but `Err` means that the further checks must
+/// be skipped, because they would fail or describe another server.
 fn identify(
     server: &Server,
     relay: SocketAddr,
@@ -145,7 +148,8 @@ fn identify(
         }));
     };
 
-    // All nodes of a store have the same key and epoch.
+    // `self` is the relay's key, and `epoch` identifies its store. All relay processes on one store report the same
+    // pair.
     let identity = |document: &Value| [document["self"].clone(), document["epoch"].clone()];
     match own.map(identity).filter(|own| own.iter().any(Value::is_string)) {
         None => Ok(URL.skipped(format!(
@@ -199,7 +203,11 @@ async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
     ]
 }
 
-/// Judges what the relay sees of this client's address. `verdict` is the relay's answer at `/proxyz`.
+/// Judges what the relay sees of this client's address, `from`. `is_proxied` is true if the request has gone through
+/// `outbound.proxy`.
+///
+/// `verdict` is the relay's answer at `/proxyz`: `missing` if the reverse proxy's header has no address, `untrusted` if
+/// that proxy is not in `proxy.trusted`, and otherwise `same` or `other`, by comparison with `from`.
 fn address(config: &Config, verdict: &str, from: IpAddr, is_proxied: bool) -> Finding {
     let header = &config.proxy.header;
     let start = package::start(config.file());
@@ -236,6 +244,7 @@ async fn metrics(server: &Server, is_direct: bool, listen: SocketAddr) -> Findin
         return METRICS.ok("only this machine can reach /metrics");
     }
     match server.get("/metrics").await {
+        // `# TYPE` lines identify the text format of Prometheus.
         Ok(answer) if answer.body.contains("# TYPE ") => METRICS
             .warning("/metrics is served at the public URL")
             .remedy("block it in a proxy: `respond /metrics 404` in Caddy, `location = /metrics { return 404; }` in nginx"),

@@ -1,4 +1,7 @@
 //! Warns of events that their old relay kept from strangers, and that this one may serve to them (RELAY-83).
+//!
+//! haven and nostr-rs-relay are other relay programs. A *room* is a NIP-29 group that this relay hosts. A *stranger* is
+//! a client that is not an allowed author.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -18,16 +21,19 @@ const MESSAGES: [u16; 3] = [kind::DIRECT_MESSAGE, 44, kind::GIFT_WRAP];
 /// The kinds that edit and publish the metadata of a group (NIP-29).
 const GROUP_METADATA: [u16; 2] = [9002, 39_000];
 
+/// The end of a warning if anyone may read this relay.
 const IF_OPEN: &str = "any reader of this relay can fetch them. To prevent that, set `policy.readers = \
                        \"allowed\"`, or remove them with `esker delete`";
+/// The end of a warning if only allowed authors may read it.
 const IF_CLOSED: &str = "this relay keeps them from strangers, but all of its allowed authors can fetch them";
+/// The warning about the events of groups if this relay hosts rooms.
 const IF_ROOMS: &str = "it has events of rooms. Nobody sees those whose room does not exist here, until you run `esker room adopt` \
                         with the id in their `h` tags. Without that tag, deletion requests and comments on deleted events can be \
                         public here; `esker copy` and backups keep them private";
 
 /// Finds the warnings of one import or sync. Each is given only once.
 pub(crate) struct Privacy {
-    /// The kinds of messages that this relay does not guard.
+    /// The kinds of `MESSAGES` that are not in `events.private_kinds`. A kind is removed once it has been warned of.
     open_kinds: BTreeSet<u16>,
     /// The end of each warning, which names the readers of the events on this relay.
     exposure: &'static str,
@@ -88,6 +94,8 @@ impl Privacy {
         }
 
         if self.hosts_rooms {
+            // The `h` tag names a NIP-29 group. Encrypted group messages (Marmot) have that tag too, but belong to no
+            // room.
             let is_in_room = kind != kind::GROUP_MESSAGE && event.tags().any(|tag| tag.name() == "h");
             let is_first = is_in_room && !std::mem::replace(&mut self.is_group_warning_done, true);
             return is_first.then(|| IF_ROOMS.to_owned());

@@ -1,4 +1,7 @@
 //! The report of an import: figures, and the refused lines.
+//!
+//! The importer calls `Report` as its `ImportObserver`: `checked` after it has verified a line, `prepare` before it
+//! stores an event, `inserted` with the store's outcome, and `committed` after a batch.
 
 use std::{
     collections::BTreeMap,
@@ -51,7 +54,8 @@ pub(super) struct Report {
     counts: ImportCounts,
     rejects: Option<Output>,
     privacy: Privacy,
-    /// True if replies to missing events of rooms are held (RELAY-154).
+    /// True if replies whose missing parent may be in a private room (a NIP-29 group) are *held*: only their author can
+    /// read them until the parent arrives (RELAY-154).
     pub(super) holds_replies: bool,
     /// The number of refused lines so far.
     refused_lines: u64,
@@ -160,6 +164,7 @@ impl Report {
         rows.extend(self.counts.rejected.clone());
         rows.push(("invalid".to_owned(), self.counts.invalid));
         rows.push(("failed".to_owned(), self.counts.failed));
+        // Rows with a count of 0 are left out, except for these two.
         output::counts(rows, &["read", "stored"])?;
 
         if interrupted {
@@ -188,6 +193,7 @@ impl ImportObserver for Report {
 
     fn prepare(&self, event: Arc<Event>) -> Arc<Event> {
         if self.holds_replies {
+            // Mark a reply to a kind that rooms use, so that the store holds it if its parent is missing.
             held::mark_by_kind(event)
         } else {
             event

@@ -1,4 +1,7 @@
 //! Writes the configuration file, and never loses an existing one (RELAY-71).
+//!
+//! `WholeFile` gives a file its name only when `finish` is called, so that nobody sees it half written. The second
+//! argument of `WholeFile::create` says whether it may overwrite an existing file.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -12,7 +15,8 @@ use esker_terminal::whole::WholeFile;
 use super::shown;
 use crate::{exit::Usage, system};
 
-/// The service runs as a user that systemd makes up, so the file must be readable by all, whatever the umask.
+/// The mode of a new file. The relay's systemd service runs as a dynamic user, so the file must be readable by all,
+/// whatever the umask.
 const MODE: u32 = 0o644;
 
 /// Returns `true` if there is a file to replace. It fails if that file cannot be replaced, before any question is asked.
@@ -40,6 +44,7 @@ pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<PathBuf> {
     Ok(backup)
 }
 
+/// Opens an existing file for writing without truncating it, which proves that this user may change it.
 fn open(path: &Path) -> anyhow::Result<File> {
     let file = OpenOptions::new().write(true).open(path);
     file.map_err(|error| unwritable(path, &error))

@@ -13,9 +13,11 @@ pub(super) struct Proxy<'a> {
 }
 
 impl<'a> Proxy<'a> {
-    /// Returns `None` if clients connect to the relay's own port.
+    /// Returns `None` if clients connect to the relay's own port. `header` is the value of `proxy.header`: the HTTP
+    /// header in which the relay expects the client's address.
     pub(super) fn new(url: &'a PublicUrl, listen: SocketAddr, header: &'a str) -> Option<Self> {
-        // A header's name may have characters that mean something to a proxy.
+        // A name with other characters could be misread in the proxy's configuration, so the default header is used
+        // instead.
         let is_plain = header
             .chars()
             .all(|letter| letter.is_ascii_alphanumeric() || letter == '-');

@@ -1,4 +1,6 @@
 //! The questions of `init`. Without a terminal, a missing answer is an error that names its flag.
+//!
+//! A parameter `known` is the value in the existing configuration file, or empty. It is the default answer.
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
@@ -57,6 +59,7 @@ pub(super) fn operator(known: &str) -> anyhow::Result<PublicKey> {
     required("Your public key (npub1…)", known, "--operator npub1…", super::key)
 }
 
+/// Asks for the keys of a family relay's other members. Without a terminal, there are none.
 pub(super) fn members() -> anyhow::Result<Vec<PublicKey>> {
     if !has_terminal() {
         return Ok(Vec::new());
@@ -103,10 +106,12 @@ pub(super) fn explain_by_link() {
     );
 }
 
+/// Asks whether to set `media.by_link = "all"`, which `explain_by_link` describes.
 pub(super) fn by_link() -> anyhow::Result<bool> {
     agrees("Let anyone with the link read a file? (y/n)", "n")
 }
 
+/// Asks whether to start the relay's service with the new file.
 pub(super) fn start() -> anyhow::Result<bool> {
     agrees("Start the relay with it now? (y/n)", "y")
 }

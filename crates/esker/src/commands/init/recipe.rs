@@ -1,4 +1,8 @@
 //! The purposes of a relay, and the configuration for each. `docs/relay/recipes.md` shows the same.
+//!
+//! `esker init` collects the operator's choices in a `Recipe`, and writes its text. `before` is always the
+//! configuration of the file that is replaced, with the flags applied. A key is *chosen* if the user has set it there,
+//! so that it does not have its default.
 
 use std::net::SocketAddr;
 
@@ -46,6 +50,7 @@ pub(super) struct Recipe {
     pub(super) purpose: Purpose,
     pub(super) url: PublicUrl,
     pub(super) operator: PublicKey,
+    /// The other allowed authors.
     pub(super) members: Vec<PublicKey>,
     pub(super) name: String,
     /// True if the operator has accepted the terms of the certificate authority.
@@ -220,6 +225,7 @@ impl Recipe {
         text += &assignment("pubkey", &npub(self.operator));
 
         // The former `[tls]` is kept only if it suits the new URL.
+        // `can_be_ordered` is true if a certificate authority could issue a certificate for the URL.
         let suits_url = if before.tls.acme {
             self.url.can_be_ordered()
         } else {
@@ -227,6 +233,7 @@ impl Recipe {
         };
         let has_tls = self.acme || before.tls.is_on() && suits_url;
         let origins = &before.origins;
+        // A relay without TLS of its own is behind a reverse proxy. An existing `[proxy]` is kept in any case.
         if !has_tls || origins.proxy_trusted.is_chosen() || origins.proxy_header.is_chosen() {
             text +=
                 "\n[proxy]\n# Trust the reverse proxy at this address to report each client's IP address.\n";
@@ -240,6 +247,8 @@ impl Recipe {
             }
         }
 
+        // ACME replaces any certificate files. Otherwise the old `[tls]` is copied, unless it is on and does not suit
+        // the URL.
         if self.acme {
             let acme = "# Get a certificate, and accept the terms of its authority.\nacme = true\n";
             text += &section(before, "tls", acme, &["acme", "certificate_file", "key_file"]);
@@ -267,6 +276,7 @@ impl Recipe {
     }
 }
 
+/// True if the store's URL names a SQLite file.
 fn is_file(store: &str) -> bool {
     matches!(location::parse(store), Ok(Location::Sqlite { .. }))
 }

@@ -1,4 +1,7 @@
 //! Starts the package's service with its new configuration, and gets a link to sign in (RELAY-136).
+//!
+//! `esker init` calls this after it has written `/etc/esker.toml`. *The package* is Esker's system package, whose
+//! systemd service is named `esker`. The link signs the operator in to the relay's admin console.
 
 use std::{
     io::ErrorKind,
@@ -24,7 +27,8 @@ pub(super) fn is_possible(file: &Path) -> bool {
 
 /// True if a program listens on this port.
 pub(super) fn is_taken(port: u16) -> bool {
-    // On Linux, the first address also finds a listener on any single one. Other systems need the second.
+    // On Linux, binding `0.0.0.0` also conflicts with a listener on a single address. Other systems need the second
+    // attempt to find a listener on `127.0.0.1`.
     [Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST]
         .into_iter()
         .any(|address| {
@@ -32,7 +36,7 @@ pub(super) fn is_taken(port: u16) -> bool {
         })
 }
 
-/// Returns the link, once the relay runs and has its certificate, if it needs one.
+/// Restarts the service, and returns the sign-in link once the relay runs and has its certificate, if it needs one.
 pub(super) fn start(file: &Path, listen: SocketAddr, url: &PublicUrl) -> anyhow::Result<String> {
     eprintln!("Starting the relay…");
     let restarted = Command::new("systemctl")

@@ -18,7 +18,8 @@ pub(super) struct SetupState<'a> {
     pub(super) is_running: bool,
 }
 
-/// The numbered steps, after a note if a private relay has public files.
+/// The numbered steps, after a note if a private relay has public files. `file` is the new configuration file. `proxy`
+/// is the reverse proxy to set up, or `None` if clients connect to the relay directly.
 pub(super) fn text(
     recipe: &Recipe,
     file: &Path,
@@ -41,6 +42,7 @@ pub(super) fn text(
             url.port
         ));
     }
+    // A `ws://` URL on this machine needs no proxy if the relay listens at that URL's address.
     if let (Some(local), Some(_)) = (url.local_address(), proxy) {
         steps.push(format!("The relay listens on {listen}. To do without the proxy below, set `listen = \"{local}\"` in the file.\n"));
     }

@@ -1,4 +1,9 @@
 //! The report of a restore or a merge: what it has carried over from the other store, and what is lost.
+//!
+//! A restore replaces the store with a backup, and *carries over* the previous store's later decisions, such as bans. A
+//! *merge* keeps the store, and adds the events of a backup that it lacks. A *grant* is a membership or a role, and a
+//! *room* is a NIP-29 group. The *quarantine* keeps the events that a ban hides. Offsets and lock fences *jump ahead*
+//! after a restore, so that no value is used twice.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +47,7 @@ fn omission_lines(merged: &Merged) -> Vec<String> {
         lines.push(format!("left out {} that today's retention rules do not keep; correct `[[retention]]`, reload the relay, and merge again", events(merged.outdated)));
     }
 
+    // `outdated` is a part of `left_out`.
     let others = merged.left_out - merged.outdated;
     if others > 0 {
         lines.push(format!("left out {others}: withdrawn, banned, replaced, expired, in a purged room, or part of the relay's state"));
@@ -67,7 +73,8 @@ fn counts_to_json(counts: &BTreeMap<&str, u64>) -> Value {
 
 /// Warns of the backup's access rules that the relay lacks.
 fn warn_of_access(missing: &[AccessRule], config: &Config) {
-    // The relay's library sees neither plugins nor private kinds, so those are compared with the configuration here.
+    // `missing` has the rules that the relay may lack. The relay's library sees neither plugins nor private kinds, so
+    // drop those that the configuration does have.
     let mut missing = missing.to_vec();
     missing.retain(|rule| match rule {
         AccessRule::ReadPlugin => config.policy.read_plugin.is_none(),
@@ -162,9 +169,11 @@ pub(super) fn print_merge(
             .try_for_each(output::line)?;
     }
 
+    // Held replies stay hidden until their missing parent arrives, because it may be in a private room.
     if let Some(note) = crate::commands::room::replies::held_note(merged.held) {
         eprintln!("{note}");
     }
+    // Withheld events were left out because more people could read them in this store than in the source.
     if merged.withheld > 0 {
         eprintln!(
             "left out {} of rooms that are missing here, or have more readers; if the source is a later state of this store, name it in \
@@ -222,6 +231,7 @@ pub(super) fn print_restore(
             printable(&with_sources(reason))
         );
     }
+    // Nothing was carried over. That is harmless only for a job database, which has no such decisions.
     if report.carried.is_none() && !report.has_only_jobs {
         eprintln!(
             "warning: bans, deletions, requests to vanish and withdrawn rights since the backup are undone; repeat those that you \

@@ -2,6 +2,10 @@
 //!
 //! The group is first downloaded into a temporary store. Its events enter the relay's store only after the room that
 //! guards them exists there, so a private group is never readable by others.
+//!
+//! A group's *lists* are the events in which its relay describes its metadata, admins and members. An *answer* is a
+//! reply or a reaction, which may name only its parent and not the group. An event is *held back*, and not copied, if
+//! its author had no right to send it to the group.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -53,6 +57,7 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
         query_budget: std::time::Duration::from_hours(24),
         ..Default::default()
     };
+    // The temporary store: the target of the download, and the source of the copy.
     let source: Arc<dyn EventStore> = Arc::new(SqliteStore::open(
         &folder.path().join("room.db"),
         options,
@@ -64,6 +69,8 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
             return Ok(Exit::Interrupted);
         };
 
+        // If the relay has no store yet, `access_after` first tries the move in memory, so that a refused move
+        // creates no store.
         let trial = async |empty: &Administration| try_move(empty, &*source, args).await;
         let access = administration::access_after(&context.config, trial).await?;
         let mut held_back = 0;
@@ -88,7 +95,8 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
     moved
 }
 
-/// Tries the move on an empty relay, with only the group's lists. Its messages might not fit into memory.
+/// Tries the move on an empty relay in memory. It copies only the group's lists, because the group's messages might
+/// not fit into memory.
 async fn try_move(relay: &Administration, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
     // The first filter finds the lists, and the second the messages.
     let filters = Administration::filters_of_room(&args.id);
@@ -137,6 +145,7 @@ async fn download(source: &Arc<dyn EventStore>, args: &MoveIn, keys: Option<Keys
     fetched.map_err(|reason| anyhow!("{reason}; {hint}"))?;
 
     // Replies and reactions may have answers of their own, so ask until no new event turns up.
+    // `asked` has the events whose answers were already requested.
     let mut asked = HashSet::new();
     loop {
         let filters = Administration::filters_of_answers(&**source, &args.id, &mut asked).await?;

@@ -1,4 +1,8 @@
 //! The values that a running relay uses, for its console (RELAY-64).
+//!
+//! SIGHUP reloads only some keys, so the values in force are a mix of the configuration at the start and the latest
+//! one. A *row* is a key's name, its value in TOML, and its origin (a file, a variable or a flag, or `None` for the
+//! default).
 
 use esker_relay::Configured;
 
@@ -47,13 +51,17 @@ fn without_secrets(key: &str, value: &str) -> String {
 
     // The length of the part that stays, including the opening quote.
     let end = match name {
+        // Nothing of a secret stays.
         "secret" | "s3_secret" => Some(1),
+        // The URL of a repeated table: a hook or a mirror.
         "url" if key.contains('[') => {
             return format!("\"{}\"", secrets::redact_url(value.trim_matches(['"', '\''])));
         }
+        // Of a command, the program's name stays.
         _ if name == "exec" || name.contains("plugin") => value.find(' ').map(|space| space + 1),
         _ => None,
     };
+    // If more than the closing quote follows, replace it by an ellipsis and a copy of the opening quote.
     match end.filter(|end| end + 1 < value.len()) {
         Some(end) => format!("{}…{}", &value[..end], &value[..1]),
         None => value,

@@ -6,6 +6,8 @@ use esker_relay::{Builder, Server};
 
 use crate::{config::Config, exit::Usage};
 
+/// The TLS of a process that cannot serve any. `open` fails if a relay's configuration asks for TLS, and the other
+/// methods do nothing.
 pub(super) struct Tls;
 
 #[expect(

@@ -29,7 +29,7 @@ enum Openness {
     Readable = 1,
     /// Strangers may read and write.
     Public = 2,
-    /// Public because nobody has decided otherwise.
+    /// Public only by default: there is no configuration file, and no key of `[policy]` is set.
     Unconfigured = 3,
 }
 
@@ -49,6 +49,7 @@ impl Openness {
         }
     }
 
+    /// Returns `true` if strangers, who are the clients that are not allowed authors, may not write or may not read.
     fn is_private(self) -> bool {
         self < Self::Public
     }
@@ -72,7 +73,8 @@ impl ServingProcess {
         })
     }
 
-    /// Describes the problem if one of the two relays lets in the strangers that the other keeps out.
+    /// Describes the problem if this process is private (`own`) and the peer is more open, or if this process is
+    /// unconfigured and the peer is private.
     fn conflict(&self, own: Openness) -> Option<String> {
         let Self {
             process,
@@ -114,7 +116,7 @@ fn peers(config: &Config) -> Vec<ServingProcess> {
         return Vec::new();
     };
 
-    // Other programs' names need not be UTF-8.
+    // This file lists all Unix sockets, with `@` before an abstract name. Other programs' names need not be UTF-8.
     let sockets = fs::read("/proc/net/unix").unwrap_or_default();
     let start = format!(" @{prefix}");
     String::from_utf8_lossy(&sockets)
@@ -138,6 +140,7 @@ pub(super) fn mark(config: &Config, address: SocketAddr) -> Option<PortMark> {
 ///
 /// The mark is made before the others are read, so that of two processes that start together at least one sees the other.
 pub(super) fn claim(config: &Config, address: SocketAddr) -> anyhow::Result<Option<PortMark>> {
+    // Port 0 picks a free port, which no other process shares.
     if address.port() == 0 {
         return Ok(None);
     }
@@ -145,6 +148,8 @@ pub(super) fn claim(config: &Config, address: SocketAddr) -> anyhow::Result<Opti
     let mark = mark(config, address);
     let own = Openness::of(config);
     for peer in peers(config) {
+        // Other conflicts are only warnings. `Unconfigured` is the greatest value, so `max` tests whether either
+        // relay is unconfigured.
         if peer.address == address
             && own.max(peer.openness) == Openness::Unconfigured
             && let Some(conflict) = peer.conflict(own)

@@ -1,4 +1,8 @@
 //! Converts the configuration to the relay's rules: who may write, which events are kept, and which relays are mirrored.
+//!
+//! `Rules` are the settings that SIGHUP reloads. A `Policy` is a check of incoming events that is fixed at the start.
+//! A *plugin* is an external program that makes such a check, and a *mirror* is another relay that is kept in sync
+//! with this one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,6 +23,7 @@ use crate::{
 /// The part of the configuration that can be reloaded.
 pub(crate) fn rules(config: &Config) -> Rules {
     let mut rules = Rules::default();
+    // `apply_to` copies the keys that map directly to a field of `Rules`.
     config.policy.apply_to(&mut rules);
     config.moderation.apply_to(&mut rules);
     config.members.apply_to(&mut rules);
@@ -58,6 +63,8 @@ pub(crate) fn groups(config: &Config) -> Vec<Group> {
         authors: table.authors.iter().copied().collect(),
         follows_of: table.follows_of.iter().copied().collect(),
         steps: table.steps,
+        // `None` neither allows nor denies the authors. `rules` passes the groups with `Only` separately, in
+        // `write_only_groups`.
         writes: match table.write {
             Permission::Unset | Permission::Only => None,
             Permission::Allow => Some(true),
@@ -93,6 +100,7 @@ pub(super) fn plugin(config: &Config, command: Option<&str>) -> Option<Arc<Plugi
 
 /// A mirror for each `[[mirror]]`. Fails if a key file cannot be read.
 pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
+    // `Mirrored` says which events are copied. The closure `mirror` adds the privacy options and the authentication.
     let mirrored = |table: &sections::Mirror| Mirrored {
         url: table.url.clone(),
         direction: match table.direction {
@@ -123,6 +131,7 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
             Some(path) => mirror.authenticating(
                 key_file::read(path).map_err(|error| Usage(format!("mirror.key_file: {error}")))?,
             ),
+            // Without a key file, the mirror authenticates with the relay's own key.
             None => mirror,
         })
     };

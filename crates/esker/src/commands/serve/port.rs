@@ -3,6 +3,9 @@
 //!
 //! A process that listens also holds a *mark* ([`PortMark`]), whose name has the address and the store. A second process
 //! joins the port only if it finds that mark. Only Linux shares ports.
+//!
+//! A mark is a name in Linux's abstract socket namespace. Other processes can list it, and it vanishes with its
+//! process.
 
 use std::{
     fs, io,

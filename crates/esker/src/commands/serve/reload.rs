@@ -36,6 +36,7 @@ pub(super) fn on_hangup(
             };
 
             let mut configured = policies::rules(&new);
+            // The list of values in force, which the console shows.
             configured.configured = effective::values(&started, &new);
             if let Err(error) = relay.update(|rules| *rules = configured).await {
                 let error = esker_coord::engine::with_sources(&error);
@@ -43,7 +44,9 @@ pub(super) fn on_hangup(
                 continue;
             }
 
-            // The mark must name the store in use, because a new `store` needs a restart. The new policy is in force already.
+            // Replace the mark, which names the store and says how open the relay is. A new `store` needs a restart,
+            // so the mark takes it from `started`. The keys for readers and writers are already in force, so it takes
+            // those from `new`.
             let mut effective = started.clone();
             effective.policy.readers = new.policy.readers;
             effective.policy.writers = new.policy.writers;
@@ -62,12 +65,15 @@ pub(super) fn on_hangup(
     Ok(())
 }
 
+/// Logs each group that lets everybody on a follow list read a closed relay or upload files.
 fn warn_of_wide_groups(config: &Config) {
     for (warning, remedy) in config.wide_group_warnings() {
         tracing::warn!("{warning}; {remedy}");
     }
 }
 
+/// Logs each other process that serves the same store, if one of the two relays makes public what the other keeps
+/// private.
 fn warn_of_peers(config: &Config) {
     for warning in peers::warnings(config) {
         tracing::warn!("{warning}");

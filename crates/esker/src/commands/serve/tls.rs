@@ -1,4 +1,8 @@
 //! `[tls]`: the certificates of the process's relays, and the ports for TLS and plain HTTP (RELAY-130).
+//!
+//! A process has a main relay and one more for each `[[host]]`, and all share these ports. `serve` calls `Tls::open`
+//! first, then `add` for each relay, and `Tls::serve` last. A certificate comes from files, or from an authority
+//! through ACME.
 
 use std::{
     io,
@@ -18,7 +22,9 @@ use crate::{config::Config, exit::Usage, outbound, store, system::Hangups};
 /// The TLS of a process. It has no ports if none is configured.
 #[derive(Default)]
 pub(super) struct Tls {
+    /// The port for TLS.
     encrypted: Option<Port>,
+    /// The port for plain HTTP, which redirects browsers and answers the authority's challenges.
     plain: Option<Port>,
     /// The URL and certificate of each relay that serves TLS, the main relay first.
     identities: Vec<Arc<Identity>>,
@@ -60,6 +66,7 @@ impl Tls {
         let plain = match main.tls.http_listen.as_deref() {
             Some("none") => None,
             Some(chosen) => Some(listen(chosen).await?),
+            // By default, port 80 is opened only beside port 443, and the relay starts even if that fails.
             None if address.port() != 443 => None,
             None => listen(&SocketAddr::new(address.ip(), 80).to_string())
                 .await
@@ -84,7 +91,7 @@ impl Tls {
             let url = config.relay.url.as_deref().and_then(Url::parse);
             Identity::new(url.ok_or("`[tls]` needs `relay.url`")?, source)
         };
-        // An onion address, for example, has no certificate.
+        // A host with a `ws://` URL, such as an onion address, gets no certificate.
         let served = [main]
             .into_iter()
             .chain(others.iter().copied().filter(|other| Self::serves(other)));
@@ -106,7 +113,8 @@ impl Tls {
         config.public_url().is_some_and(|url| url.is_encrypted)
     }
 
-    /// Lets a relay keep its certificate up to date.
+    /// Adds the background services that keep a relay's certificate up to date, and a check of the certificate to its
+    /// health report. A relay without a certificate is left unchanged.
     pub(super) fn add(&self, builder: Builder, config: &Config) -> Builder {
         let url = config.relay.url.as_deref().and_then(Url::parse);
         let Some(identity) = self
@@ -127,6 +135,8 @@ impl Tls {
     /// Hands the ports to the server, and reloads the certificates on SIGHUP.
     ///
     /// Returns the ports' marks, which the caller must keep while the server runs.
+    ///
+    /// A mark tells other processes with the same store that they may share the port.
     pub(super) fn serve(self, server: &mut Server) -> anyhow::Result<impl Sized + use<>> {
         let Some(encrypted) = self.encrypted else {
             return Ok(None);
@@ -149,7 +159,8 @@ impl Tls {
     }
 }
 
-/// A port on all addresses. On Windows, a socket for IPv6 would not take IPv4.
+/// The wildcard address with this port. On Unix it is the IPv6 one, which accepts IPv4 too, if a test bind shows that
+/// the machine has IPv6. On Windows, a socket for IPv6 would not accept IPv4.
 fn everywhere(port: u16) -> SocketAddr {
     if cfg!(unix) && UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
         (Ipv6Addr::UNSPECIFIED, port).into()

@@ -1,4 +1,5 @@
-//! `esker stats` on a job database (RELAY-150).
+//! `esker stats` on a job database: a store that has queues, streams, locks and schedules, but no relay's events
+//! (RELAY-150).
 
 use esker_db_sqlite::Database;
 use esker_events_api::Stats;
@@ -10,7 +11,9 @@ use crate::{output, store::OpenStore, table};
 /// it has for a relay's store.
 pub(super) async fn print(store: &OpenStore, mut stats: Stats, in_json: bool) -> anyhow::Result<()> {
     let mut totals = Vec::new();
+    // `stats` describes an empty stand-in for the event store, so the size must come from the database.
     stats.disk_bytes = store.database().map_or(0, Database::disk_bytes);
+    // Tables of an older release are not opened, because that would upgrade them.
     if let Ok(coordination) = store.coordination() {
         let found = coordination.inspect().await?;
         stats.disk_bytes = found.size_bytes.unwrap_or(stats.disk_bytes);
@@ -32,6 +35,7 @@ pub(super) async fn print(store: &OpenStore, mut stats: Stats, in_json: bool) ->
     }
 
     if in_json {
+        // A job database has 0 events in the quarantine.
         let mut object = super::to_json(&stats, 0);
         for (name, total) in totals {
             object["coordination"][name] = json!(total);

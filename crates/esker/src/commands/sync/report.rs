@@ -1,4 +1,8 @@
 //! The progress of a synchronisation, and its figures at the end.
+//!
+//! The *figures* are the counts of events. "The relay" is the other side, and "here" is the local store. An event is
+//! *refused* by the other relay, or *declined* ("held back") by this side's own rules. `Status` groups both by the
+//! prefix of their reasons, with one example for each prefix.
 
 use std::{
     collections::BTreeMap,
@@ -67,6 +71,7 @@ impl Report {
     ) -> io::Result<()> {
         self.bar.finish_and_clear();
         let figures = &status.figures;
+        // `doubts` are the reasons why further, unknown events may be missing.
         for possible_gap in status.doubts.iter().filter(|_| has_ended) {
             eprintln!("warning: {possible_gap}");
         }
@@ -119,6 +124,7 @@ impl Report {
         }));
         rows.push(("still waiting to be sent".to_owned(), status.waiting));
         rows.push(("held back".to_owned(), status.declined_events()));
+        // Rows with a count of 0 are left out, except for these three.
         output::counts(rows, &["received", "stored", "sent"])?;
 
         for reason in status

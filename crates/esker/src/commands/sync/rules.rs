@@ -1,6 +1,10 @@
 //! The rules that decide which events a sync may store and send (RELAY-115, 194).
 //!
 //! A sync must not publish what either relay keeps private. A [`Screen`] accepts or refuses each event in one direction.
+//!
+//! A *room* is a NIP-29 group. A *stranger* is a client that is not known to be an allowed author. "This relay" is
+//! the one that serves the local store. `Privacy` recognises downloaded events that the other relay keeps from
+//! strangers, and words a warning about them.
 
 use std::sync::Arc;
 
@@ -72,6 +76,7 @@ impl SyncRules {
         let sends = args.direction != Direction::Down;
         let only_reads = args.dry_run || args.direction == Direction::Up;
         let has_key = args.auth || args.key_file.is_some();
+        // By default, every event is stored and sent. The cases below restrict that.
         let mut rules = Self {
             events: Arc::clone(store.events()),
             filters,
@@ -85,6 +90,8 @@ impl SyncRules {
             rules.up = always(Err(MEMBERS_ONLY.to_owned()));
         }
 
+        // With rooms, downloads must pass the rooms' rules, and uploads see only the public events. A dry run that
+        // only downloads needs neither.
         if (sends || !args.dry_run) && administration::has_rooms(config, &*rules.events).await? {
             store.close().await;
             let access = if only_reads {
@@ -103,6 +110,8 @@ impl SyncRules {
                 eprintln!("note: only what a stranger may read of the rooms is sent");
             }
         } else if has_key && !only_reads && !args.include_private && !limits_readers(config).await? {
+            // This store has no rooms and anybody may read it, but with a key the other relay may send events of its
+            // private rooms.
             rules.decline_private(config);
         }
 
@@ -112,8 +121,11 @@ impl SyncRules {
     /// Leaves out the other relay's private rooms, because a store without rooms hides none of their events.
     fn decline_private(&mut self, config: &Config) {
         let mut privacy = Privacy::new(config);
+        // The private events of rooms are left out, so no warning about them is needed.
         privacy.ignore_groups();
         self.down = warning(privacy);
+        // Every event of a room counts as exposed here, so it is declined unless the other relay also serves it
+        // anonymously.
         self.hold_rule = Some(Arc::new(|| HoldCriteria {
             is_exposed: Some(Arc::new(|_: &Event| true)),
             ..HoldCriteria::default()

@@ -1,4 +1,8 @@
 //! The behaviour of the other relay that its file does not spell out. It is kept, or listed as a difference (RELAY-226).
+//!
+//! This is the last step of `esker import-config`, which translates a configuration of strfry or nostr-rs-relay. In a
+//! `Translator`, `relay` has the tables of the other relay, `values` is Esker's configuration so far, and
+//! `differences` are the messages for the user about what the result does not keep.
 
 use esker_relay::internal::Url;
 
@@ -14,6 +18,7 @@ impl Translator<'_> {
     /// Sets the keys with which clients see what they saw before, and lists what still differs.
     pub(super) fn keep_behaviour(&mut self, entries: &[Entry]) {
         let relay = self.relay;
+        // `fixed` has Esker's keys for behaviour that the other relay cannot configure.
         for (key, value) in relay.fixed {
             self.values
                 .set_text(key, value, Origin::Foreign(relay.name), &mut self.differences);

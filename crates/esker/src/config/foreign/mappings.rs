@@ -1,4 +1,8 @@
 //! The settings of strfry and nostr-rs-relay, and what each means to Esker.
+//!
+//! These tables drive `esker import-config` (`foreign.rs`). A *setting* is a name in the other relay's file, and a
+//! *key* is one in Esker's. A *difference* or *remark* is a message that tells the user what the translation does not
+//! keep.
 
 /// What a foreign value becomes in Esker.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -7,19 +11,21 @@ pub(super) enum Mapping {
     Key(&'static str),
     /// Its valid entries are the list in this key.
     List(&'static str),
-    /// Like `List`, for a list of what is allowed. If it has no valid entry, the second key gets the given value.
+    /// Like `List`, for an allow list. An empty list would restrict nothing in Esker, so if there is no valid entry,
+    /// the pair names another key and the value with which it denies access.
     Allowed(&'static str, (&'static str, &'static str)),
-    /// It is the limit in this key, multiplied by so many thousandths.
+    /// It is the limit in this key, after a multiplication by the factor. The factor is in thousandths, so 1 converts
+    /// microseconds to milliseconds.
     Limit(&'static str, i64),
     /// Like `Limit`, but 0 means no limit.
     OptionalLimit(&'static str, i64),
     /// The header in which a proxy names its client.
     ProxyHeader,
-    /// It gives this key the first value if it is off, and the second if it is on.
+    /// It gives this key the first value if it is off, and the second if it is on. `None` leaves the key unchanged.
     Switch(&'static str, Option<&'static str>, Option<&'static str>),
     /// A restriction on writers that Esker lacks.
     WriteRestriction,
-    /// It only has a remark.
+    /// It sets no key. `ForeignRelay::remarks` may have a message about it.
     Remark,
     /// It is one of [`ForeignRelay::dependent`].
     Dependent,
@@ -39,7 +45,7 @@ const TO_MS: i64 = 1_000 * SAME;
 /// The settings of another relay.
 pub(super) struct ForeignRelay {
     pub(super) name: &'static str,
-    /// A name that ends with a dot stands for a whole section.
+    /// The mapping of each setting. A name that ends with a dot stands for a whole section. The first match applies.
     mappings: &'static [(&'static str, Mapping)],
     /// Its other settings and sections, which have no equivalent.
     others: &'static [&'static str],
@@ -75,6 +81,7 @@ impl ForeignRelay {
     }
 }
 
+/// Returns `true` if `name` is the setting `known`, or is in the section `known`.
 fn is_named(known: &str, name: &str) -> bool {
     known == name || known.ends_with('.') && name.starts_with(known)
 }

@@ -1,4 +1,9 @@
 //! Translates the streams of strfry's router to mirrors.
+//!
+//! This is part of `esker import-config`. The router copies events between relays. Each of its *streams* has a
+//! direction, a filter, plugins and several URLs, and arrives here as entries named `streams.NAME.FIELD`. Esker's
+//! equivalent is one `[[mirror]]` table for each URL. `Translator::differences` collects the messages about what is
+//! not kept, and `unneeded` the settings that Esker does not need.
 
 use serde_json::Value as Json;
 
@@ -22,6 +27,7 @@ impl Translator<'_> {
                 .and_then(|name| name.rsplit_once('.'))
             {
                 Some((stream, "urls")) => self.translate_stream(entries, stream, entry),
+                // `translate_stream` reads these fields together with the stream's URLs.
                 Some((_, field)) if FIELDS.iter().any(|(known, _)| *known == field) => {}
                 None if matches!(&*entry.name, "connectionTimeout" | "verbose") => {
                     self.unneeded.push(entry.name.clone());
@@ -51,6 +57,7 @@ impl Translator<'_> {
         }
 
         // Without its filter or its direction, a mirror would transfer more than the stream did.
+        // `set_text` adds a difference for each value that it refuses.
         if self.differences.0.len() > earlier_differences {
             return self.list_difference(
                 urls,
@@ -70,6 +77,7 @@ impl Translator<'_> {
                 self.origin(urls),
                 &mut self.differences,
             );
+            // The key stays unset if `set_text` has refused the URL.
             if mirror.is_chosen("url") {
                 self.values.tables.push((table.name, mirror));
             }

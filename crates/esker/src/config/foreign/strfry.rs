@@ -10,7 +10,8 @@ const DEPTH_MAX: usize = 32;
 /// A line, and the reason why the text cannot be read there.
 type Error = (usize, &'static str);
 
-/// The values of a configuration. Blocks become parts of their names, except for a `filter`.
+/// Parses a configuration into a flat list of values, so that `relay { port = 1 }` becomes the entry `relay.port`. A
+/// block named `filter` is a Nostr filter, and stays one JSON object.
 pub(super) fn parse(text: &str) -> Result<Vec<Entry>, Error> {
     let mut parser = Parser {
         rest: text,
@@ -28,9 +29,13 @@ pub(super) fn parse(text: &str) -> Result<Vec<Entry>, Error> {
     }
 }
 
+/// A recursive descent parser.
 struct Parser<'t> {
+    /// The text that is not yet consumed.
     rest: &'t str,
+    /// The number of the line in which `rest` begins.
     line: usize,
+    /// The number of open blocks and lists.
     depth: usize,
 }
 
@@ -54,6 +59,7 @@ impl<'t> Parser<'t> {
                 }));
             } else if is_assigned || self.rest.starts_with(['{', '[']) {
                 let value = self.value()?;
+                // The last assignment to a name counts.
                 entries.retain(|earlier| earlier.name != name);
                 entries.push(Entry { name, value, line });
             } else {
@@ -146,6 +152,7 @@ impl<'t> Parser<'t> {
             .into_iter()
             .find(|quotes| self.rest.starts_with(quotes))
         {
+            // Three quotes stand on each side. A line break right after the opening quotes is not part of the text.
             let length = self.rest[3..].find(quotes).ok_or(unclosed)?;
             let text = &self.advance(length + 6)[3..length + 3];
             return Ok(Some(
@@ -202,6 +209,7 @@ impl<'t> Parser<'t> {
             let comment = if rest.starts_with('#') || rest.starts_with("//") {
                 rest.find('\n').unwrap_or(rest.len())
             } else if let Some(inside) = rest.strip_prefix("/*") {
+                // The two delimiters add 4 bytes.
                 inside.find("*/").ok_or((self.line, "a comment has no `*/`"))? + 4
             } else {
                 return Ok(());

@@ -71,14 +71,17 @@ pub(crate) enum Default {
     Bool(bool),
 }
 
+/// A key whose value is a text that passes `check`.
 pub(super) const fn text(name: &'static str, default: &'static str, check: Check, doc: &'static str) -> Key {
     Key::new(name, Kind::Text(Form::Plain, check), Default::Text(default), doc)
 }
 
+/// A key whose value is a list, which is kept as one text with separators.
 pub(super) const fn list(name: &'static str, default: &'static str, check: Check, doc: &'static str) -> Key {
     Key::new(name, Kind::Text(Form::List, check), Default::Text(default), doc)
 }
 
+/// A key whose value is a TOML table, which is kept as JSON text.
 pub(super) const fn table(name: &'static str, default: &'static str, check: Check, doc: &'static str) -> Key {
     Key::new(name, Kind::Text(Form::Table, check), Default::Text(default), doc)
 }

@@ -4,6 +4,7 @@ use super::{Key, U32, integer};
 
 const DAY_MS: i64 = 86_400_000;
 
+/// The keys, each with its name, its inclusive range of accepted values, and its help for the reference.
 #[expect(clippy::too_many_lines, reason = "a table")]
 pub(super) fn keys() -> Vec<Key> {
     let defaults = serde_json::json!(esker_relay::Limits::default());

@@ -1,4 +1,13 @@
 //! The keys of `[policy]` and `[moderation]`: who may write and read what.
+//!
+//! `section!` (in `config/sections.rs`) declares each key together with a struct field. The doc comment is the key's
+//! help. The constructor after `=` takes the default, and then the accepted values or a check. `.reloaded()` marks a
+//! key that SIGHUP applies without a restart. `rules` stands for the relay's `Rules`: a key can take its default from
+//! there, and `=>` names the field to which `apply_to` copies the key's value.
+//!
+//! An *allowed author* is a key that a list, a group or an operator allows. The *quarantine* hides removed events for
+//! a while, so that they can be restored. A *sudden removal* is one that ageing does not explain, so that a setting
+//! or the clock may be wrong.
 
 use esker_nostr::PublicKey;
 use esker_relay::Rules;

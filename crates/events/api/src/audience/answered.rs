@@ -1,6 +1,10 @@
 //! Looks up the stored events that an event answers, or that were deleted in a room (STORE-A01, A03).
 //!
 //! An *answer* is a reply, a reaction, a zap or a report. The events that it names are its *parents*.
+//!
+//! A *room* is a NIP-29 group, and an event's *audience* is the room that the store has assigned to it. An answer
+//! inherits the room of a parent, even of a removed one. A reply is *held* (hidden) while a parent is missing and may
+//! be private. `Targets` is a set of ids and addresses, and an *offset* is a position in the store's change log.
 
 use esker_nostr::{Event, EventFields, EventId, Filter, kind};
 
@@ -82,8 +86,10 @@ impl PendingMoves {
     pub async fn among(store: &dyn Audiences, events: &[&Event]) -> Result<Self, Error> {
         let mut lacking = Self::default();
         for (event, room) in events.iter().filter_map(|event| Some((event, own(event)?))) {
+            // `own` is the room that the event's tags name, and `Event::room` is the audience that it already has.
             lacking.ids.extend(event.room().is_none().then(|| event.id()));
 
+            // If the event is a deletion, its targets that are no longer stored pass its room on to their answers.
             let mut gone = deleted_by(event);
             take_stored(store, &mut gone).await?;
             let tags = tags_of(&gone).into_iter();
@@ -141,6 +147,8 @@ fn deleted_by(event: &Event) -> Targets {
 /// Anybody can ask to delete any id. A deletion request therefore counts only if its author has written the
 /// answer, or is named in the answer's tags. A moderator's deletion always counts.
 async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) -> Result<bool, Error> {
+    // One filter for the missing ids and one for the missing addresses, each only if it has values. The limit bounds
+    // the work, because anybody can send such requests.
     let tags = tags_of(missing);
     let filters = ['e', 'a'].into_iter().filter_map(|name| {
         let mut values = tags
@@ -152,6 +160,7 @@ async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) ->
         Some(Filter::default().kinds(DELETIONS).tag(name, values).limit(20))
     });
 
+    // Look only among the events of rooms, and not among the public ones.
     let (deletions, _) = read(store, filters.collect(), &Reach::new(false, Among::Everything)).await?;
 
     Ok(deletions.iter().any(|deletion| {

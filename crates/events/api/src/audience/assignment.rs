@@ -16,6 +16,11 @@
 //!    them to `plan_moves` too. This repeats, one level of replies at a time, until no tag is left.
 //! 5. [`finish`](Assignment::finish) returns the stored events to move, and the batch with its audiences.
 //!
+//! A room is a NIP-29 group. A *held* reply is hidden under the reserved audience `HELD`. A caller marks a reply with
+//! that same audience, so `is_held` means "marked" for an event of the batch, and "held" for a stored one. An answer
+//! is *early* if it arrived before its target, so that the room's rules have not checked it. An *offset* is a
+//! position in the store's change log.
+//!
 //! # Invariants
 //!
 //! - An event that has a room never changes it. Only public events and held replies move.
@@ -60,6 +65,7 @@ pub struct Assignment {
     held_targets: Vec<(char, String)>,
     /// The held replies that become public, unless they get a room.
     released: HashSet<EventId>,
+    /// True once `decide_holds` has run. It runs once, when no room is left to pass on.
     has_decided_holds: bool,
 }
 
@@ -92,6 +98,7 @@ impl Assignment {
             ..Self::default()
         };
 
+        // Index the events that can still get a room by the targets that they answer.
         for (index, event) in batch.iter().enumerate().filter(|(_, event)| is_unassigned(event)) {
             for (_, value) in parent_references(event) {
                 assignment
@@ -102,6 +109,7 @@ impl Assignment {
             }
         }
 
+        // Assign the rooms that events bring or name, and pass them on to their answers.
         for (index, event) in batch.iter().enumerate() {
             if let Some(room) = event.room().or_else(|| own(event)).filter(|_| !is_held(event)) {
                 let references = assignment.assign_one(index, room, false);
@@ -109,6 +117,7 @@ impl Assignment {
             }
         }
 
+        // These parents are not in the batch, but their rooms are known.
         for (tag, room) in &lacking.parents {
             assignment.propagate(vec![tag.clone()], room);
         }
@@ -156,6 +165,7 @@ impl Assignment {
 
         // The stored events come last, so a stored event's room overrides that of an earlier removal.
         for (value, room) in of_removed.chain(of_stored).collect::<BTreeMap<_, _>>() {
+            // The target arrived before this batch, so its direct answers are not early.
             let references = self.assign_answers(&value, &room, false);
             self.propagate(references, &room);
             self.rooms.entry(value).or_insert(room);
@@ -192,6 +202,7 @@ impl Assignment {
         } else {
             Half::Public
         };
+        // The start of the half's whole range of times.
         half.times(i64::MIN, i64::MAX).0
     }
 
@@ -207,6 +218,7 @@ impl Assignment {
                 }
             }
 
+            // A target in the same batch counts as present.
             for event in &self.batch {
                 present.add(event);
             }
@@ -214,12 +226,14 @@ impl Assignment {
                 *event = Arc::new(if present.has_all_of(event) {
                     event.to_public()
                 } else {
+                    // The reply stays held: it has no former offset, and is early. Its own answers are held with it.
                     references.extend(super::references(event));
                     event.with_audience(HELD, None, true)
                 });
             }
         }
 
+        // The batch's answers to stored, held replies are held too.
         for (_, value) in take(&mut self.held_targets) {
             references.extend(self.assign_answers(&value, HELD, true));
         }
@@ -241,6 +255,8 @@ impl Assignment {
             let room = own(&from).or_else(inherited).map(str::to_owned);
 
             let to = match room {
+                // The event gets a room or becomes held. A reply that is held already and would stay so does not
+                // move.
                 Some(room) if !was_held || room != HELD => {
                     // An early answer was stored before its target, so the room's rules could not refuse it.
                     // Without a batch, the target was already stored, so the answer is not early.
@@ -330,6 +346,8 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
     // New events get their audiences from here on, so the scan can stop at the present end of the log.
     audiences.assign(PendingMoves::default()).await?;
     let end = log.end().await?;
+    // `done` is the offset that the scan has reached. If it is beyond the log's end, it is not valid for this log,
+    // and the scan starts again.
     done = if done > end.offset() { 0 } else { done };
 
     let limits = PageLimits {
@@ -343,6 +361,7 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
         .with_limits(limits);
 
     let mut logged_tenth = None;
+    // Progress is saved only after a move, so an earlier call that saved any has moved events.
     let mut has_moved = done > 0;
     while done < end.offset() {
         let Tailed::Changes(changes) = tail.read().await? else {
@@ -362,6 +381,7 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
                 .await?;
         }
 
+        // Log the progress once for each tenth of the log.
         let tenth = done.saturating_mul(10) / end.offset();
         if tenth < 10 && logged_tenth.replace(tenth) != Some(tenth) {
             tracing::info!(percent = tenth * 10, "indexing the events of rooms");

@@ -2,6 +2,10 @@
 //!
 //! An event of a room is indexed under a time far in the past. A scan selects a half by its range of times
 //! alone, so a reader of public events never steps over the rows of rooms. This is part of the stored format.
+//!
+//! A *room* is a NIP-29 group, and an event's *audience* is the room to which it belongs. An event with an audience
+//! has a `created_at` from 0 to 2^53 - 1. Subtracting 2^54 maps that range to `ROOMS`, far below the time of any
+//! event that a client can send.
 
 use std::ops::RangeInclusive;
 
@@ -40,7 +44,9 @@ impl Half {
         match self {
             Self::Whole => (since, until),
             Self::Public => (since.max(ROOMS.end() + 1), until),
-            // An older store may have events that are earlier still.
+            // Each bound is clamped to the times that can be shifted, and then shifted. A negative `until` becomes
+            // -1, which makes the range empty. A bound below `-SHIFT` stays as it is: an older store may have events
+            // with such a `created_at`, and they are indexed unshifted.
             Self::Rooms => (
                 if since < -SHIFT {
                     since

@@ -3,6 +3,11 @@
 //! A caller [marks](mark) a reply before it inserts it. The commit then gives the reply its parent's room,
 //! makes it public, or keeps the reserved audience [`HELD`]. The commit of a public event does not look for
 //! answers, so that it costs no lookup. [`settle`] releases the replies to such a parent later.
+//!
+//! A *room* is a NIP-29 group, and an event's *audience* is the room that the store has assigned to it. An *answer*
+//! is a reply, a reaction, a zap or a report, and the events that it names are its *parents*. Only its author can
+//! read a held reply. `Event::room` returns the assigned audience, and `own` the room that an event's tags name. A
+//! *move* stores an event again with another audience.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -53,6 +58,7 @@ pub fn mark(event: Arc<Event>) -> Arc<Event> {
     if event.room().is_some() || !is_reply(&event) {
         return event;
     }
+    // The reply has no former offset, and is not yet known to have arrived before its parent.
     Arc::new(event.with_audience(HELD, None, false))
 }
 
@@ -121,6 +127,7 @@ impl<'s> HeldReplies<'s> {
             return Ok(None);
         };
 
+        // Look only at the index rows of the audience `HELD`, and at no public event.
         let named = Among::Named([Name::Room(HELD).into()].into_iter().collect());
         let reach: Reaches = [Reach::new(false, named)].into();
         let page = self.pager.read(|query| store.page_within(query, reach)).await?;
@@ -148,6 +155,7 @@ pub async fn release(store: &dyn EventStore, ids: Vec<EventId>) -> Result<(), Er
     let Some(audiences) = store.audiences().filter(|_| !ids.is_empty()) else {
         return Ok(());
     };
+    // `ids` selects the events to move, and `released` makes them public.
     let lacking = PendingMoves {
         released: ids.clone(),
         ids,
@@ -189,7 +197,7 @@ pub async fn settle_once(store: &dyn EventStore) -> Result<u64, Error> {
     Ok(found)
 }
 
-/// The parents of some replies that are stored, or were removed outside any private room.
+/// The parents of some replies that are stored, or were public when they were removed.
 #[derive(Default)]
 struct KnownParents {
     stored: Vec<Event>,
@@ -224,6 +232,8 @@ fn due_moves(replies: &[Event], parents: KnownParents) -> PendingMoves {
     let mut public = Parents::default();
     public.add_removed(parents.removed_in_public);
 
+    // Sort the parents that are not held themselves: the public ones, and the ids and addresses of those in rooms.
+    // `remembered` is the room that a parent passes on, and `references` are the tags that can name it.
     let mut in_rooms = HashSet::new();
     for parent in parents.stored.iter().filter(|parent| parent.room() != Some(HELD)) {
         let Some(room) = remembered(parent) else {

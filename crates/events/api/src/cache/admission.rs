@@ -13,7 +13,8 @@ use std::{
 const HITS_PER_MISS: u8 = 3;
 
 pub(super) struct AdmissionPolicy {
-    /// Rises with the hits and falls with the misses. Readers may lose each other's updates.
+    /// Rises by 1 with each hit, and falls by `HITS_PER_MISS` with each miss. The policy is selective while it is in
+    /// the upper half of its range. Readers may lose each other's updates.
     credit: AtomicU8,
     /// A hash table with an 8-bit fingerprint of each recently offered key. Collisions overwrite each other.
     offered: Box<[u8]>,
@@ -28,6 +29,7 @@ impl AdmissionPolicy {
         }
     }
 
+    /// Counts a hit.
     pub(super) fn hit(&self) {
         if let Some(credit) = self.credit.load(Relaxed).checked_add(1) {
             self.credit.store(credit, Relaxed);
@@ -45,6 +47,8 @@ impl AdmissionPolicy {
     /// Notes an offer, and returns whether the key has had one recently.
     pub(super) fn was_offered(&mut self, key: i64) -> bool {
         // The last bits of a key choose its shard, so the slot comes from the high bits of a multiplicative hash.
+        // The factor is 2^64 divided by the golden ratio. The top byte is the fingerprint, and the next four bytes
+        // choose the slot.
         let [bits, slot @ .., _, _, _] = key
             .cast_unsigned()
             .wrapping_mul(0x9E37_79B9_7F4A_7C15)

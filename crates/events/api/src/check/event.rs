@@ -1,4 +1,9 @@
 //! The check of one stored event.
+//!
+//! An engine (a store's implementation) creates an `Examined` for each row of its table of events. It then fills in
+//! `rows`, and passes the result of `forbidden` to `forbid`. `check::compare` reports the problems, and compares the
+//! rows with the index tables. An event's *owner* is the key that may delete it, and `Facts` looks up the stored
+//! requests and versions.
 
 use bytes::Bytes;
 use esker_nostr::{Event, EventError, EventFields, EventId, kind};
@@ -13,7 +18,7 @@ pub struct Examined {
     pub seq: i64,
     /// The event, unless its JSON is damaged.
     pub event: Option<Event>,
-    /// The other columns of the event's own row, as they are stored.
+    /// The columns beside the JSON in the event's own row of the table of events, as they are stored.
     pub own: IndexRow,
     /// The index rows that the event should have, and the right value of `own`. `None` if its JSON is damaged.
     pub rows: Option<Vec<IndexRow>>,
@@ -73,19 +78,19 @@ impl Examined {
 fn invalidity(event: &Event, signatures: bool) -> Option<EventError> {
     match Event::parse(event.json()) {
         Err(error @ EventError::Id(_)) => Some(error),
-        // Older versions accepted events that are refused today.
+        // Other parse errors are ignored, because a store may have events that an older release accepted.
         _ if signatures => event.verify().err(),
         _ => None,
     }
 }
 
-/// The event that should not be stored beside the others, if there is one: this event, or another version of it. The rules are those
-/// of [`decide`](crate::decide).
+/// Returns an event that the rules of [`decide`](crate::decide) exclude, with the reason. That is `event` itself if
+/// it was deleted, has vanished or is superseded, or else an older version that is still stored at its address.
 pub fn forbidden<F: Facts>(event: &Event, facts: &mut F) -> Result<Option<(EventId, Reason)>, F::Error> {
     let id = event.id();
     let owner = event.owner();
 
-    // A request to vanish would remove itself.
+    // A request to vanish is exempt, because it would otherwise count as removed by itself.
     if event.kind() != kind::VANISH
         && let Some(at) = facts.vanished_at(owner)?
         && vanish::removes((owner, at), owner, event.created_at())
@@ -94,7 +99,8 @@ pub fn forbidden<F: Facts>(event: &Event, facts: &mut F) -> Result<Option<(Event
     }
 
     let address = Address::of(event);
-    // Requests may have been revocable, or not, when these events were stored.
+    // Whether deletion requests can themselves be deleted is a setting that may have changed. `false` assumes that
+    // they cannot, so that no stored request is reported as deleted.
     if deletion::may_reach(owner, owner, event.kind(), false)
         && let Some(at) = facts.deleted_at(owner, id, address.as_ref())?
         && deletion::blocks(at, event)

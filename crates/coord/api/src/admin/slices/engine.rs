@@ -1,4 +1,8 @@
 //! What an engine provides for operations in slices.
+//!
+//! A bulk operation on many jobs or events commits in *slices*: short transactions, between which other writers can
+//! run. The caller selects the items, reads their sizes to decide how many fit into a slice, and then has the *engine*
+//! (the storage backend) change one slice at a time. A *dead* job has failed for good or expired.
 
 use std::ops::RangeInclusive;
 
@@ -20,7 +24,8 @@ pub enum BulkAction {
 pub struct ItemSize {
     /// The job's id, or the event's offset.
     pub key: i64,
-    /// The job's steps and children, or 1 for an event. An engine may add rows for other costs.
+    /// The number of rows to change: a job's saved steps and child jobs, or 1 for an event. An engine may add rows for
+    /// other costs.
     pub rows: u64,
     /// The bytes of its payload, its error, and the results of its steps and children.
     pub bytes: u64,
@@ -44,7 +49,7 @@ pub struct JobSlice {
 pub struct SliceCounts {
     /// The jobs that were redriven, purged, or marked as dead.
     pub changed: u64,
-    /// The jobs that a redrive has left dead.
+    /// The jobs that a redrive has left dead, because other jobs hold their unique keys.
     pub blocked: u64,
 }
 

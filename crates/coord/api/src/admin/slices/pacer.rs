@@ -2,6 +2,9 @@
 //!
 //! SQLite has no queue of writers. Its busy handler sleeps up to 100 ms between two attempts, so a waiting
 //! application can miss any number of shorter gaps.
+//!
+//! A bulk operation commits in *slices*, which are short transactions. It runs them back to back for one *burst*, and
+//! then pauses.
 
 use std::time::Duration;
 
@@ -12,13 +15,15 @@ use crate::sleep;
 /// The time for which slices follow each other without a pause.
 const BURST: Duration = Duration::from_millis(100);
 
-/// The shortest pause.
+/// The shortest pause. It is longer than the busy handler's longest sleep, so every waiting writer makes an attempt in
+/// it.
 const GAP: Duration = Duration::from_millis(120);
 
 /// Bursts begin at multiples of this on the system's clock. Concurrent operations therefore pause together,
 /// instead of filling each other's gaps.
 const PERIOD_MS: u32 = 250;
 
+/// Tracks the current burst of one bulk operation.
 #[derive(Default)]
 pub(super) struct Pacer {
     burst_began: Option<Instant>,
@@ -36,6 +41,8 @@ impl Pacer {
     }
 }
 
+/// Returns the pause after a burst that has lasted for `worked`, or `None` if the burst may continue. The pause lasts
+/// for `GAP`, and then until the next multiple of `PERIOD_MS`.
 fn pause_after(worked: Duration, unix_time: Duration) -> Option<Duration> {
     let earliest_ms = (unix_time + GAP).subsec_millis();
     let until_period_ms = earliest_ms.next_multiple_of(PERIOD_MS) - earliest_ms;

@@ -1,4 +1,9 @@
 //! The consumers of a [`Worker`]: their handlers run as tokio tasks (CS-13).
+//!
+//! A *consumer* is a named reader of a stream of events. It *saves* a batch by storing the offset of the batch's last
+//! event, and later resumes after that offset. Each consumer has a lock in the store, so that only one worker runs it
+//! at a time. The module `worker::consumer` takes the lock, reads the batches and retries them. This module registers
+//! the handlers, and runs one batch with a timeout.
 
 use std::{fmt, ops::Deref, pin::pin, sync::Arc};
 

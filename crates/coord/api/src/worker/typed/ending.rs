@@ -17,6 +17,7 @@ pub(super) async fn log_ending<T>(worker: impl Future<Output = Result<T>>) -> Re
     })
 }
 
+/// Logs a warning if the worker's future is dropped before `has_ended` is set.
 struct WarnOnDrop {
     has_ended: bool,
 }

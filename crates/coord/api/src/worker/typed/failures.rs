@@ -17,15 +17,17 @@ const HOOK_TIMEOUT: Duration = Duration::from_secs(5);
 type JobHook = Arc<dyn Fn(JobFailure, Arc<Attempt>) -> BoxFuture<'static, ()> + Send + Sync>;
 type ConsumerHook = Arc<dyn Fn(ConsumerFailure) -> BoxFuture<'static, ()> + Send + Sync>;
 
+/// The callbacks that the app has registered with `Worker::on_error` and `Worker::on_consumer_error`.
 #[derive(Clone, Default)]
 pub(super) struct ErrorHooks {
     pub(super) of_jobs: Vec<JobHook>,
     pub(super) of_consumers: Vec<ConsumerHook>,
 }
 
+/// Logs each failure, and spawns a task for each of its hooks.
 pub(super) struct FailureReporter {
     hooks: ErrorHooks,
-    /// Each running hook holds a receiver.
+    /// Counts the running hooks. Nothing is sent: each hook holds a receiver, so the channel is closed when none runs.
     running_hooks: watch::Sender<()>,
 }
 
@@ -37,6 +39,7 @@ impl FailureReporter {
         })
     }
 
+    /// Returns the callbacks through which the code that runs jobs reports failures to this reporter.
     pub(super) fn observers(self: &Arc<Self>) -> Observers {
         Observers {
             failures: Some(Arc::<Self>::clone(self)),
@@ -44,6 +47,7 @@ impl FailureReporter {
         }
     }
 
+    /// Waits until no hook is running, for at most `HOOK_TIMEOUT`.
     pub(super) async fn wait_for_hooks(&self) {
         if let Either::Right(_) = select(pin!(self.running_hooks.closed()), pin!(sleep(HOOK_TIMEOUT))).await {
             tracing::warn!(
@@ -72,7 +76,8 @@ impl FailureReporter {
     }
 
     fn spawn_hook(&self, hook: impl Future<Output = ()> + Send + 'static) {
-        // A worker can be dropped outside of its runtime, with deaths that it has not reported yet.
+        // A worker that is dropped still reports the dead jobs that it has found. That can happen outside of a runtime,
+        // where no hook can run.
         let Ok(runtime) = Handle::try_current() else {
             return;
         };

@@ -1,4 +1,9 @@
 //! Workflows in Rust: the typed interface to the steps of [`crate::workflows::typed_run`].
+//!
+//! A *workflow* is a job whose handler saves the result of each *step* in the store. When the job runs again, the
+//! handler starts from the top and gets the saved results: this is a *replay*. A job that has failed permanently is
+//! *dead*, until an operator *redrives* it, which makes it pending again. A *signal* is a named value that another
+//! program sends to the job.
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
@@ -26,6 +31,7 @@ use crate::{
 /// A helper that takes the [`JobContext`] runs the same kind of [step](crate::Attempt::step).
 pub struct WorkflowContext<S = ()> {
     job: JobContext<S>,
+    /// The state of this execution of the handler, which retries the steps and saves their errors.
     run: Arc<TypedRun>,
 }
 
@@ -35,6 +41,7 @@ impl<S> WorkflowContext<S> {
         Self { job, run }
     }
 
+    /// Returns a second context for the same run. The handler gets one context, and the worker runs it with the other.
     pub(super) fn share(&self) -> Self {
         Self {
             job: self.job.clone(),

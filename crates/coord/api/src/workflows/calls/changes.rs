@@ -1,7 +1,19 @@
 //! What a run does if its code differs from the code that has saved the job's steps (CP-17, CP-18).
 //!
-//! Each new step first asks whether the replay has *missed* a saved step, which unchanged code would have reached by
-//! now. If so, the run replays once more, hands the job over to newer code, fails or warns, in this order of preference.
+//! Each run of a workflow starts its handler from the top, and *replays* the steps that earlier runs have saved. A
+//! *call* is the handler's request for one step, and a *branch* is one of its concurrent futures, as in `select!`. A
+//! call continues only when the *sequencer* gives it a *permit*. `Sequencer::catch_up` gives access to the progress of
+//! the replay. A *note* is a step that Esker saves for itself, and an *order* is a step's position in the job's
+//! history.
+//!
+//! Before a new step begins, the run checks whether it has *missed* a saved step, which unchanged code would have asked
+//! for by now. If so, the first of these cases applies:
+//!
+//! 1. The handler may have dropped the step's branch in a race. The job replays once more, and waits for that branch.
+//! 2. The job has used a *patch*, a named code change, that this code lacks. The job is *handed over*: it goes back to
+//!    its queue, for a worker with newer code.
+//! 3. The workflow is strict, and the job fails.
+//! 4. The run saves a warning, and continues.
 
 use std::{future::pending, mem::replace, sync::atomic::Ordering::Relaxed};
 
@@ -35,6 +47,9 @@ impl Attempt {
     /// Returns once a step, wait or spawn that is not saved may begin. Otherwise it ends the run.
     pub(super) async fn admit_new_step(&self, call: &Call<'_>, name: &Name) -> Result<(), JobError> {
         self.refuse_nesting(call, name)?;
+
+        // Another branch may still reach the missed step. The permit gives it time, so the check is repeated
+        // afterwards.
         if self.missed_step().is_some() {
             call.wait_for_permit(Rank::NewStep).await;
         }
@@ -56,6 +71,7 @@ impl Attempt {
 
     /// Ends the run with an error that the handler never sees. This does not return.
     pub(super) async fn end_run(&self, call: &Call<'_>, error: JobError) -> Result<(), JobError> {
+        // Wait until no step's work is running. The order 0 puts this call before all numbered answers.
         call.wait_to_fail(Rank::Recorded(0)).await;
         self.abort(error);
         // The call stays busy, so no other gets a permit.
@@ -74,7 +90,8 @@ impl Attempt {
         Ok(())
     }
 
-    /// A replay skips the work of a saved step, so it would never reach a call inside that work.
+    /// Fails if a workflow makes this call inside the work of another step. A replay skips the work of a saved step, so
+    /// it would never reach the call.
     pub(super) fn refuse_nesting(&self, call: &Call<'_>, name: &Name) -> Result<(), JobError> {
         if self.on_change().is_some() && call.is_nested() {
             return Err(JobError::fail(format!(
@@ -85,6 +102,7 @@ impl Attempt {
         Ok(())
     }
 
+    /// Returns the reaction to changed code, or `None` if the handler is not a workflow.
     fn on_change(&self) -> Option<OnChange> {
         self.sequencer.catch_up(|state| state.on_change)
     }
@@ -93,14 +111,17 @@ impl Attempt {
         self.sequencer.catch_up(|state| state.missed_step())
     }
 
+    /// Takes the next saved result whose call a workflow has dropped, as the loser of a race.
     fn take_loser(&self) -> Option<Step> {
         self.on_change()?;
         self.replay().take_loser()
     }
 
-    /// Ends the run if it may have dropped the branch of the missed step itself. The next run waits for that branch.
+    /// Returns an error that restarts the run, if the handler may have dropped the branch of the missed step. The
+    /// `Awaited` note makes the next run wait for that branch, and prevents a second restart at the same point.
     ///
-    /// A loser has no note if its run has ended right after the race, or if its worker had an earlier release.
+    /// Usually a `Lost` note excuses a dropped step. That note is missing if the earlier run ended right after the
+    /// race, or ran on an older release of Esker.
     async fn replay_if_dropped(&self, missed: &MissedStep) -> Result<(), JobError> {
         let note = AttemptNote::Awaited(self.replay().last_order());
         if missed.may_be_dropped && self.save_new_note(note, &missed.name, 0).await? {
@@ -149,7 +170,8 @@ impl Attempt {
         Ok(self.save_replay_note(&note, text, 0).await?.created_at)
     }
 
-    /// Returns `false` if the job has the note already, or if the step's name leaves no space for it.
+    /// Saves a note about a step, and returns `true`. Returns `false` if the job has the note already, or if the note's
+    /// name would be too long.
     pub(super) async fn save_new_note(
         &self,
         note: AttemptNote,
@@ -165,7 +187,7 @@ impl Attempt {
         Ok(true)
     }
 
-    /// Returns the note as it is stored.
+    /// Saves and caches a note, and returns it. If the store has the note already, its earlier value is kept.
     pub(super) async fn save_replay_note(
         &self,
         name: &Name,

@@ -1,4 +1,12 @@
 //! Lets a handler spawn child jobs and wait for them (CP-05, CP-12).
+//!
+//! A *step* is a named record that is stored with a job, so that a later run of the handler does not repeat its work. A
+//! spawn is a step that has children. Its value is the result of the join, which is saved when they have all ended.
+//!
+//! The methods follow the pattern of `calls.rs`: `find` looks the step up, and the call waits for a *permit*, which
+//! makes concurrent calls continue in the same order in every run. `Rank::Recorded` asks for the position that an
+//! earlier run has stored, and `Rank::Start` asks to begin new work. To *redrive* a dead job is to make it pending
+//! again.
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -32,11 +40,13 @@ impl Attempt {
         let body = async {
             match self.find(&call, &name).await? {
                 Some(step) if step.children.is_none() => return Err(other_use(&name)),
+                // An earlier run has spawned the children.
                 Some(step) => {
                     call.wait_for_permit(Rank::Recorded(step.begin_order.unwrap_or(0)))
                         .await;
                 }
                 None => {
+                    // This ends the run if the new step shows that the code no longer fits the job's saved steps.
                     self.admit_new_step(&call, &name).await?;
                     call.wait_for_permit(Rank::Start).await;
 
@@ -48,6 +58,7 @@ impl Attempt {
                     }
                     transaction.commit().await?;
 
+                    // Cache the step as it is stored: no child has ended, and all are live.
                     let mut replay = self.replay();
                     let step = Step {
                         name: name.to_string(),
@@ -86,6 +97,8 @@ impl Attempt {
 
         let body = async {
             let is_new = self.spawn_checked(effects, &name, queue, jobs).await?;
+
+            // The transaction locks the job from here on, so the run's other writes must not wait for it forever.
             self.has_saved_in.fetch_or(is_new, Relaxed);
             if !is_new
                 && self
@@ -114,6 +127,7 @@ impl Attempt {
             return Ok(false);
         };
 
+        // `parent_key` is this job's serial key. Jobs of one queue with the same serial key run in order.
         if parent_key.is_some()
             && queue.name == self.queue
             && jobs.iter().any(|job| job.keys.serial_key == parent_key)
@@ -165,6 +179,7 @@ impl Attempt {
                 step.answer_order = None;
             }
 
+            // Sleep until the children have ended. `i64::MAX` seconds means no timeout.
             Ok(self.answer(&call, step, i64::MAX, None).await?.decode()?)
         };
         finish(&call, body).await
@@ -188,6 +203,7 @@ impl Attempt {
     }
 }
 
+/// Applies the queue's options to the jobs, and rejects the keys that could deduplicate a child.
 fn check_children(
     queue: &Queue,
     jobs: impl IntoIterator<Item = impl Into<NewJob>>,

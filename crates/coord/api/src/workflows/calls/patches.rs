@@ -1,4 +1,15 @@
-//! The life of a patch: it is added, retired and removed, and each of those deploys may be rolled back (CP-19 to CP-22).
+//! Patches, which let a workflow's code change while jobs that began with the old code are unfinished (CP-19 to CP-22).
+//!
+//! Each run of a workflow starts from the top, and *replays* the steps that earlier runs have saved. A *patch* is a
+//! named change of the code. It *applies* to a job unless the job had already passed that place. The decision is saved
+//! as a *note*, a step that Esker writes for itself. A patch takes three deploys, and each may be rolled back:
+//!
+//! 1. The code calls `patched`, and has both the old and the new branch.
+//! 2. The old branch is removed, and the code calls `retire_patch`.
+//! 3. That call is removed too.
+//!
+//! A worker whose code lacks a patch that a job has used *hands the job over*: it returns the job to its queue for a
+//! worker with newer code.
 
 use super::{finish, lasting, other_use, step_name};
 use crate::{
@@ -75,7 +86,8 @@ impl Attempt {
                 _ => {}
             }
 
-            // This comes first, so that a crash never leaves a patch that the next deploy could not follow.
+            // The `Retired` note lets code without this call continue the job. It is saved before the patch, so that a
+            // crash never leaves the patch without it.
             self.save_new_note(AttemptNote::Retired, note.as_str(), 0).await?;
             if saved.is_none() {
                 self.decide_patch(&note).await?;
@@ -101,6 +113,9 @@ impl Attempt {
     /// Returns a patch's note. If there is none, this first lets the handler's other branches reach their saved steps.
     async fn find_patch(&self, call: &Call<'_>, note: &Name) -> Result<Option<Step>, JobError> {
         let is_saved = self.find(call, note).await?.is_some();
+
+        // The sequencer orders concurrent calls by rank. A saved decision continues first. `Rank::Patch` waits for the
+        // other branches, because the decision depends on which saved steps remain unreached.
         let rank = if is_saved { Rank::Recorded(0) } else { Rank::Patch };
         call.wait_for_permit(rank).await;
 
@@ -108,7 +123,10 @@ impl Attempt {
         self.find(call, note).await
     }
 
-    /// Saves whether a patch applies. Its order is that of its place in the code, for `redrive_from`.
+    /// Decides and saves whether a patch applies. It does if no saved step is left to replay.
+    ///
+    /// The note gets the order of the next saved step, if there is one, so that `redrive_from` an earlier step forgets
+    /// it.
     async fn decide_patch(&self, note: &Name) -> Result<Step, JobError> {
         let next_saved = self.next_saved_order();
         let order = next_saved.unwrap_or_else(|| self.replay().next_order());
@@ -116,11 +134,15 @@ impl Attempt {
         self.save_replay_note(note, applies, order).await
     }
 
+    /// Returns the order, or position in the job's history, of the first saved step that the handler has not asked for.
     fn next_saved_order(&self) -> Option<i64> {
         self.sequencer.catch_up(|state| state.unreached.first_order())
     }
 
-    /// Returns the error that ends a run which must not wait in its slot (CP-22).
+    /// Returns the error that ends a run which must not occupy the worker while it waits for a slow branch (CP-22).
+    ///
+    /// Only one run of each worker, the *probe*, waits to learn whether the code reaches a patch. The jobs of the other
+    /// runs are handed over if it did not, and snooze for a second while that is unknown.
     pub(crate) async fn depart(&self, departure: Departure) -> JobError {
         match departure {
             Departure::HandOver(patch) => self.hand_over(&patch).await,
@@ -130,13 +152,18 @@ impl Attempt {
 
     /// Returns the error that leaves the job to a worker whose code has the patch (CP-20).
     pub(super) async fn hand_over(&self, patch: &str) -> JobError {
+        // If this run is the probe, the worker's later runs learn that the code does not reach the step.
         self.sequencer.catch_up(|state| state.probe.note_miss());
 
         let warning =
             format!("a worker whose code lacks the patch {patch:?} has left the job to a newer one");
+
+        // The warning is saved only once, so `since` is the time of the job's first handover.
         match self.warn(&missing_patch_note(patch), &warning).await {
             Ok(since) if self.claimed_at.unwrap_or(since) - since < HANDOVER_TIMEOUT_S => {
                 let reason = format!("this worker's code lacks the patch {patch:?}");
+
+                // A refusal also shows operators why the job waits, and until when.
                 refusal(self, &reason, since + HANDOVER_TIMEOUT_S, HANDOVER_DELAY_S)
                     .unwrap_or_else(|| JobError::snooze(HANDOVER_DELAY_S))
             }
@@ -149,6 +176,7 @@ impl Attempt {
     }
 }
 
+/// Decodes a patch's note, and returns whether the patch applies to the job.
 fn applies(step: &Step, note: &Name) -> Result<bool, JobError> {
     let (_, applies) = decode_patch(step).ok_or_else(|| other_use(note))?;
     Ok(applies)

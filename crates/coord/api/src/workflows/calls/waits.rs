@@ -1,4 +1,12 @@
 //! Sleeps, and waits for signals (CP-03, CP-04, CP-09).
+//!
+//! Each wait is a *step*: a named record that is stored with the job, with a deadline and later a value. A *signal* is
+//! a value that another program sends to such a step. If the deadline passes first, the value is empty. A waiting job
+//! is suspended, and its next *run* starts the handler from the top.
+//!
+//! The value that the handler gets is the step's *answer*. Answers are numbered when the handler first gets them: this
+//! is their *order*. The *sequencer* gives concurrent calls a *permit* one at a time, lowest `Rank` first, so every run
+//! gets the answers in the same order. `self.replay()` is the run's cache of the saved steps.
 
 use std::pin::pin;
 
@@ -73,6 +81,9 @@ impl Attempt {
         let call = self.sequencer.enter();
         let found = call.run(self.find(&call, &value_step)).await?;
         drop(call);
+
+        // A value that is already there needs no timeout. But if an earlier run has saved a timeout, it may have won
+        // the race, so this run repeats the race.
         let needs_timer =
             found.is_none_or(|step| step.value.is_none()) || self.replay().get(&timer).is_some();
 
@@ -108,6 +119,9 @@ impl Attempt {
     }
 
     /// Runs a sleep, a timeout or a wait for a signal as one call, and decodes its answer.
+    ///
+    /// `reserved` keeps other calls from using the name. `timer` is `None` for a signal, and otherwise says why the
+    /// step waits for its deadline.
     async fn wait_step<T>(
         &self,
         name: &Name,
@@ -119,6 +133,8 @@ impl Attempt {
         let call = self.sequencer.enter();
         let body = async {
             let step = self.find(&call, name).await?;
+
+            // No earlier run has begun this wait, so check that the code still fits the job's saved steps.
             if step.as_ref().is_none_or(Step::is_unread_signal) {
                 self.admit_new_step(&call, name).await?;
             }
@@ -141,6 +157,8 @@ impl Attempt {
     }
 
     /// Returns a step's value once the sequencer permits it. The job sleeps until the step has a value.
+    ///
+    /// If the step has no deadline yet, it gets one in `seconds`, and `timer` is stored as its purpose.
     pub(super) async fn answer(
         &self,
         call: &Call<'_>,
@@ -149,6 +167,9 @@ impl Attempt {
         timer: Option<Timer>,
     ) -> Result<Payload, JobError> {
         let name = Name::trusted(step.name.as_str());
+
+        // The answer has its order already, so the cache is enough. A value that was marked as unreadable is read
+        // again, because a signal may have corrected it.
         if let (Some(order), Some(value), false) = (step.recorded_as(), &step.value, step.is_unreadable) {
             call.wait_for_permit(Rank::Recorded(order)).await;
             self.sequencer.note_answer(step.begin_order, order);
@@ -161,7 +182,9 @@ impl Attempt {
             let rank = self.rank_of_answer(&step);
             match rank {
                 Some(rank) => call.wait_for_permit(rank).await,
+                // The wait is stored and has no answer, so the job may be suspended here.
                 None if step.deadline.is_some() => call.wait_for(name.clone()).await,
+                // The wait is new, and the request below stores it.
                 None => {}
             }
 
@@ -175,6 +198,8 @@ impl Attempt {
 
             if let StepReply::Value(value) = self.write(wait).await? {
                 step.value = Some(value.clone());
+
+                // The value of a join holds the counts of the ended children, and no child is live.
                 step.children = step.children.map(|_| (value.decode().unwrap_or_default(), 0));
                 if rank.is_some() {
                     let answer_order = *step.answer_order.get_or_insert(order);

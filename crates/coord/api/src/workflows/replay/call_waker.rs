@@ -1,7 +1,9 @@
-//! The waker with which a call's body is polled.
+//! The waker with which the body of a call, such as a step or a sleep of a job's handler, is polled.
 //!
-//! The sequencer counts the clones of a handler's waker to see its other work. A database thread or a timer may keep
-//! a waker for a while after its call has ended, so a call hands out this one instead, and holds the only clone.
+//! Before the sequencer (`sequencer.rs`) suspends a job, it must know whether the handler awaits *other work*: a future
+//! that is not a call. Each pending future keeps a clone of the handler's waker, so the sequencer counts the clones
+//! that no call holds. But a database thread or a timer may keep a waker after its call has ended, which would look
+//! like other work. So a call gives its body a `CallWaker`, which holds the call's only clone of the handler's waker.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -13,15 +15,17 @@ use std::{
 pub(super) struct CallWaker(Mutex<Option<Waker>>);
 
 impl CallWaker {
+    /// Sets the waker to which wakes are forwarded.
     pub(super) fn register(&self, caller: &Waker) {
         *self.caller() = Some(caller.clone());
     }
 
-    /// Later wakes do nothing.
+    /// Drops the caller's waker when the call ends. Later wakes do nothing.
     pub(super) fn disconnect(&self) {
         *self.caller() = None;
     }
 
+    /// Returns `true` if the registered waker is a clone of `waker`.
     pub(super) fn holds(&self, waker: &Waker) -> bool {
         let caller = self.caller();
         caller

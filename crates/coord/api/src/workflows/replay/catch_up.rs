@@ -1,11 +1,16 @@
 //! How long a call waits for the branches of a replay that are still on their way to saved steps (CP-17).
 //!
-//! A call continues only when the sequencer gives it a *permit*. If another branch of the handler first awaits
-//! something else, such as a timer, an early permit would make unchanged code look as if it had skipped a saved step.
+//! Each run of a workflow starts its handler from the top, and *replays* the steps that earlier runs have saved. A
+//! *call* is the handler's request for one step, and the value that it gets is an *answer*. Answers are numbered by
+//! their *order*. A *result* is a saved answer or spawn, and a *branch* is one of the handler's concurrent futures. A
+//! saved step that the handler should have asked for, but has not, is *missed*, which suggests that the code has
+//! changed.
 //!
-//! The sequencer says whether the handler has work outside of its calls. Without any, nothing waits. The
-//! limits exist because that work may never end, as with a heartbeat. A wait only gives a branch time: when it
-//! expires, the step is still missed.
+//! A call continues only when the sequencer gives it a *permit*. If another branch first awaits *other work*, such as a
+//! timer, an early permit would make unchanged code look as if it had missed a step. So this module delays the permit.
+//!
+//! Without other work, nothing waits. The limits exist because that work may never end, as with a heartbeat. A wait
+//! only gives a branch time: when it expires, the step is still missed.
 
 use std::time::Duration;
 
@@ -28,7 +33,7 @@ const HELD_ANSWERS: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OtherWork {
     None,
-    /// The handler runs in a process that cannot rule it out.
+    /// The handler runs in another process, where such work can be neither seen nor ruled out.
     Possible,
     /// The handler awaits a future that is not a call.
     Seen,
@@ -43,7 +48,8 @@ enum WaitReason {
         answer_order: i64,
         results_between: usize,
     },
-    /// An answer may drop a branch that had got a result before it.
+    /// The permit would overtake an earlier result that the handler has not asked for yet. The handler might then drop
+    /// the branch that is on its way to that result.
     Overtaking,
     /// `patched` must know whether the job has saved steps beyond this point.
     Patch,
@@ -54,13 +60,17 @@ enum WaitReason {
 /// The progress of one replay.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayProgress {
+    /// The saved steps that the handler has not asked for yet.
     pub(crate) unreached: Unreached,
     /// `None` unless the handler is a workflow.
     pub(crate) on_change: Option<OnChange>,
     /// True if the job has a warning about a change.
     pub(crate) has_warning: bool,
+    /// Lets only one run of the worker wait for a patch (a named code change) that this code may lack.
     pub(crate) probe: Probe,
+    /// The time at which the handler times out, if it has a timeout.
     pub(crate) timeout_at: Option<Instant>,
+    /// The start of the current wait. Each permit resets it.
     waiting_since: Option<Instant>,
     /// The reasons whose waits have reached their limits. A run waits for each only once.
     expired: Vec<WaitReason>,
@@ -75,6 +85,8 @@ impl ReplayProgress {
         let mut limit = self.limit(reason, work)?;
 
         let since = *self.waiting_since.get_or_insert_with(Instant::now);
+
+        // Leave half of the remaining time to the handler's own work.
         if let Some(timeout_at) = self.timeout_at {
             limit = limit.min(timeout_at.saturating_duration_since(since) / 2);
         }
@@ -92,6 +104,7 @@ impl ReplayProgress {
         left.map(|left| waited.min(left).max(Duration::from_millis(1)))
     }
 
+    /// Records that a wait has reached its limit, so that the run does not repeat it.
     fn expire(&mut self, reason: WaitReason) {
         match reason {
             // Each patch gets its own wait.
@@ -106,7 +119,7 @@ impl ReplayProgress {
         }
     }
 
-    /// Returns `None` if the run may wait for other work in its slot.
+    /// Returns `None` if the run may wait, which keeps a slot of the worker busy. Otherwise returns why it must end.
     pub(super) fn ask_to_wait(&mut self) -> Option<Departure> {
         self.probe.ask_to_wait(self.missed_step()?)
     }
@@ -114,6 +127,8 @@ impl ReplayProgress {
     /// Notes that a call gets its permit.
     pub(super) fn note_permit(&mut self, rank: Rank, work: OtherWork) {
         self.waiting_since = None;
+
+        // An answer during other work may end a race and drop a branch, so the handler may skip results from here on.
         if work == OtherWork::Seen && matches!(rank, Rank::Recorded(_)) {
             self.unreached.needs_all_results = false;
         }
@@ -131,6 +146,7 @@ impl ReplayProgress {
         self.has_warning && self.on_change == Some(OnChange::Warn) && !self.unreached.has_unknown_patch()
     }
 
+    /// Returns why a permit of this rank should wait, if there is a reason.
     fn reason_to_wait(&self, rank: Rank) -> Option<WaitReason> {
         let unreached = &self.unreached;
         let overtakes = unreached
@@ -140,6 +156,7 @@ impl ReplayProgress {
             Rank::Patch => unreached.first_order().map(|_| WaitReason::Patch),
             Rank::NewStep => self.missed_step().map(|_| WaitReason::NewStep),
             _ if overtakes => self.on_change.map(|_| WaitReason::Overtaking),
+            // The order 0 is not a numbered answer: it marks errors, patches and steps of earlier releases.
             Rank::Recorded(answer_order @ 1..) => {
                 let results_between = unreached
                     .results_before_awaited(answer_order)?
@@ -156,6 +173,7 @@ impl ReplayProgress {
 
     /// Returns the longest wait, or `None` for no wait. The limit is longest where a wrong decision reports a change.
     fn limit(&self, reason: WaitReason, work: OtherWork) -> Option<Duration> {
+        // The limits for `OtherWork::Possible` and for `OtherWork::Seen`. Work that is only possible gets less time.
         let (if_possible, if_seen) = match reason {
             WaitReason::Patch => (Some(SHORT_LIMIT), MEDIUM_LIMIT),
             WaitReason::NewStep if self.is_change_known() => (Some(SHORT_LIMIT), SHORT_LIMIT),
@@ -176,6 +194,8 @@ impl ReplayProgress {
 /// The reaction of a workflow whose replay does not match its saved steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnChange {
+    /// Saves a warning, and continues.
     Warn,
+    /// Makes the job dead. Such a workflow is called *strict*.
     Fail,
 }

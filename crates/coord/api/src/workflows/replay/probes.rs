@@ -1,9 +1,12 @@
-//! Keeps the jobs that a worker cannot follow from filling its slots (CP-22).
+//! Keeps a worker's slots from filling up with jobs that its code is too old to continue (CP-22).
 //!
-//! After a rollback, each patched job would wait for a slow branch that might still reach the patch. All of them
-//! run the same code, so one run waits on behalf of all: the *probe*. Its outcome decides whether the others wait too.
+//! Each run of a workflow *replays* the steps that earlier runs have saved. A *patch* is a named change of the code,
+//! which a job records when it passes it. After a rollback, the code never asks for that patch or its steps, so they
+//! are *missed*. A run cannot tell that from a slow concurrent branch that has yet to reach them, so it must wait.
 //!
-//! An outcome only ever sends a job back to its queue. It never lets a new step run.
+//! All such jobs run the same code, so only one run waits: the *probe*. If it reaches the step, later runs may wait
+//! too. If not, they *hand over* their jobs at once, which returns them to the queue for a worker with newer code. An
+//! outcome never lets a new step run.
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +36,9 @@ pub(crate) enum Departure {
 
 #[derive(Debug, Clone, Copy)]
 enum ProbeOutcome {
+    /// The handler has asked for the step, so the code has it.
     Reached,
+    /// The probe has given up at this time, and handed its job over.
     Missed(Instant),
 }
 
@@ -43,7 +48,9 @@ pub(crate) struct Probes(Mutex<ProbeFindings>);
 
 #[derive(Debug, Default)]
 struct ProbeFindings {
+    /// True while one of the worker's runs is the probe.
     is_probing: bool,
+    /// The outcomes, by queue and step name.
     outcomes: BTreeMap<(Name, String), ProbeOutcome>,
 }
 
@@ -70,8 +77,9 @@ impl Probe {
         }
     }
 
-    /// Returns `None` if the run may wait for a missed step.
+    /// Returns `None` if the run may wait for a missed step, and otherwise the reason why it must end.
     pub(super) fn ask_to_wait(&mut self, missed: MissedStep) -> Option<Departure> {
+        // A run may always wait if no unknown patch is involved, or if it is the probe already.
         let patch = missed.unknown_patch.filter(|_| self.step.is_none())?;
         let (probes, queue) = self.probes.as_ref()?;
         let mut findings = probes.findings();
@@ -102,6 +110,7 @@ impl Probe {
         self.end(Some(ProbeOutcome::Missed(Instant::now())));
     }
 
+    /// If this run is the probe, records its outcome, if it has one, and lets another run become the probe.
     fn end(&mut self, outcome: Option<ProbeOutcome>) {
         let (Some((probes, queue)), Some(step)) = (&self.probes, self.step.take()) else {
             return;

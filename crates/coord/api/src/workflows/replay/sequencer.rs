@@ -9,6 +9,16 @@
 //! - No permit is given while a call is busy in the store, because that call may come back with a lower rank.
 //! - A call returns an error, and the job goes to sleep, only when no step's work is running.
 //! - A *stalled* call, which the handler has stopped polling, holds up neither of those.
+//!
+//! Terms:
+//!
+//! - Each *run* of a job starts its handler from the top, and *replays* the steps that earlier runs have saved.
+//! - An *answer* is a value that a step returns to the handler. Its number is its *order*.
+//! - A step's *work* is the closure that computes its value. *Other work* is any future of the handler that is not a
+//!   call.
+//! - A *branch* is one of the handler's concurrent futures. It *reaches* a saved step by asking for it.
+//! - A *patch* is a named change of the code, which applies only to jobs that have no saved steps beyond it.
+//! - A job *sleeps* by dropping its handler. The store makes it ready again when an awaited step has an answer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -84,6 +94,7 @@ enum CallState {
     Waiting(Name),
 }
 
+/// What the sequencer knows about one unfinished call.
 #[derive(Debug)]
 struct CallEntry {
     state: CallState,
@@ -103,20 +114,23 @@ impl CallEntry {
     }
 }
 
+/// The state that the calls of one run share with its driver.
 #[derive(Debug, Default)]
 struct Calls {
+    /// The unfinished calls by id. Ids grow in the order in which the calls were made.
     entries: BTreeMap<u64, CallEntry>,
     last_id: u64,
     /// The call that is being polled.
     current: Option<u64>,
     /// The number of polls of the handler.
     polls: u64,
-    /// The number of changes to `entries`.
+    /// The number of changes to `entries`. The driver compares it to learn whether any call has made progress.
     changes: u64,
     /// The numbers of the answers that earlier runs have had, and this one has not.
     expected: BTreeSet<i64>,
     /// The order of the last step that earlier runs have begun.
     last_saved_order: Option<i64>,
+    /// Tracks the saved steps that are not reached yet, and decides how long a permit waits for a branch to reach them.
     catch_up: ReplayProgress,
     /// The waker of the task that runs the handler. It is set once the handler has a [`HandlerWaker`].
     task: Option<Waker>,
@@ -176,9 +190,11 @@ impl Calls {
 #[derive(Debug, Default)]
 pub(crate) struct Sequencer {
     calls: Mutex<Calls>,
+    /// True once the handler has made a call.
     is_used: AtomicBool,
     /// True if the handler runs in another process, so that its wakers do not show its other work.
     has_hidden_work: AtomicBool,
+    /// True while a handler in another process asks that its job not be put to sleep.
     stays_awake: AtomicBool,
 }
 
@@ -210,7 +226,7 @@ impl Sequencer {
         }
     }
 
-    /// Notes the steps of earlier runs.
+    /// Takes the steps that earlier runs have saved, which this run is expected to reach.
     pub(crate) fn expect(&self, steps: &[Step]) {
         let mut calls = self.calls();
         calls.expected = steps.iter().filter_map(|step| step.answer_order).collect();
@@ -231,7 +247,8 @@ impl Sequencer {
         let mut calls = self.calls();
         calls.catch_up.unreached.pass(answer_order);
 
-        // A new step that wants its permit may stand in the place of a skipped result.
+        // The handler has come as far as this saved step, so earlier results that it has skipped have presumably lost a
+        // race. That does not hold if a new step wants its permit, because changed code may have replaced them with it.
         let has_new_step = calls.ready().any(|(rank, ..)| rank == Rank::NewStep);
         if let Some(order) = begin_order
             && begin_order <= calls.last_saved_order
@@ -251,6 +268,7 @@ impl Sequencer {
         self.calls().current.is_some()
     }
 
+    /// Sets whether the handler may have other work that its wakers do not show.
     pub(crate) fn expect_hidden_work(&self, is_possible: bool) {
         self.has_hidden_work.store(is_possible, SeqCst);
     }
@@ -264,6 +282,7 @@ impl Sequencer {
         self.calls().task.clone()
     }
 
+    /// Classifies the handler's other work. `has_other_futures` is true if a future that is not a call holds its waker.
     fn other_work(&self, has_other_futures: bool) -> OtherWork {
         if has_other_futures || self.stays_awake.load(SeqCst) {
             OtherWork::Seen
@@ -307,7 +326,7 @@ impl Call<'_> {
             .is_some_and(|entry| entry.parent.is_some())
     }
 
-    /// Counts as a poll of a call that has no body.
+    /// Records that the handler still polls this call, for a call that is not polled through `run`.
     pub(crate) fn note_poll(&self, waker: &Waker) {
         drop(self.become_current(waker));
     }
@@ -379,6 +398,8 @@ impl Call<'_> {
         calls.polls
     }
 
+    /// Begins a poll of this call: stores the caller's waker, and clears the mark of a stall. Until the guard is
+    /// dropped, new calls count as nested in this one.
     fn become_current(&self, waker: &Waker) -> CurrentCallGuard<'_> {
         self.waker.register(waker);
         let mut calls = self.sequencer.calls();
@@ -418,6 +439,7 @@ impl Drop for CurrentCallGuard<'_> {
 #[derive(Default)]
 struct HandlerWaker {
     task: AtomicWaker,
+    /// True if the handler was woken since the start of its latest poll, so that it is not idle.
     is_woken: AtomicBool,
 }
 
@@ -443,8 +465,10 @@ pub(crate) enum Suspension {
     /// The job sleeps until one of these steps has an answer.
     Sleep {
         steps: Vec<Name>,
+        /// True if the handler also awaits a future that is not a call, which is dropped with it.
         drops_other_work: bool,
     },
+    /// The job goes back to its queue, because this worker's code may lack a patch that the job has used (CP-22).
     Depart(Departure),
 }
 
@@ -469,8 +493,11 @@ pub(crate) struct Driver<'s> {
     waiting_since: Option<(u64, Instant)>,
     /// How long the job stays awake for a step that has begun its work and then stalled.
     longest_stall: Duration,
+    /// The time at which such a step first kept the job awake. Each permit resets it.
     stalled_since: Option<Instant>,
+    /// The timer of `DriverDecision::Wait`.
     pause: Option<BoxFuture<'static, ()>>,
+    /// The timer of `DriverDecision::Watch`.
     recheck_timer: Option<BoxFuture<'static, ()>>,
 }
 
@@ -494,6 +521,7 @@ impl<'s> Driver<'s> {
         mut handler: Pin<&mut F>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<F::Output, Suspension>> {
+        // Until its first call, the handler is polled like any future.
         if !self.sequencer.is_used.load(SeqCst) {
             let polled = handler.as_mut().poll(cx);
             if polled.is_ready() || !self.sequencer.is_used.load(SeqCst) {
@@ -516,8 +544,8 @@ impl<'s> Driver<'s> {
                 break;
             }
 
-            // A pending future keeps a clone of the waker, so clones that no call holds reveal other work.
-            // The driver has three references itself.
+            // A pending future keeps a clone of the waker, so clones that no call holds reveal other work. Three
+            // references are the driver's own: `self.waker`, `handler_waker` and `waker`.
             let clones = Arc::strong_count(&handler_waker) - 3;
             if handler_waker.is_woken.load(SeqCst) {
                 continue;
@@ -567,6 +595,7 @@ impl<'s> Driver<'s> {
         let running = first_active(entries, &CallState::Running);
         let must_be_alone = next.is_none_or(|(.., fails)| fails);
         if let Some(id) = first_active(entries, &CallState::Busy).or(running.filter(|_| must_be_alone)) {
+            // This call was tested for a stall and nothing has changed since, so it is really active. Wait for it.
             if self.probed.replace((id, *changes)) == Some((id, *changes)) {
                 return if is_waiting {
                     DriverDecision::Watch
@@ -616,11 +645,15 @@ impl<'s> Driver<'s> {
                     catch_up,
                 );
             }
+
+            // The time is over, so no later call waits for the answers that the handler has not asked for.
             expected.clear();
         }
 
         // If no call wants a permit, all wait for answers, and the job can sleep.
         let Some((rank, id, _)) = next else {
+            // Sleeping would discard the work that a stalled step has begun, so that step gets `longest_stall` to
+            // resume.
             let is_half_done = entries.values().any(|entry| entry.has_begun && entry.is_stalled);
             if self.sequencer.stays_awake.load(SeqCst)
                 || is_half_done
@@ -675,6 +708,8 @@ fn first_active(entries: &BTreeMap<u64, CallEntry>, state: &CallState) -> Option
 
 /// Returns `false` if the task has spent tokio's cooperative budget. `select!` then skips branches that are
 /// ready, so the handler only seems idle.
+///
+/// Acquiring a free semaphore is pending only in that case, which makes it a test of the budget.
 fn has_budget() -> bool {
     Semaphore::new(1).acquire().now_or_never().is_some()
 }

@@ -1,8 +1,16 @@
-//! The saved steps that a replay has not reached yet (CP-17).
+//! The saved steps that a replay has not reached yet, from which a run detects that its code has changed (CP-17).
 //!
-//! Unchanged code reaches every result without running anything new. The exceptions are the branches that
-//! the handler has dropped, and its reaction to an error that a redrive has undone. Notes in the store prove
-//! both. A skipped result without such a note is at most *presumed* lost, which a strict workflow never accepts.
+//! Each run of a workflow starts its handler from the top, and *replays* the steps that earlier runs have saved. The
+//! handler *reaches* a step by asking for it, and the value that it gets is an *answer*. An *order* is a position in
+//! the job's history. A *note* is a step in which Esker records a fact about another step. A *patch* is a named code
+//! change that a job records when it passes it. A *strict* workflow fails at a change, instead of warning.
+//!
+//! Unchanged code reaches every result before it runs anything new, with two exceptions, both of which notes prove:
+//!
+//! - The handler has dropped the step's concurrent branch, because that branch has *lost* a race such as a `select!`.
+//! - The step was a reaction to an error, and a *redrive* (an operator's retry of the dead job) has undone that error.
+//!
+//! A skipped result without such a note is at most *presumed* lost, which a strict workflow never accepts.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -20,11 +28,12 @@ use crate::{
 /// A step's place in the order of its job, and its stored name.
 type StepPosition = (i64, String);
 
+/// The unreached steps, sorted into sets by how certainly unchanged code reaches them.
 #[derive(Debug, Default)]
 pub(crate) struct Unreached {
     /// The order of each unreached step, by its stored name.
     orders: HashMap<String, i64>,
-    /// Spawns, and the answers that the handler has had.
+    /// The *results*, which unchanged code must reach: spawns, and the answers that an earlier run has had.
     results: BTreeSet<StepPosition>,
     /// Results that the handler has skipped after it had the chance to drop their branches.
     presumed_lost: BTreeSet<StepPosition>,
@@ -61,6 +70,8 @@ impl Unreached {
         let excused = steps_with_note(steps, |note| {
             matches!(note, AttemptNote::Lost | AttemptNote::Retired)
         });
+
+        // An `Awaited` note holds only while the job has saved nothing after the order in the note.
         let awaited = steps_with_note(
             steps,
             |note| matches!(note, AttemptNote::Awaited(until) if Some(until) >= last_order),
@@ -70,6 +81,7 @@ impl Unreached {
             .iter()
             .filter(|step| is_from_call(step) && !excused.contains(&*step.name))
         {
+            // A step without an order was saved by an earlier release of Esker.
             let begun = step.begin_order.unwrap_or(0);
             let is_optional = step.begin_order.is_none() || undone.iter().any(|range| range.contains(&begun));
             let (set, order) = if is_optional {
@@ -120,7 +132,8 @@ impl Unreached {
         }
     }
 
-    /// Notes that the handler gets an answer, which may end a race.
+    /// Notes that the handler gets an answer. That may end a race, so earlier open and optional steps need not be
+    /// reached.
     pub(super) fn pass(&mut self, answer_order: i64) {
         remove_before(&mut self.open, answer_order);
         remove_before(&mut self.optional, answer_order);
@@ -147,19 +160,22 @@ impl Unreached {
         !self.unknown_patches.is_empty()
     }
 
-    /// If the replay waits for a step after the answer with this order, returns the results that come before it.
+    /// If an awaited step comes after the answer with this order, returns the unreached results before that step.
     pub(super) fn results_before_awaited(&self, answer_order: i64) -> Option<impl Iterator> {
         let awaited = self.awaited.iter().find(|(order, _)| *order > answer_order)?;
         Some(self.results.range(..awaited))
     }
 
-    /// A result that is only presumed lost counts as missed in a strict workflow, and beside an unknown patch.
+    /// Returns a step that the handler should have reached, if there is one. Results go before open steps.
+    ///
+    /// A result that is only presumed lost counts too if the workflow is strict, or if the job has an unknown patch.
     pub(super) fn missed_step(&self, is_strict: bool) -> Option<MissedStep> {
         let presumed_lost = (is_strict || self.has_unknown_patch()).then_some(&self.presumed_lost);
         let sets = || presumed_lost.into_iter().chain([&self.results, &self.open]);
         let first = sets().find_map(BTreeSet::first)?;
         let (last, _) = sets().filter_map(BTreeSet::last).max()?;
 
+        // The latest unknown patch at or before the last missed step may explain the miss.
         let patch = self.unknown_patches.range(..=*last).next_back();
         Some(MissedStep {
             name: first.1.clone(),
@@ -169,6 +185,7 @@ impl Unreached {
     }
 }
 
+/// Returns the names of the steps that have a note of the wanted kind.
 fn steps_with_note(steps: &[Step], is_wanted: impl Fn(AttemptNote) -> bool) -> HashSet<&str> {
     let notes = steps.iter().filter_map(AttemptNote::decode);
     notes
@@ -191,7 +208,8 @@ fn is_from_call(step: &Step) -> bool {
         && replay_warning(step).is_none()
 }
 
-/// Returns the orders between each fatal error and its redrive. Those steps may be a compensation.
+/// Returns the ranges of orders between each error that ended the job and its redrive. The steps in them may be the
+/// handler's reaction to that error, such as a refund, which a successful retry skips.
 fn undone_by_redrives(steps: &[Step]) -> Vec<Range<i64>> {
     let order_of = |name: &str| steps.iter().find(|step| step.name == name)?.begin_order;
     let range_of = |step: &Step| {

@@ -1,4 +1,6 @@
 //! The check of the streams' consumers (CI-23).
+//!
+//! A *consumer* is a named reader of a stream, which saves the offset of the last event that it has handled.
 
 use esker_coord::inspection::LockInspection;
 use esker_coord_api::internal::{ConsumerStatus, MAX_LISTED_CONSUMERS};
@@ -39,6 +41,7 @@ pub(super) fn check(slowest: &[ConsumerStatus], locks: &[LockInspection]) -> Vec
     findings
 }
 
+/// Returns a warning if the consumer is failing, or is at least `LONG_WAIT_S` seconds behind.
 fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Finding> {
     let lag = format!(
         "`{}` of `{}` is {} and {} behind",
@@ -74,6 +77,7 @@ fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Findin
         );
     }
 
+    // A worker holds the consumer's lock while it runs the consumer.
     let lock = consumer.lock_name();
     let remedy = if locks.iter().any(|held| held.name == lock.as_str()) {
         "a worker runs it; unless it is being rebuilt, its handler is too slow".to_owned()

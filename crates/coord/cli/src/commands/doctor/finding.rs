@@ -64,6 +64,7 @@ pub fn report(mut findings: Vec<Finding>, json: bool) -> anyhow::Result<Exit> {
     Ok(if problems == 0 { Exit::Done } else { Exit::Failed })
 }
 
+/// Prints a finding in columns: status, check and description. A remedy goes on the next line, below the description.
 fn print(finding: &Finding) -> std::io::Result<()> {
     let status = format!("{:?}", finding.status).to_lowercase();
     output::line(printable(&format!(

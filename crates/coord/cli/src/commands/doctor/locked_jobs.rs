@@ -1,4 +1,7 @@
 //! Jobs that cannot run again, because the transaction of a lost worker still locks them (CI-28).
+//!
+//! A worker *claims* a job until its visibility timeout, after which another worker may take it. But if the handler has
+//! written the job's row in a transaction that is still open, the row stays locked, and no worker can claim it.
 
 use esker_db_postgres::{Database, Error, internal::is_behind_pooler, tokio_postgres::error::SqlState};
 
@@ -10,6 +13,9 @@ pub(super) const LOCKED_JOBS: Check = Check("locked jobs");
 ///
 /// PostgreSQL does not list row locks, so the statement tries to lock the jobs itself. That is a write, so it also
 /// keeps its commit from waiting for a standby. The session is unknown if it locked the job after a savepoint.
+///
+/// `overdue` has the running jobs with expired claims, and `xmax` is the transaction that has locked a row. `free` has
+/// those that the statement could lock. The `set_config` condition is always true, and is there for its effect.
 const LOCKED: &str = "WITH overdue AS MATERIALIZED (SELECT id, queue, xmax AS locker FROM {schema}.jobs \
         WHERE (state = 'processing' OR state = 'final_attempt') AND claim_expires_at < date_part('epoch', now())::bigint - 10 \
         ORDER BY claim_expires_at LIMIT 100), \
@@ -34,6 +40,7 @@ pub(super) async fn check(database: &Database) -> Finding {
     }
 }
 
+/// Warns of a job that is blocked now. If there is none, reports whether the server would end a lost transaction.
 async fn examine(database: &Database) -> Result<Finding, Error> {
     let locked = database.read(LOCKED, &[]).await?;
     if let Some(job) = locked.first() {

@@ -1,4 +1,7 @@
-//! The settings of PostgreSQL that Esker's guarantees and speed depend on (RELAY-78).
+//! The checks of `doctor` for the PostgreSQL settings that Esker's guarantees and speed depend on (RELAY-78).
+//!
+//! `ServerState::read` collects the facts about a server, and each further method turns some of them into one finding.
+//! The checks serve both an app's job database and the store of a Nostr relay, which also has tables of events.
 
 use std::{
     collections::HashMap,
@@ -34,6 +37,16 @@ const REPLICA: Check = Check("read replica");
 
 /// Returns a row for each setting of this role's sessions: its name, its value, and the server's time. Further rows
 /// of the same form have facts about the server and the schema `$1`.
+///
+/// - `source of NAME`: where a setting that is off was set.
+/// - `current_user`, `role_in_database`: the role, alone and as the target of `ALTER ROLE`.
+/// - `started`: the server's start time, which tells whether two URLs lead to the same server.
+/// - `may_vacuum`: whether the role may vacuum the table `jobs`. The row is missing without that table.
+/// - `sees_sessions`: whether the role sees the activity of other roles.
+/// - `standbys`, `sessions`: the numbers of connected standbys and of open connections.
+/// - `index_bytes`: the size of the indexes of the relay's events.
+/// - `denied_table`: a table on which the role lacks rights, if there is one.
+/// - `connection_limit`: the lower of the role's and the database's limits, if there is one.
 const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT name, setting FROM pg_settings \
     UNION ALL SELECT 'source of ' || name, source FROM pg_settings WHERE setting = 'off' \
     UNION ALL SELECT 'current_user', current_user::text \
@@ -66,12 +79,15 @@ const GIB: u64 = 1 << 30;
 
 /// A server's settings and state.
 struct ServerState {
+    /// The rows of `SETTINGS`, by name. `NULL` is an empty string.
     settings: HashMap<String, String>,
     /// The distance between the server's clock and this machine's.
     skew: Duration,
     is_standby: bool,
+    /// Whether notifications of other processes' writes arrive, or the connection must poll.
     wakes: WakeMode,
     pool_size: usize,
+    /// An old snapshot that keeps vacuum from removing dead rows, if there is one.
     old_snapshot: esker_coord::Result<Option<HeldSnapshot>>,
     /// Set if a trial commit has waited for a synchronous standby in vain.
     commits_hang: bool,
@@ -190,7 +206,7 @@ fn replica(
 }
 
 impl ServerState {
-    /// Connects to a server and reads its state. Without components and without `create`, that changes nothing.
+    /// Connects to a server and reads its state. It creates and migrates no tables.
     async fn read(url: &str) -> Result<Self, Error> {
         let options = Options {
             create: false,
@@ -339,6 +355,9 @@ impl ServerState {
     }
 
     /// Inserts change pages all over the indexes, and each page is logged whole once after every checkpoint.
+    ///
+    /// So the indexes should fit in `shared_buffers`, and checkpoints should be rare. Indexes below 1 GiB get no
+    /// warning.
     fn sizing(&self) -> Finding {
         let indexes = self.number("index_bytes");
         if indexes == 0 {
@@ -412,6 +431,7 @@ impl ServerState {
         }
     }
 
+    /// Checks that a fail-over to a standby loses no commits, and that synchronous replication does not block them.
     fn fail_over(&self) -> Finding {
         let waits = !self.text("synchronous_standby_names").is_empty()
             && !matches!(self.text("synchronous_commit"), "off" | "local");

@@ -68,7 +68,7 @@ pub(super) struct Run {
     command: Vec<OsString>,
 }
 
-/// The seconds to wait if no number is given: the largest one.
+/// The value of a bare `--wait`: `u32::MAX` seconds.
 const FOREVER: &str = "4294967295";
 
 fn seconds(text: &str) -> Result<u32, String> {
@@ -119,6 +119,7 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
         tokio::select! {
             ended = running.wait() => break ended?,
             lost = lock.lost() => {
+                // `Lock::margin` is the time left before another process could acquire the lock.
                 running.stop(Lock::margin(args.ttl.into()).min(GRACE)).await.context("cannot wait for the command")?;
 
                 let message = format!("the lock `{}` was lost, and the command was stopped", printable(&args.name));
@@ -213,6 +214,7 @@ async fn holder(store: &Store, name: &str) -> String {
     holder.map_or_else(|| "another process".to_owned(), |lock| printable(&lock.owner))
 }
 
+/// Starts the command with the lock's fence in its environment. It listens for SIGHUP first, so that none is missed.
 fn start(words: &[OsString], fence: i64, on_terminal: bool) -> io::Result<(Hangups, Program)> {
     let scope = if on_terminal {
         Scope::Foreground

@@ -24,6 +24,7 @@ pub(super) struct PageArgs {
     limit: i64,
 }
 
+/// Parses the value of `--state`.
 pub(super) fn list_named(name: &str) -> Result<JobList, &'static str> {
     JobList::named(name).ok_or(match name {
         "pending" => "a pending job is either `ready` or `scheduled`; use one of those",
@@ -36,6 +37,8 @@ pub(super) fn list_named(name: &str) -> Result<JobList, &'static str> {
 async fn list_done(store: &Store, args: PageArgs, json: bool) -> anyhow::Result<()> {
     let queue = store.inspected_queue(&args.queue)?;
     let (engine, name) = engine_of(&queue);
+
+    // The scan has only ids, up to a limit. `is_cut` is set if there may be more.
     let scan = engine.scan_jobs(name.clone(), JobList::Done).await?;
     let ids = scan.after(JobList::Done, args.after);
     let limit = usize::try_from(args.limit).unwrap_or(0);
@@ -43,6 +46,7 @@ async fn list_done(store: &Store, args: PageArgs, json: bool) -> anyhow::Result<
     let mut all = Vec::new();
     let mut rows = table::new(["id", "done", "attempts"]);
     for id in ids.iter().take(limit) {
+        // The job may have been deleted since the scan.
         let Some(details) = engine.job_details(name.clone(), *id).await? else {
             continue;
         };
@@ -71,7 +75,8 @@ async fn list_done(store: &Store, args: PageArgs, json: bool) -> anyhow::Result<
     Ok(())
 }
 
-/// Lists jobs page by page, because their payloads can be large.
+/// Lists the jobs in the `wanted` state, or with `None` all that are pending or running. It reads them page by page,
+/// because their payloads can be large.
 pub(super) async fn list(
     store: &Store,
     args: PageArgs,

@@ -1,4 +1,7 @@
-//! `esker queue redrive`, `signal` and `send`.
+//! `esker queue redrive`, `signal` and `send`: the commands with which an operator lets a stuck job continue.
+//!
+//! A *redrive* makes a dead (permanently failed) job pending again. The job keeps its *steps*, the saved results of its
+//! finished work. A *signal* is a named value for which a job's handler waits, and is stored as a step too.
 
 use anyhow::Context as _;
 use esker_coord::{BulkOperation, Queue, Store};
@@ -48,6 +51,7 @@ pub(super) struct SignalArgs {
     value: String,
 }
 
+/// Redrives the jobs whose ids are given. Fails if one of them was not redriven.
 pub(super) async fn redrive(
     store: &Store,
     Redrive {
@@ -68,7 +72,7 @@ pub(super) async fn redrive(
         ChangedJobs::each(&which.ids, async |id| redrive_one(&queue, id, None).await).await?
     };
 
-    // A job that is still dead was not missing, and needs another error.
+    // `missing` has all ids that were not redriven. If such a job is still dead, its unique key has blocked it.
     for &id in &changed.missing {
         if queue.get_job(id).await?.is_some_and(|job| job.died_at.is_some()) {
             report(store, &name, "redriven", changed.count, json).await?;
@@ -81,7 +85,8 @@ pub(super) async fn redrive(
     changed.report(store, &name, "redriven", "dead", json).await
 }
 
-/// Redrives a job, and warns if steps ran after its failed one (CI-16). Scripts rely on the redrive, so it does not ask.
+/// Redrives a job, and warns if steps ran after its failed one, such as a refund (CI-16). It asks for no confirmation,
+/// because scripts run this command.
 async fn redrive_one(queue: &Queue, id: i64, from: Option<&str>) -> esker_coord::Result<bool> {
     let warning = RetryWarning::of_job(queue, id, from).await?;
     let is_redriven = match from {
@@ -106,6 +111,7 @@ pub(super) async fn redrive_all(store: &Store, args: &Redrive, context: &Context
     Ok(outcome.exit)
 }
 
+/// Prints the warnings about the dead jobs, and returns the operation that redrives them. It changes nothing yet.
 async fn prepare_redrive(queue: &Queue) -> esker_coord::Result<BulkOperation> {
     let operation = queue.redrive_in_slices().await?;
 

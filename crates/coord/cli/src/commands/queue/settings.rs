@@ -1,4 +1,4 @@
-//! `esker queue configure`, `pause` and `resume`.
+//! `esker queue configure`, `pause` and `resume`, which show or change the stored settings that bind a queue's workers.
 
 use esker_coord::{QueueSettings, Rate, SettingsChange, Store};
 use esker_coord_api::internal::override_warnings;
@@ -142,7 +142,8 @@ pub(super) async fn change(
     let queue = store.inspected_queue(name)?;
     let nothing = SettingsChange::new();
 
-    // Only new limits may name a queue that does not exist yet. A pause with a typo must not seem to succeed.
+    // Only new limits may name a queue that does not exist yet. A pause with a typo must not seem to succeed. A queue
+    // that the relay's configuration names counts as existing, even before its first job.
     if [nothing, nothing.paused(true), nothing.paused(false)].contains(&change)
         && !context.relay.as_ref().is_some_and(|relay| relay.has_queue(name))
     {

@@ -1,4 +1,9 @@
 //! `esker queue show`: one job, its steps, and why it waits (CI-06).
+//!
+//! A *step* is a named value that a job has saved, such as a result, a wait or a group of child jobs. `StepHistory`
+//! groups the attempts of one step. A *replay warning* says that the code did not match the saved steps when the job
+//! resumed. A *redrive* makes a dead job pending again. Text output has a label column of 14 characters, and details
+//! are indented by 16.
 
 use std::collections::BTreeMap;
 
@@ -70,6 +75,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
     Ok(())
 }
 
+/// Prints the job's fields that have a value. `boundary` is the time for which a schedule has enqueued the job.
 fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> {
     let JobDetails { job, facts, .. } = details;
     let options = facts.options.clone().unwrap_or_default();
@@ -146,6 +152,7 @@ fn print_step(step: &StepHistory, is_job_live: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns a step's value, or the end of its wait. A deadline of `i64::MAX` means that the wait never ends.
 fn value_or_deadline(step: &Step) -> String {
     match (&step.value, step.deadline) {
         _ if step.children.is_some() => String::new(),
@@ -157,6 +164,7 @@ fn value_or_deadline(step: &Step) -> String {
     }
 }
 
+/// Prints the children that are live or dead, because only those may need attention.
 fn print_children(children: &[Child]) -> anyhow::Result<()> {
     let unfinished: Vec<_> = children
         .iter()

@@ -2,6 +2,9 @@
 //!
 //! This is an ordinary worker, whose handler starts the program and turns its exit code into the job's result. Each
 //! job has its own process, so no job needs to run alone after a crash (CJ-21).
+//!
+//! The worker *claims* each job, and renews that claim while the program runs. A *stop* is the worker's shutdown at a
+//! signal. To *release* a job is to give it back to its queue without counting the attempt.
 
 use std::{
     ffi::OsString,
@@ -99,6 +102,7 @@ pub(super) async fn run(context: &Context, args: Work) -> anyhow::Result<Exit> {
     service.run(context, worker.args.metrics, work).await
 }
 
+/// The worker that starts the program of `--exec` for each job.
 struct ExecWorker {
     args: Work,
     stop: CancellationToken,
@@ -164,6 +168,7 @@ impl ExecWorker {
         store.run_schedules(self.stop.clone()).await
     }
 
+    /// Runs the program for one job, and returns the job's result.
     async fn handle(&self, job: &Attempt) -> Result<(), JobError> {
         let program = self.start(job).map_err(|error| {
             *self.start_error.lock() = Some(error);
@@ -171,6 +176,7 @@ impl ExecWorker {
             JobError::release()
         })?;
         if self.args.ack_in_sql {
+            // The worker then does not acknowledge the job itself.
             Remote::leave_ack_to_process(job);
         }
 
@@ -200,6 +206,8 @@ impl ExecWorker {
         let finished = program.finish(exchange, has_timed_out).await?;
 
         let errors = finished.errors;
+
+        // `stopped` is the result of `has_timed_out` if the program was stopped, and `None` if it exited by itself.
         if finished.stopped == Some(true) {
             let colon = if errors.is_empty() { "" } else { ": " };
             return Err(JobError::retry(format!("timed out{colon}{errors}")));
@@ -241,6 +249,8 @@ fn print_report(report: WorkReport, json: bool) -> io::Result<()> {
         lost,
         ..
     } = report;
+
+    // The terminal may be gone after SIGHUP, which must not fail the command.
     let _hung_up = writeln!(
         io::stderr(),
         "{acked} done, {retried} to be retried, {failed} dead, {released} given back, {lost} lost"
@@ -249,6 +259,8 @@ fn print_report(report: WorkReport, json: bool) -> io::Result<()> {
 }
 
 /// Turns the exit of a program into its job's result. `errors` is the end of its standard error.
+///
+/// `is_interrupted` is true if the worker's stop may have caused a failure.
 fn verdict(job: &Attempt, status: ExitStatus, errors: &str, is_interrupted: bool) -> Result<(), JobError> {
     let error = if errors.is_empty() {
         status.to_string()

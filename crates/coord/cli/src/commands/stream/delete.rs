@@ -1,4 +1,7 @@
 //! `esker stream trim`, `delete` and `delete-consumer`.
+//!
+//! A *stream* is a log of events with increasing offsets, and a *consumer* is a named reader with a saved offset.
+//! Events are deleted in several transactions, so an interrupt may leave a part of them.
 
 use esker_coord::{Store, inspection::StreamInspection};
 use esker_coord_api::internal::{Trim, prepare_trim};
@@ -40,6 +43,7 @@ pub(super) fn protect_settings(stream: &str, verb: &str) -> Result<(), Usage> {
     )))
 }
 
+/// Deletes a stream's oldest events, and warns of the consumers that had not read them.
 pub(super) async fn trim(store: &Store, args: &TrimArgs, context: &Context) -> anyhow::Result<Exit> {
     let trim = args.offset.map_or(Trim::Consumed, Trim::UpTo);
     let outcome = bulk::run(
@@ -52,7 +56,7 @@ pub(super) async fn trim(store: &Store, args: &TrimArgs, context: &Context) -> a
 
     let stream = match find(store, &args.stream).await {
         Ok(stream) => stream,
-        // A stream that was once deleted is no longer listed without its events.
+        // A stream that was deleted and used again disappears from the list when its last event is trimmed.
         Err(unknown) if deleted > 0 && unknown.is::<unknown_name::UnknownName>() => {
             StreamInspection::default()
         }
@@ -77,8 +81,11 @@ pub(super) async fn trim(store: &Store, args: &TrimArgs, context: &Context) -> a
     Ok(outcome.exit)
 }
 
+/// Deletes a stream with its events and consumers.
 pub(super) async fn stream(store: &Store, name: &str, context: &Context) -> anyhow::Result<Exit> {
     let stream = store.stream(name)?;
+
+    // Fail if the stream is unknown. After an interrupt, `bulk::run` stops at once and reports it.
     if let Some(found) = context.interrupt.race(find(store, name)).await {
         found?;
     }
@@ -96,12 +103,14 @@ pub(super) async fn stream(store: &Store, name: &str, context: &Context) -> anyh
     Ok(outcome.exit)
 }
 
+/// Deletes a consumer's saved offset.
 pub(super) async fn consumer(store: &Store, args: &ConsumerArgs, json: bool) -> anyhow::Result<()> {
     if !store
         .stream(&args.stream)?
         .delete_consumer(&args.consumer)
         .await?
     {
+        // Nothing was deleted. The lookup fails with a suggestion, unless the consumer was added in between.
         let consumers = find(store, &args.stream).await?.consumers;
         unknown_name::find("consumer", &args.consumer, consumers, |consumer| &consumer.name)?;
         anyhow::bail!("the consumer was added just now; run the command again to delete it");

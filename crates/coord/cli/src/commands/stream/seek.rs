@@ -1,4 +1,7 @@
 //! `esker stream seek`, `rewind` and `skip`: move a consumer, and tell what it reads again or skips.
+//!
+//! A *consumer* is a named reader of a stream. It saves an *offset*, and continues with the event after it. In a
+//! `StreamInspection`, `first` is the oldest event that was not trimmed (deleted), and `last` is the newest offset.
 
 use esker_coord::{Store, Stream, inspection::StreamInspection};
 use esker_support::time::parse_time;
@@ -105,6 +108,7 @@ pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result
         (again, _) => format!("events to replay: {}", table::number(again)),
     };
 
+    // `start` is the offset just before the oldest event. Warn if a move backward reaches into trimmed events.
     let start = found.first.map_or(found.last, |first| first - 1);
     if to < start.min(from) {
         eprintln!(
@@ -129,6 +133,7 @@ impl SeekTarget {
             } => offset.max(0),
             Self { time: Some(time), .. } => last_before(stream, time, found.last).await?,
             Self { end: true, .. } => found.last,
+            // `--start`.
             Self { .. } => 0,
         })
     }
@@ -137,6 +142,7 @@ impl SeekTarget {
 /// Finds the offset of the last event before a time, by binary search. Events are in the order of their times, except
 /// where a clock was set back. The result is then one of several possible offsets.
 async fn last_before(stream: &Stream, time: i64, newest: i64) -> anyhow::Result<i64> {
+    // The result is always within `before..=since`.
     let mut before = 0;
     let mut since = newest;
     while before < since {
