@@ -1,4 +1,7 @@
 //! The store, from which an application gets everything else.
+//!
+//! A `Store` validates arguments and passes each call to its *engine*, which implements it on one kind of database.
+//! Field 0 is that engine. Field 1 tracks the locks that are being released in the background, which `close` waits for.
 
 use std::{any::Any, sync::Arc, time::Duration};
 
@@ -26,10 +29,12 @@ impl Store {
     /// Creates a store backed by `engine`.
     pub fn new(engine: impl Engine) -> Self {
         let engine = Arc::new(engine);
+        // Esker's own engines also implement the internal calls. `Fallback` provides those for any other engine.
         let full = Arc::clone(&engine).into_full();
         Self::on(full.unwrap_or_else(|| Arc::new(Fallback(engine))))
     }
 
+    /// Creates a store on an engine that already has the internal calls.
     pub(crate) fn on(engine: Arc<dyn FullEngine>) -> Self {
         Self(engine, Cleanups::default())
     }
@@ -41,6 +46,7 @@ impl Store {
 
     /// Returns the engine if it is of type `T`.
     pub fn engine<T: Engine>(&self) -> Option<&T> {
+        // `released` returns the engine as it was passed to `new`, without a `Fallback` around it.
         let engine: &dyn Any = self.0.released();
         engine.downcast_ref()
     }
@@ -145,6 +151,7 @@ impl Store {
         let ttl = ceil_seconds(ttl);
         positive("ttl", ttl)?;
 
+        // `true`: no other caller shares this owner.
         Waiter::new(self, name, owner, ttl, true).wait().await
     }
 
@@ -189,6 +196,7 @@ impl Store {
         let owner = LocalName::new(owner)?;
         positive("ttl", ttl)?;
 
+        // `false`: other callers may use the same owner.
         Waiter::new(self, name, owner, ttl, false).wait().await
     }
 

@@ -7,6 +7,9 @@
 //! - `maintenance.rs` applies retention, and `presence.rs` lists the live workers.
 //! - `consumer.rs` runs a consumer of a stream, under a lock and with retries.
 //! - `typed.rs` is the [`Worker`](crate::Worker) for Rust. `remote.rs` serves handlers in other processes.
+//!
+//! A *claim* is a worker's exclusive hold on a job, and expires after the job's *visibility timeout* unless it is
+//! renewed. A *slot* is the capacity for one running handler.
 
 mod alarms;
 pub(crate) mod attempt;
@@ -148,6 +151,7 @@ pub struct WorkReport {
 }
 
 impl WorkReport {
+    /// Counts one claimed job with its outcome.
     fn count(&mut self, outcome: RunOutcome) {
         let (counter, panicked) = match outcome {
             RunOutcome::Acked => (&mut self.acked, false),
@@ -300,6 +304,7 @@ impl Queue {
             return Ok(None);
         };
 
+        // This run has no worker that could stop it.
         let never = CancellationToken::new();
         let options = WorkOptions::default();
         let context = RunContext {
@@ -329,7 +334,8 @@ impl Queue {
             .pop()
             .unwrap_or_default();
 
-        // Nothing renews the claim yet, so a failed read is not repeated.
+        // The report reads the dead jobs' payloads. Nothing renews the new claim yet, so a token that is already
+        // cancelled keeps a failed read from being retried.
         let give_up = CancellationToken::new();
         give_up.cancel();
         let deaths = Deaths::new(self.engine.clone(), worker.clone(), observers.clone());

@@ -1,4 +1,7 @@
-//! The engine's internal calls for wakes.
+//! Lets idle workers on PostgreSQL leave a wake to one of them (CW-10).
+//!
+//! A wake is a hint to look for jobs again. One worker looks, while the others wait for a moment. When that worker
+//! announces through `wake_others` that the queue is idle, the others drop the wake.
 
 use esker_coord_api::{Channel, internal::WakeEngine};
 use esker_db_postgres::WakeMode;
@@ -11,7 +14,8 @@ impl WakeEngine for PostgresEngine {
     }
 
     fn wake_others(&self, channel: Channel) {
-        // An announcement cancels the wakes of other workers. A worker that only polls would not answer them instead.
+        // A handle that only polls sends no announcement. Other workers would ignore their wakes, although this
+        // worker does not receive those wakes itself.
         if self.database.wake_mode() != WakeMode::Polling {
             self.database.wake_others(channel);
         }

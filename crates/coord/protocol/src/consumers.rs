@@ -5,6 +5,9 @@
 //!
 //! The batches of one consumer do not overlap in a worker: a batch waits until the program has ended a cancelled
 //! run, for at most [`CANCELLED_RUN_TIMEOUT`].
+//!
+//! A *consumer* reads a stream's events in batches, and saves the offset that it has reached. The *program* is the
+//! app's process, written with one of Esker's packages for other languages. A *run* is its handling of one batch.
 
 use std::{cell::Cell, future::pending, sync::Arc, time::Duration};
 
@@ -43,6 +46,7 @@ pub(super) struct ConsumerSpec {
     stream: String,
     name: String,
     batch_size: Option<usize>,
+    /// The seconds after which the consumer's lock expires unless it is renewed.
     ttl: Option<f64>,
 }
 
@@ -71,7 +75,8 @@ pub(super) fn consumers_of<'s>(
     Ok(consumers)
 }
 
-/// The request that saves a batch outside of the app's transactions.
+/// The request that marks a batch as handled, outside of the app's transactions. It moves the consumer to
+/// `new_offset`, and fails unless the consumer is at `old_offset`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AdvanceOffset {
@@ -119,6 +124,7 @@ impl Seek {
 /// The payload of a batch's job.
 #[derive(Serialize)]
 struct BatchPayload<'a> {
+    /// The consumer's offset before this batch. The program sends it back as `old_offset`.
     saved_offset: i64,
     events: Vec<Event<'a>>,
 }
@@ -126,9 +132,13 @@ struct BatchPayload<'a> {
 /// Gives the batches of one consumer to the program that `next_program` returns.
 pub(super) struct BatchForwarder<'a, F> {
     spec: &'a QueueSpec,
+    /// Waits for a process that can take a batch, and returns its connection.
     next_program: F,
+    /// Receives the reports of failed batches, if the program has asked for them.
     reports: Option<&'a ReportSender>,
+    /// Whether to kill a process that ignores the cancellation of a run.
     on_hang: OnHang,
+    /// Cancelled when the worker begins to stop.
     stop: CancellationToken,
     /// The inbox of the previous run. It closes when the program has ended that run.
     cancelled_run: Cell<Option<Inbox>>,
@@ -166,12 +176,14 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
         {}
     }
 
+    /// Sends a batch to the program as a job.
     fn begin_run(&self, program: &Arc<Link>, batch: &EventBatch) -> BatchRun<'_> {
         let (channel, inbox) = program.open(program.keep_in_use(), self.on_hang);
         let first = &batch.events()[0];
         channel.send(&Outgoing::Job {
             id: first.offset,
             queue: &self.spec.name,
+            // A batch has no claim, and so no token. Its attempts are unlimited, which `max_attempts: 0` says.
             token: "0".to_owned(),
             attempt: batch.attempt(),
             max_attempts: 0,
@@ -216,6 +228,7 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
             Ok(Err(failure)) => failure,
             Err(_) => {
                 run.channel.cancel(|| CancelReason::Timeout);
+                // Keep reading for a moment, because the program may send the stack of the handler.
                 let _goes_on = timeout(STACK_TIMEOUT, run.end(&CancellationToken::new())).await;
                 (ReportedCause::Timeout, JobError::retry(TIMED_OUT))
             }
@@ -230,6 +243,7 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
     }
 
     fn report(&self, failure: ConsumerFailure) {
+        // Without a failed run, the failure was in Esker itself.
         let run = self.last_run.take().unwrap_or(FailedBatch {
             cause: ReportedCause::Esker,
             stack: None,
@@ -309,7 +323,7 @@ impl Drop for BatchRun<'_> {
     }
 }
 
-/// A consumer never gives up, so each kind of failure is a retry.
+/// Converts a message that ends a run without success. A consumer never gives up, so each kind of failure is a retry.
 fn error_of(message: RunMessage) -> (ReportedCause, JobError) {
     let error = match message {
         RunMessage::Retry {

@@ -1,4 +1,6 @@
 //! The requests that enqueue one job, or many in one transaction (CJ-25).
+//!
+//! A program in another language sends these as JSON over the worker protocol.
 
 use anyhow::Context as _;
 use esker_coord_api::{
@@ -29,6 +31,7 @@ impl SingleJob {
         Ok(queue.enqueue(self.options.job(&self.payload)?).await?)
     }
 
+    /// Like `enqueue`, but also says whether an earlier job with the same key was found instead (`is_repeat`).
     pub(super) async fn enqueue_or_find(&self, store: &Store) -> anyhow::Result<Json> {
         let queue = self.options.queue(store, &self.queue)?;
         let job = queue.enqueue_or_find(self.options.job(&self.payload)?).await?;
@@ -53,6 +56,7 @@ impl Batch {
         let all_options = self.parse_options().context("the options are malformed")?;
 
         let mut jobs = Vec::with_capacity(self.payloads.len());
+        // `cycle` repeats a single set of options for every payload.
         for (payload, options) in self.payloads.iter().zip(all_options.iter().cycle()) {
             let queue_options = options.queue(store, &self.queue)?.options();
             jobs.extend(FullJob::batch([options.job(payload)?], queue_options)?);
@@ -64,6 +68,7 @@ impl Batch {
         Ok(engine(store).enqueue_full(name, jobs).await?)
     }
 
+    /// Returns either one set of options for all jobs, or one for each payload.
     fn parse_options(&self) -> anyhow::Result<Vec<JobOptions>> {
         let text = self.options.as_ref().map_or("{}", |options| options.get());
         if !text.starts_with('[') {

@@ -6,6 +6,9 @@
 //! - A report goes first to the process of its run, which has the handler's exception. That process cannot retire
 //!   until then.
 //! - No report is lost silently: one that reaches no process goes to Esker's own log.
+//!
+//! The *program* is the app's process, and a *run* is its handling of one attempt of a job or one batch of a
+//! consumer. A process *retires* when it has asked to be replaced and nothing holds an `InUse` for it.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -33,9 +36,13 @@ pub(super) type ReportSender = mpsc::UnboundedSender<FailureReport>;
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ReportedCause {
+    /// The app's handler has returned an error.
     Handler,
+    /// The run has exceeded its time limit.
     Timeout,
+    /// The process, or an earlier worker, has died.
     Crash,
+    /// Esker has ended the run, or the job has expired.
     Esker,
 }
 
@@ -46,11 +53,14 @@ pub(super) struct FailedMessage {
     queue: String,
     attempt: i64,
     max_attempts: i64,
+    /// `retrying`, `dead`, or `lost` if the claim had ended, so that the failure was not stored.
     state: &'static str,
     cause: ReportedCause,
     error: String,
+    /// Where the handler was at its timeout.
     stack: Option<String>,
     trace_context: Option<String>,
+    /// The tag of the failed run, by which its process finds the exception. `None` for any other process.
     run: Option<String>,
     payload_json: Option<String>,
 }
@@ -63,16 +73,20 @@ pub(super) struct RunObserver {
     max_attempts: i64,
     trace_context: Option<String>,
     payload: Payload,
+    /// Keeps the run's process alive until the report is delivered.
     process: InUse,
+    /// The number of the run on its connection.
     run: u64,
     reports: ReportSender,
     /// The cause and the error, if the program has failed the run or died.
     program_error: OnceLock<(ReportedCause, String)>,
     stack: OnceLock<String>,
+    /// The failure as the store has recorded it, once it has.
     stored: OnceLock<JobFailure>,
 }
 
 impl RunObserver {
+    /// Creates the observer of a run, and registers it with the job, which calls `on_stored`.
     pub(super) fn attach(job: &Attempt, channel: &RunChannel, reports: &ReportSender) -> Arc<Self> {
         let observer = Arc::new(Self {
             id: job.id,
@@ -110,9 +124,12 @@ impl FailureObserver for RunObserver {
 impl Drop for RunObserver {
     fn drop(&mut self) {
         let (state, attempt, cause, error) = match (self.stored.take(), self.program_error.take()) {
+            // The run has not failed.
             (None, None) => return,
+            // The program has failed the run, but the worker no longer had the claim to store that.
             (None, Some((cause, error))) => ("lost", self.attempt, cause, error),
             (Some(stored), program_error) => {
+                // A timeout comes first, because the program's error is then only its reaction to the cancellation.
                 let cause = match program_error {
                     _ if stored.cause == FailureCause::Timeout => ReportedCause::Timeout,
                     Some((cause, _)) => cause,
@@ -255,6 +272,7 @@ impl FailureReport {
     /// Returns `false` if the process ends before it confirms the report. A timeout counts as delivery.
     async fn send_to(&self, link: &Arc<Link>) -> bool {
         let _in_use = link.keep_in_use();
+        // A report travels like a run of its own, which the program ends to confirm it.
         let (exchange, mut inbox) = link.open((), OnHang::Wait);
         exchange.send(&Outgoing::Failed(&self.failure));
         !matches!(timeout(CONFIRM_TIMEOUT, inbox.recv()).await, Ok(None))

@@ -6,6 +6,11 @@
 //! - A run stays open until the program sends its last message or ends, even after Esker has cancelled the run. An
 //!   open run keeps its slot, so a program that is still cleaning up gets no extra job.
 //! - A malformed or oversized line fails only its own run or request.
+//!
+//! The *program* is the app's process. It sends *requests*, such as `enqueue`. Esker sends it *runs*: each is one
+//! attempt of a job, or one batch of a consumer. A *slot* is the capacity for one running job, and the *dispatcher*
+//! claims jobs for the free slots. A program *retires* by asking to be replaced, and exits once it is no longer in
+//! use.
 
 use std::{
     collections::HashMap,
@@ -50,6 +55,7 @@ type InboxSender = mpsc::UnboundedSender<Parsed<RunMessage>>;
 pub(crate) struct Link {
     /// The lines that are not written yet.
     unsent: Mutex<Vec<u8>>,
+    /// Wakes `write` when a line was added.
     has_unsent: Notify,
     runs: Mutex<RunTable>,
     /// The program's registration with its dispatcher, while it takes jobs.
@@ -58,10 +64,11 @@ pub(crate) struct Link {
     pub(super) is_stuck: CancellationToken,
     /// Cancelled when the program has asked to be replaced.
     pub(super) is_retiring: CancellationToken,
-    /// Each [`InUse`] has a receiver.
+    /// Counts the `InUse` guards, each of which has a receiver. No value is ever sent.
     users: watch::Sender<()>,
     /// How the program has ended.
     ending: SetOnce<String>,
+    /// Cancelled by `close`, after which `write` sends the remaining lines and ends.
     is_closed: CancellationToken,
 }
 
@@ -76,7 +83,9 @@ struct RunTable {
 /// The action to take if a program ignores the cancellation of a run.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum OnHang {
+    /// Cancel `Link::is_stuck` after `CANCEL_TIMEOUT`, upon which the process is killed.
     Kill,
+    /// Leave the process alone. The run keeps its slot until it ends.
     Wait,
 }
 
@@ -88,6 +97,7 @@ pub(super) struct InUse {
 }
 
 impl Link {
+    /// Returns a guard that delays the program's retirement.
     pub(super) fn keep_in_use(self: &Arc<Self>) -> InUse {
         InUse {
             link: Arc::clone(self),
@@ -101,11 +111,13 @@ impl Link {
         self.users.closed().await;
     }
 
+    /// Keeps the program's registration with the dispatcher. Dropping that registration ends the supply of jobs.
     pub(super) fn take_jobs_as(&self, executor: Executor) {
         *self.executor.lock() = Some(executor);
     }
 
-    /// Call this before the end of a run frees a slot, so that the slot gets no further job.
+    /// Unregisters the program from the dispatcher. Call this before the end of a run frees a slot, so that the slot
+    /// gets no further job.
     pub(super) fn stop_taking_jobs(&self) {
         *self.executor.lock() = None;
     }
@@ -125,6 +137,7 @@ impl Link {
         let mut runs = self.runs.lock();
         runs.last += 1;
         let run = runs.last;
+        // If the program has ended, the sender is dropped instead, so the inbox is closed from the start.
         if self.ending().is_none() {
             runs.open.insert(run, (sender, Box::new(guard)));
         }
@@ -159,10 +172,12 @@ impl Link {
         self.is_closed.cancel();
     }
 
+    /// Waits until the program has ended, and returns how.
     pub(super) async fn ended(&self) -> &str {
         self.ending.wait().await
     }
 
+    /// Returns how the program has ended, or `None` while it runs.
     pub(super) fn ending(&self) -> Option<&str> {
         self.ending.get().map(String::as_str)
     }
@@ -191,6 +206,7 @@ impl Link {
             }
 
             line.clear();
+            // One huge line must not keep its memory for the life of the connection.
             line.shrink_to(1 << 16);
         }
     }
@@ -214,6 +230,7 @@ impl Link {
         }
     }
 
+    /// Passes a message to the inbox of its run, and closes the run after its last message.
     fn deliver(&self, run: u64, message: Parsed<RunMessage>) {
         let is_end = message.as_ref().is_ok_and(RunMessage::is_end);
 
@@ -264,6 +281,7 @@ pub(super) struct RunChannel {
     pub(super) link: Arc<Link>,
     pub(super) run: u64,
     on_hang: OnHang,
+    /// Set by the first `cancel`, so that the message is sent only once.
     is_cancelled: OnceLock<()>,
 }
 
@@ -318,6 +336,7 @@ async fn read_line(input: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) 
         }
 
         let is_complete = line.pop_if(|last| *last == b'\n').is_some();
+        // The line was already too long, so discard this further piece of it.
         if kept > MAX_LINE_BYTES {
             line.truncate(kept);
         }
@@ -329,6 +348,7 @@ async fn read_line(input: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) 
 
 /// Returns the letter and the number of a line's tag, and the message after it.
 fn split_tag(line: &[u8]) -> Option<(char, u64, &[u8])> {
+    // A tag is a letter and at most 20 digits, so the search can end early.
     let space = line.iter().take(32).position(|byte| *byte == b' ')?;
     let (letter, number) = line[..space].split_first()?;
     Some((
@@ -338,6 +358,7 @@ fn split_tag(line: &[u8]) -> Option<(char, u64, &[u8])> {
     ))
 }
 
+/// Parses `body`, the part of `line` after the tag. The size limit applies to the whole line.
 fn parse<T: serde::de::DeserializeOwned>(line: &[u8], body: &[u8]) -> Parsed<T> {
     if line.len() > MAX_LINE_BYTES {
         return Err(format!("the message is larger than {} MiB", MAX_LINE_BYTES >> 20));

@@ -1,4 +1,8 @@
 //! Holds locks for a program (WORK-05, WORK-46).
+//!
+//! The *program* is an app in another language. Its `lock` request stays open while it holds the lock, and Esker
+//! renews the lock meanwhile. A *fence* is a number that increases with each acquisition, so that stale writes can be
+//! rejected.
 
 use std::time::Duration;
 
@@ -18,6 +22,10 @@ use super::{
 impl Session<'_> {
     /// Acquires a lock, replies with its fence, and holds it until the request is closed. The last reply
     /// says whether the lock was held throughout, or is `null` if it was not acquired.
+    ///
+    /// `tag` identifies the request, `ttl` is the lock's lifetime without a renewal, and `seconds` limits the wait
+    /// for the lock. `closed` is cancelled when the program closes the request or ends. The return value is the last
+    /// reply.
     pub(super) async fn hold_lock(
         &self,
         tag: u64,
@@ -33,7 +41,8 @@ impl Session<'_> {
 
         self.reply(tag, Ok(to_json(&lock.fence())));
         if closed.run_until_cancelled(lock.lost()).await.is_some() {
-            // The program may still be stopping its work, so the lock gets the rest of its time.
+            // The lock counts as lost, but the program may still be stopping its work. Releasing it would let the
+            // next holder start too early.
             leave_to_expire(lock);
             return Ok(to_json(&false));
         }
@@ -51,6 +60,7 @@ async fn acquire(
     if limit.is_zero() {
         return request.take_if_free().await;
     }
+    // If the lock is taken, this joins the line of its waiters.
     if let Some(lock) = request.take_or_join().await? {
         return Ok(Some(lock));
     }

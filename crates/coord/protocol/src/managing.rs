@@ -1,4 +1,6 @@
 //! The requests with which an app finds and lists its jobs, and adds schedules (WORK-39, WORK-40, CD-08).
+//!
+//! An app in another language sends these as JSON over the worker protocol.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -14,7 +16,7 @@ use super::{
 /// The most jobs in one page of a list.
 const MAX_LISTED: i64 = 1000;
 
-/// The request `find`.
+/// The request `find`, which looks up a job by exactly one of its two deduplication keys.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Find {
@@ -40,6 +42,7 @@ impl Find {
 pub(super) struct Listing {
     queue: String,
     state: String,
+    /// The page begins after the job with this id.
     #[serde(default)]
     after: i64,
     limit: i64,
@@ -84,16 +87,19 @@ impl Listing {
     }
 }
 
-/// The request `schedule`. Its schedule has no owner, so no worker counts it among its app's declarations.
+/// The request `schedule`, which adds a schedule at run time. Unlike one that an app declares in its code, it belongs
+/// to no app, so it is never removed as undeclared.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewSchedule {
     name: String,
+    /// An interval or a cron expression.
     spec: String,
     queue: String,
     payload: Json,
     #[serde(default)]
     options: Box<JobOptions>,
+    /// If several firings were missed, only the latest enqueues a job.
     #[serde(default)]
     latest_only: bool,
 }
@@ -115,6 +121,7 @@ impl NewSchedule {
 pub(super) async fn warn_without_scheduler(store: &Store) {
     static HAS_CHECKED: AtomicBool = AtomicBool::new(false);
 
+    // `outline(false)` inspects the store without counting its jobs.
     if !HAS_CHECKED.swap(true, Relaxed)
         && let Ok(outline) = engine(store).outline(false).await
         && outline.scheduler().is_none()

@@ -1,4 +1,10 @@
 //! The messages of the protocol. Values pass through as text, so that large numbers stay exact.
+//!
+//! `docs/reference/protocol.md` specifies each message. Durations are in seconds.
+//!
+//! The *program* is the app's process. It sends *requests*, and Esker sends it *runs*: each is one attempt of a job,
+//! or one batch of a consumer. During a run, the program makes *calls*, each with a new number `call`, and gets one
+//! `answer` to each. A *step* is a named part of a job whose result is saved, so that later attempts skip it.
 
 use std::num::NonZeroU16;
 
@@ -40,6 +46,8 @@ pub(super) fn text_of(payload: &Payload) -> Option<String> {
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum RunMessage {
+    /// Asks for a step's saved value. If there is none, Esker sends `run`, and the program does the work. The fields
+    /// after `name` are for workflows, whose steps are retried one by one.
     Step {
         call: u64,
         name: String,
@@ -48,6 +56,7 @@ pub(super) enum RunMessage {
         #[serde(default)]
         fail_on_crash: bool,
     },
+    /// The work of a workflow's step has failed.
     StepFailed {
         call: u64,
         error: Json,
@@ -55,40 +64,49 @@ pub(super) enum RunMessage {
         #[serde(default)]
         permanent: bool,
     },
+    /// The work of a step has produced this value.
     Save {
         call: u64,
         value: Json,
     },
+    /// The work of a step has failed, and there is no error to save.
     Abandon {
         call: u64,
     },
+    /// Asks for a step's saved value without running the step.
     Saved {
         call: u64,
         name: String,
     },
+    /// Asks whether a named change of the code applies. It does not if the job had already passed this point.
     Patched {
         call: u64,
         name: String,
     },
+    /// Replaces `Patched` once the old branch of the code is removed.
     RetirePatch {
         call: u64,
         name: String,
     },
+    /// Waits for a time, during which the job may be suspended.
     Sleep {
         call: u64,
         name: String,
         seconds: f64,
     },
+    /// Waits for the value of a `signal` request, or for the timeout.
     Wait {
         call: u64,
         name: String,
         seconds: f64,
     },
+    /// Waits for the next value of a `send` request, or for the timeout.
     Receive {
         call: u64,
         name: String,
         seconds: f64,
     },
+    /// Enqueues child jobs, as the step `name`.
     Spawn {
         call: u64,
         name: String,
@@ -97,41 +115,55 @@ pub(super) enum RunMessage {
         #[serde(default)]
         options: Box<JobOptions>,
     },
+    /// Waits until the children of a step have ended.
     Join {
         call: u64,
         name: String,
         seconds: Option<f64>,
     },
+    /// Asks for the state and result of each child of a step.
     Children {
         call: u64,
         name: String,
     },
+    /// Stores the job's progress.
     Report {
         call: u64,
         value: Json,
     },
+    /// The handler no longer waits for this call.
     Drop {
         call: u64,
     },
+    /// The handler has made all calls that it can make for now.
     Idle {
+        /// The number of `run` and `answer` messages to which the handler has reacted.
         seen: u64,
+        /// The job must not be suspended yet.
         #[serde(default)]
         awake: bool,
+        /// No call will follow before the next answer.
         #[serde(default)]
         blocked: bool,
     },
+    /// Says where the handler was at its timeout.
     Stuck {
         stack: String,
     },
+    /// Sets the run's time limit.
     Timeout {
         seconds: f64,
     },
+    /// Treats this run as a workflow. With `strict_replay`, the job is dead if its code has changed.
     Workflow {
         #[serde(default)]
         strict_replay: bool,
     },
+    /// The handler is about to acknowledge the job in its own transaction.
     AckInSql {},
+    /// The handler is about to save a step in its own transaction.
     SaveInSql {},
+    /// The handler polls another job for its result. Esker warns if all running jobs do that.
     ResultWaitBegan {
         queue: String,
         id: i64,
@@ -140,28 +172,35 @@ pub(super) enum RunMessage {
         queue: String,
         id: i64,
     },
+    /// The job is done. `result_error` says why its result cannot be sent.
     Done {
         result: Option<Json>,
         result_error: Option<String>,
     },
+    /// The attempt has failed. `step` names the step that the error is about.
     Retry {
         error: String,
         delay: Option<f64>,
         step: Option<String>,
     },
+    /// The job has failed permanently.
     Fail {
         error: String,
         step: Option<String>,
     },
+    /// Leaves the job to another worker, without using an attempt. From `seconds` after the job's first decline, this
+    /// acts as `Retry`, or as `Fail` if `permanent` is set.
     Decline {
         error: String,
         seconds: f64,
         #[serde(default)]
         permanent: bool,
     },
+    /// Gives the job back until after a delay, without using an attempt.
     Snooze {
         delay: f64,
     },
+    /// Gives the job back at once, without using an attempt.
     Release {},
 }
 
@@ -184,6 +223,7 @@ impl RunMessage {
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum Request {
+    /// Stays unparsed until `Hello::parse` has checked its version.
     Hello(Json),
     Enqueue(SingleJob),
     EnqueueJobs(Batch),
@@ -196,6 +236,7 @@ pub(super) enum Request {
     Resume {
         queue: String,
     },
+    /// Makes a dead job pending again.
     Redrive {
         queue: String,
         id: i64,
@@ -222,18 +263,21 @@ pub(super) enum Request {
         #[serde(default)]
         children: bool,
     },
+    /// Gives a value to a job's `wait` call.
     Signal {
         queue: String,
         id: i64,
         name: String,
         value: Json,
     },
+    /// Adds a value for a job's `receive` calls.
     Send {
         queue: String,
         id: i64,
         name: String,
         value: Json,
     },
+    /// Deletes a queue's jobs and idempotency keys, and optionally its schedules.
     Clear {
         queue: String,
         #[serde(default)]
@@ -247,6 +291,7 @@ pub(super) enum Request {
     PublishEvents(NewEvents),
     Read(Read),
     Subscribe(Subscribe),
+    /// Asks the subscription with the same tag for its next events.
     More {},
     SaveOffset {
         stream: String,
@@ -265,6 +310,7 @@ pub(super) enum Request {
         stream: String,
         consumer: String,
     },
+    /// Moves a consumer past the event at `offset`, if that is its next event.
     Skip {
         stream: String,
         consumer: String,
@@ -274,6 +320,7 @@ pub(super) enum Request {
         stream: String,
         offset: i64,
     },
+    /// Deletes the events that all consumers have handled.
     TrimConsumed {
         stream: String,
     },
@@ -290,24 +337,30 @@ pub(super) enum Request {
     Listen {
         channel: String,
     },
+    /// Holds a lock until `Close`. `seconds` limits the wait for it.
     Lock {
         name: String,
         ttl: f64,
         seconds: Option<f64>,
     },
+    /// Ends the open request with the same tag.
     Close {},
     AdvanceOffset(AdvanceOffset),
+    /// Asks Esker to replace this process once its runs have ended.
     Retire {},
+    /// Removes the app's stored settings and schedules that `queues` lacks.
     RemoveUndeclared {
         app: Option<String>,
         queues: Vec<QueueSpec>,
     },
+    /// For tests: runs jobs and batches until none is ready. `failures` asks for reports of failures.
     RunReady {
         #[serde(default)]
         failures: bool,
         app: Option<String>,
         queues: Vec<QueueSpec>,
     },
+    /// For tests: moves the manual clock forward.
     Advance {
         seconds: f64,
     },
@@ -367,11 +420,14 @@ pub(super) struct AttemptFields<'a> {
     pub(super) name: &'a str,
 }
 
+/// The reason for which Esker cancels a run.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum CancelReason {
+    /// The job is suspended, and will run again later.
     Sleep,
     Timeout,
+    /// Any other reason, such as a cancelled job or a lost claim.
     Ended,
 }
 
@@ -379,17 +435,21 @@ pub(super) enum CancelReason {
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Outgoing<'a> {
+    /// Begins a run.
     Job {
         id: i64,
         queue: &'a str,
+        /// The token of the claim, with which the program can finish the job in SQL.
         token: String,
         attempt: i64,
         max_attempts: i64,
         created_at: i64,
+        /// The time at which the job's schedule was due, if a schedule has enqueued it.
         boundary: Option<i64>,
         trace_context: Option<&'a str>,
         payload: Json,
     },
+    /// Tells the program to do the work of a step.
     Run {
         call: u64,
         #[serde(flatten)]
@@ -400,16 +460,20 @@ pub(super) enum Outgoing<'a> {
         #[serde(skip_serializing_if = "Option::is_none")]
         value: Option<Json>,
     },
+    /// The answer for a workflow's step that has failed its last attempt.
     #[serde(rename = "answer")]
     StepError {
         call: u64,
         error: Json,
     },
+    /// Reports a failure to the app's log and error hooks.
     Failed(&'a FailedMessage),
     Cancel {
         reason: CancelReason,
     },
+    /// The worker is stopping, and its grace period has begun.
     Stopping {},
+    /// A reply to a request that has succeeded.
     Ok {
         value: Json,
     },

@@ -1,4 +1,6 @@
 //! The options of jobs and queues in the protocol. A job's options have the same names as in the SQL interface.
+//!
+//! The *program*, an app in another language, sends them as JSON. Durations are in seconds.
 
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ pub(super) fn duration(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX)
 }
 
+/// The options of one enqueue. Each corresponds to a method of `NewJob` or a field of `QueueOptions`.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct JobOptions {
@@ -33,13 +36,17 @@ pub(super) struct JobOptions {
     backoff_base_s: Option<f64>,
     dead_letter_retention_s: Option<f64>,
     unique_key: Option<String>,
+    /// What to do if another job has the unique key.
     on_repeat: Option<String>,
     idempotency_key: Option<String>,
     idempotency_ttl_s: Option<f64>,
+    /// Jobs with the same serial key run in order, at most `serial_limit` at a time.
     serial_key: Option<String>,
     serial_limit: Option<i64>,
+    /// At most `tenant_limit` jobs of one tenant run at a time.
     tenant: Option<String>,
     tenant_limit: Option<i64>,
+    /// Whether each saved step gives the job its attempts back.
     attempts_per_step: Option<bool>,
     trace_context: Option<String>,
 }
@@ -59,6 +66,7 @@ impl JobOptions {
         queue_or_outbox(store, name, options)
     }
 
+    /// Builds a job with these options. Fails if they contradict each other.
     pub(super) fn job(&self, payload: &Json) -> anyhow::Result<NewJob> {
         let start = match (self.delay, self.run_at) {
             (Some(_), Some(_)) => anyhow::bail!("give delay or run_at, not both"),
@@ -124,37 +132,50 @@ impl JobOptions {
 #[expect(clippy::struct_excessive_bools, reason = "they are fields of the protocol")]
 pub(super) struct QueueSpec {
     pub(super) name: String,
+    /// Each job gets a process for itself.
     #[serde(default)]
     blocking: bool,
+    /// The jobs run on a pool of threads. This overrides `blocking`.
     #[serde(default)]
     threaded: bool,
+    /// The steps of a job are retried one by one.
     #[serde(default)]
     pub(super) workflow: bool,
+    /// A workflow's job is dead if its code has changed since an earlier run.
     #[serde(default)]
     pub(super) strict_replay: bool,
+    /// The number of jobs that may be claimed beyond those that can run.
     #[serde(default)]
     pub(super) prefetch: usize,
+    /// The time limit of one run.
     pub(super) timeout: Option<f64>,
+    /// The most jobs that may run at a time, in all workers together.
     concurrency: Option<i64>,
     /// The number of jobs that may start in each period, and the period in seconds.
     rate: Option<(i64, f64)>,
+    /// Whether the serial keys and tenants take turns.
     fair: Option<bool>,
+    /// How long done jobs are kept. `keep_dead` is the same for dead jobs.
     keep_done: Option<f64>,
     keep_dead: Option<f64>,
     schedule: Option<Schedule>,
     #[serde(default)]
     schedules: Vec<Schedule>,
+    /// Set if this entry is a consumer of a stream, and not a queue.
     pub(super) consumer: Option<ConsumerSpec>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Schedule {
+    /// Defaults to the name of the queue.
     name: Option<String>,
+    /// An interval or a cron expression.
     spec: String,
     payload: Json,
     #[serde(default)]
     options: JobOptions,
+    /// If several firings were missed, only the latest enqueues a job.
     #[serde(default)]
     latest_only: bool,
 }

@@ -4,6 +4,9 @@
 //! the process. A process that has ignored the cancellation of a run is killed at once.
 //!
 //! However a process ends, its [`Link`] ends too, so no run waits for a process that is gone.
+//!
+//! The process runs the app's code (the *program*), and the `Link` is Esker's connection to it. A *run* is one
+//! attempt of a job. A `Session` handles the program's requests.
 
 use std::{
     ffi::OsString,
@@ -93,6 +96,7 @@ impl<'a> Process<'a> {
                 let session = Session {
                     store,
                     link: &link,
+                    // Only `esker connect` can have a test's clock.
                     clock: None,
                 };
                 let served = match launch {
@@ -107,6 +111,7 @@ impl<'a> Process<'a> {
             })),
         };
 
+        // From the outside in, the results are those of the timeout, the channel, and the parsing of `hello`.
         let reason = match process.during(timeout(START_TIMEOUT, hello)).await {
             Ok(Ok(Ok(hello))) => {
                 // A parent is welcomed only after its queues are declared, so that the answer tells it that
@@ -127,6 +132,7 @@ impl<'a> Process<'a> {
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
+            // If the process ends first, this branch stays pending, so that `work` still finishes.
             never = (&mut self.serving).then(|()| pending()) => never,
             result = work => result,
         }
@@ -164,7 +170,8 @@ async fn serve_child(
         }
     });
 
-    // `cleanup` is set once the program has closed its side. It finishes the program's open requests.
+    // Serve until there is a reason to stop. `cleanup` is `Some` once the program has closed its side: it is the
+    // future that finishes the program's open requests.
     let mut cleanup = tokio::select! {
         cleanup = &mut serving => cleanup,
         _ = program.wait() => None,
@@ -177,6 +184,7 @@ async fn serve_child(
         program.signal(Signal::Kill);
     }
     link.close();
+    // Give the program time to close its side.
     if cleanup.is_none() {
         cleanup = timeout(EXIT_TIMEOUT, &mut serving).await.ok().flatten();
     }
@@ -239,6 +247,7 @@ async fn serve_parent(
     let stopping = async {
         shutdown.cancelled().await;
         session.link.end("the worker has stopped".to_owned());
+        // Ending the link makes `serve` finish. This sleep only limits the wait for that.
         tokio::time::sleep(EXIT_TIMEOUT).await;
     };
     tokio::select! {

@@ -2,6 +2,9 @@
 //!
 //! Each kind of queue has a dispatcher, which claims jobs and assigns them to its executors. Each process of the pool
 //! is one such executor (WORK-11).
+//!
+//! A `Link` is the connection to one process. A *consumer* handles a stream's events in batches, and needs no
+//! dispatcher. A process *retires* by asking to be replaced.
 
 use std::{
     cell::{Cell, RefCell},
@@ -25,14 +28,17 @@ pub(super) struct ProcessPool {
     pub(super) kind: QueueKind,
     /// The names of the pool's consumers. A pool for jobs has none.
     consumers: Vec<String>,
+    /// The number of processes that the supervisor keeps running.
     pub(super) processes: usize,
     /// The number of jobs that each process takes at a time.
     capacity: usize,
-    /// The dispatcher takes this when it starts.
+    /// The dispatcher's side of `executors`. The dispatcher takes it out of the cell when it starts.
     pub(super) execution: Cell<Execution>,
+    /// The registry in which each process offers its capacity to the dispatcher.
     executors: Arc<Executors>,
     /// The processes that have started. Some may no longer take jobs.
     started: RefCell<BTreeMap<ExecutorId, Arc<Link>>>,
+    /// Notified whenever a process is added to `started`.
     has_started: Notify,
 }
 
@@ -42,6 +48,7 @@ impl ProcessPool {
             kind,
             consumers: Vec::new(),
             processes,
+            // The whole pool takes at most `u16::MAX` jobs at a time.
             capacity: capacity.min(usize::from(u16::MAX) / processes),
             executors: execution.executors(),
             execution: Cell::new(execution),
@@ -63,6 +70,7 @@ impl ProcessPool {
 
         let pool = |group: &[&QueueSpec]| Self {
             consumers: group.iter().map(|spec| spec.name.clone()).collect(),
+            // One process, with a capacity of one. No dispatcher uses the `Execution`.
             ..Self::new(group[0].kind(), 1, 1, Execution::default())
         };
         groups.map(pool).collect()
@@ -121,6 +129,7 @@ impl ProcessPool {
     /// Waits for the processes of a new worker. Otherwise the first would get the whole backlog.
     pub(super) async fn wait_for_processes(&self) {
         let all_have_started = async {
+            // A process that takes one job at a time cannot take the backlog, so its pool need not wait.
             while self.capacity > 1 && self.started.borrow().len() < self.processes {
                 self.has_started.notified().await;
             }

@@ -5,6 +5,9 @@
 //! - A request is open until its last reply. A lock, a listener and a subscription reply several times, until the
 //!   program sends `close` with their tag.
 //! - When the program ends, all of its open requests are closed, which releases its locks.
+//!
+//! The *program* is an app in another language, and the `Link` is the connection to it. A *tag* is the number that
+//! the program gives a request, and that each reply repeats.
 
 use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
@@ -99,6 +102,7 @@ impl Session<'_> {
         mut hello_sender: Option<oneshot::Sender<Parsed<Hello>>>,
     ) -> impl Future<Output = ()> {
         let (sender, mut requests) = mpsc::channel(64);
+        // The open requests. Each future resolves to its tag after its last reply.
         let mut open = FuturesUnordered::new();
         // Each open request has a token, which `close` cancels. A subscription also has a signal for `more`.
         let mut close_tokens = HashMap::<u64, CancellationToken>::new();
@@ -114,6 +118,7 @@ impl Session<'_> {
 
         loop {
             let (tag, request) = tokio::select! {
+                // The input has ended. The loop goes on until it has taken the requests that are still queued.
                 () = &mut lines, if is_reading => {
                     is_reading = false;
                     requests.close();
@@ -158,6 +163,7 @@ impl Session<'_> {
                         tag
                     }));
                 }
+                // Every open request has a close token, so the difference counts those that are no subscriptions.
                 Ok(_) if close_tokens.len() - subscriptions.len() == MAX_REQUESTS => {
                     self.reply(tag, Err(anyhow::anyhow!("{MAX_REQUESTS} requests are open")));
                 }
@@ -177,6 +183,7 @@ impl Session<'_> {
         async move { drop(timeout(CLEANUP_TIMEOUT, open.count()).await) }
     }
 
+    /// Sends one reply to the request with this tag.
     pub(super) fn reply(&self, tag: u64, result: anyhow::Result<Json>) {
         let message = result.map_or_else(
             |error| Outgoing::Error {
@@ -187,10 +194,12 @@ impl Session<'_> {
         self.link.answer(tag, &message);
     }
 
+    /// Returns the queue with this stored name, which may be that of an outbox.
     fn queue(&self, name: &str) -> Result<Queue, esker_coord_api::Error> {
         self.store.inspected_queue(name)
     }
 
+    /// Carries out a request, and returns its last reply. `closed` is cancelled when the program closes the request.
     async fn handle(&self, tag: u64, request: Request, closed: &CancellationToken) -> anyhow::Result<Json> {
         let store = self.store;
         Ok(match request {
@@ -281,6 +290,7 @@ impl Session<'_> {
                 failures,
             } => self.run_ready(app.as_deref(), &queues, failures).await?,
             Request::Advance { seconds } => self.advance_clock(seconds)?,
+            // Only a misplaced `hello` gets here: `take_requests` handles `close`, and the link handles `retire`.
             Request::Hello(_) | Request::Close {} | Request::Retire {} => {
                 anyhow::bail!("`hello` is the first request of a process of `esker worker`")
             }
@@ -327,6 +337,8 @@ impl Session<'_> {
 
     /// Fires the schedules that are due, and sends the program one job or batch at a time until none is ready.
     /// Returns the number of runs.
+    ///
+    /// An app's tests use this in place of a worker.
     async fn run_ready(
         &self,
         app: Option<&str>,
@@ -373,12 +385,14 @@ impl Session<'_> {
                 }
             }
 
+            // A run may enqueue or publish further work, so only a pass without runs ends the loop.
             if runs == runs_before {
                 return Ok(to_json(&runs));
             }
         }
     }
 
+    /// Sends the program the reports of failures that have collected.
     async fn deliver_all(&self, reports: &mut mpsc::UnboundedReceiver<FailureReport>) {
         while let Ok(report) = reports.try_recv() {
             report.deliver(async { Some(Arc::clone(self.link)) }).await;

@@ -7,6 +7,11 @@
 //! - The program counts as busy from each call or answer until it says `idle` and has seen every answer.
 //! - The handler returns only after the program has ended the run, or the process is gone.
 //! - A message that breaks the protocol fails its own job, and no other.
+//!
+//! The *program* is the app's process, and a *run* is its handling of one attempt. A *step* is a named part of a job
+//! whose result is saved. In a *workflow*, steps are retried one by one. A suspended job gives up its *slot* (the
+//! capacity for one running job), and later *replays* its saved steps in a new run. `Remote` is the runtime's
+//! interface for a handler in another process.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -42,6 +47,7 @@ pub(super) struct Forwarder<'a> {
     pub(super) store: &'a Store,
     /// Receives the reports of failed runs, if the program has asked for them.
     pub(super) reports: Option<&'a ReportSender>,
+    /// Whether to kill a process that ignores the cancellation of a run.
     pub(super) on_hang: OnHang,
 }
 
@@ -92,6 +98,7 @@ impl Forwarder<'_> {
 
         let ended = {
             let mut calls = Calls::new();
+            // Resolves when the job is cancelled. Until then, it tells the program if the worker begins to stop.
             let mut cancelled = Box::pin(async {
                 let stopping = async {
                     job.stopping().cancelled().await;
@@ -115,7 +122,8 @@ impl Forwarder<'_> {
             .await
         };
 
-        // The job must not run again while the program still works on it.
+        // Cancel the run unless it has ended, and wait until its inbox closes. The job must not run again while the
+        // program still works on it.
         run.cancel();
         while let Some(message) = inbox.recv().await {
             if let Ok(RunMessage::Stuck { stack }) = message {
@@ -124,6 +132,7 @@ impl Forwarder<'_> {
         }
 
         let end = ended?;
+        // This fails if the handler has returned, but the job needs newer code (CP-20).
         if matches!(end, RunMessage::Done { .. }) {
             Remote::admit_completion(job).await?;
         }
@@ -141,8 +150,8 @@ impl Forwarder<'_> {
     }
 }
 
-/// The open calls of a run. A `FuturesUnordered` would look like other work to the sequencer, and delay each
-/// sleep.
+/// The open calls of a run, by their numbers. A `FuturesUnordered` would look like other work to the sequencer, and
+/// delay each sleep.
 type Calls<'r> = BTreeMap<u64, LocalBoxFuture<'r, Result<(), JobError>>>;
 
 /// One attempt of a job, while a program works on it.
@@ -150,6 +159,7 @@ struct ForwardedRun<'a> {
     store: &'a Store,
     job: &'a Attempt,
     channel: RunChannel,
+    /// Collects the details for a report of the run's failure, if the program takes reports.
     observer: Option<Arc<RunObserver>>,
     /// Set if the queue or the run itself says that the job is a workflow.
     workflow: OnceCell<WorkflowRun>,
@@ -157,14 +167,16 @@ struct ForwardedRun<'a> {
     answers: Cell<u64>,
     /// Set by each call and answer. Cleared when the program reports `idle` and has seen every answer.
     is_busy: Cell<bool>,
-    /// The steps whose work runs in the program.
+    /// The steps whose work runs in the program, by call number. Each sender passes the outcome to `work`.
     running_steps: RefCell<HashMap<u64, oneshot::Sender<StepOutcome>>>,
-    /// The waits of the handler for other jobs, by their queues and ids (CJ-44).
+    /// The handler's waits for the results of other jobs, by their queues and ids. They are registered so that the
+    /// worker can warn if all of its slots wait (CJ-44).
     result_waits: RefCell<HashMap<(String, i64), Vec<ResultWait>>>,
 }
 
 impl ForwardedRun<'_> {
-    /// Marks the job as a workflow. Only the first call decides whether its replay is strict.
+    /// Marks the job as a workflow. With `is_strict`, the job is dead if its code has changed since an earlier run.
+    /// Only the first invocation has an effect.
     fn begin_workflow(&self, is_strict: bool) {
         if self.workflow.set(WorkflowRun::default()).is_ok() {
             Remote::detect_changes(self.job, is_strict);
@@ -172,6 +184,8 @@ impl ForwardedRun<'_> {
     }
 
     /// Handles new messages and polls the open calls. Resolves to the message that ends the run.
+    ///
+    /// The inbox is polled with `passive`, whose wakes the sequencer does not count as work, and the calls with `cx`.
     fn poll<'r>(
         &'r self,
         calls: &mut Calls<'r>,
@@ -233,6 +247,7 @@ impl ForwardedRun<'_> {
                     self.cancel_report();
                     return declined;
                 }
+                // Workers have declined the job for too long, so this is a failure after all.
                 None if permanent => (JobError::fail(error), None),
                 None => (JobError::retry(error), None),
             },
@@ -247,7 +262,8 @@ impl ForwardedRun<'_> {
             let has_failed = error.text().is_some();
             error = workflow.conclude(self.job, error).await;
 
-            // The workflow has turned the failure into another run (CP-15).
+            // The error was one that a redrive of the dead job already covers, so the workflow runs the job again
+            // instead of failing it (CP-15).
             if has_failed && error.text().is_none() {
                 self.cancel_report();
             }
@@ -267,6 +283,7 @@ impl ForwardedRun<'_> {
         }
     }
 
+    /// Tells the program to end the run, and why. Does nothing if the run has ended.
     fn cancel(&self) {
         self.channel.cancel(|| {
             if Remote::is_asleep(self.job) {
@@ -318,13 +335,17 @@ impl ForwardedRun<'_> {
     ) -> Result<Option<RunMessage>, JobError> {
         match message {
             RunMessage::Idle { seen, awake, blocked } => {
+                // An answer that the program has not seen yet will give it more to do.
                 self.is_busy.set(seen != self.answers.get());
                 Remote::keep_awake(self.job, awake);
+                // Unless it is `blocked`, the handler may be doing I/O before its next call, for which a replay must
+                // wait.
                 Remote::expect_hidden_work(self.job, self.workflow.get().is_some() && !blocked);
             }
             RunMessage::Stuck { stack } => self.note_stack(&stack),
             RunMessage::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
             RunMessage::Workflow { strict_replay } => self.begin_workflow(strict_replay),
+            // The handler is about to acknowledge the job, or to save a step, in its own transaction.
             RunMessage::AckInSql {} => Remote::leave_ack_to_process(self.job),
             RunMessage::SaveInSql {} => Remote::note_save_in(self.job),
             RunMessage::ResultWaitBegan { queue, id } => self.begin_result_wait(queue, id),
@@ -518,6 +539,7 @@ impl ForwardedRun<'_> {
         Ok(())
     }
 
+    /// Sends `run` or `answer`. The program counts both, and reports that count as `seen` in `idle`.
     fn send_answer(&self, message: &Outgoing<'_>) {
         self.answers.update(|answers| answers + 1);
         self.is_busy.set(true);

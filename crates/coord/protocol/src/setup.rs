@@ -1,4 +1,8 @@
 //! Stores what a program declares about its queues, and removes what it no longer declares (CD-06).
+//!
+//! The *program* is an app in another language, whose code declares the settings and schedules of its queues. The
+//! store records the app's name as the owner of each such *entry*, so that apps can share a store. Starting an app
+//! only adds and updates entries. Removing them is a separate step of a deployment.
 
 use anyhow::Context as _;
 use esker_coord_api::{
@@ -11,6 +15,8 @@ use super::options::QueueSpec;
 
 /// Stores the settings and schedules of an app's queues, and warns about stored entries that its code no
 /// longer declares.
+///
+/// Returns each queue's specification with a handle to that queue.
 pub(super) async fn declare<'s>(
     store: &Store,
     app: Option<&str>,

@@ -1,4 +1,4 @@
-//! The answer to the request `status`.
+//! The reply to the worker protocol's request `status`, with which an app in another language asks about one job.
 
 use esker_coord_api::{
     Queue,
@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use super::messages::{Json, json_of, text_of};
 
-/// Some columns of `job_status` in SQL.
+/// The status of a job. The fields have the names of the columns of `job_status` in the SQL interface.
 #[derive(Serialize)]
 pub(super) struct JobStatus {
     state: &'static str,
@@ -18,6 +18,7 @@ pub(super) struct JobStatus {
     result: Option<Json>,
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<Json>,
+    /// The payload as a string, which may not be valid JSON. It is left out unless it was asked for and is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_json: Option<String>,
 }
@@ -34,7 +35,7 @@ pub(super) async fn status(
         return Ok(None);
     };
 
-    // A job's result is stored as one of its steps.
+    // A job's result is stored among its steps (its saved partial results), under a reserved name.
     let steps = if details.list() == JobList::Done {
         queue.steps(id).await?
     } else {

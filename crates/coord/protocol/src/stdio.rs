@@ -39,6 +39,7 @@ impl Drop for RestoreFlags {
     }
 }
 
+/// Makes standard input and output non-blocking, and returns them with a guard that undoes the change.
 pub(super) fn nonblocking() -> io::Result<(pipe::Receiver, pipe::Sender, RestoreFlags)> {
     let restore = RestoreFlags {
         input: fcntl_getfl(io::stdin())?,

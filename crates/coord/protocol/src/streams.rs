@@ -1,4 +1,8 @@
 //! The requests that publish to streams, read and follow them, and listen to notifications (WORK-05, WORK-50).
+//!
+//! The *program* is an app in another language. A *consumer* is a named reader whose offset the store saves. To
+//! *trim* a stream is to delete its oldest events. In each handler, `tag` identifies the request, `closed` is
+//! cancelled when the program closes it, and the return value is the last reply.
 
 use std::{iter, time::Duration};
 
@@ -162,7 +166,8 @@ impl Read {
         after: i64,
         closed: &CancellationToken,
     ) -> anyhow::Result<(Vec<StreamEvent>, u64)> {
-        // A lone reader of a backlog needs no subscription.
+        // Read directly, unless this request may wait and the stream has subscribers whose reads it can share. If
+        // that read finds nothing and the request may wait, go on to subscribe.
         let waits = self.seconds > 0.0;
         if !(waits && has_subscriptions(stream)) {
             let (events, missed) = self.read_alone(stream, after).await?;
@@ -173,6 +178,8 @@ impl Read {
 
         let mut receiver = stream.subscribe_after(after).await?;
         let waiting = timeout(duration(self.seconds), receiver.recv());
+        // If the request is closed, the time is up or the subscription fails, a direct read gives the answer or the
+        // error.
         let Some(Ok(Some(Ok(first)))) = closed.run_until_cancelled(waiting).await else {
             return self.read_alone(stream, after).await;
         };
@@ -187,6 +194,7 @@ impl Read {
         }
 
         let missed = receiver.missed();
+        // Keep the subscription for the next `read`, unless it has events left over.
         if next_buffered(&mut receiver).is_none() {
             tokio::spawn(async move {
                 sleep(LINGER).await;
@@ -289,6 +297,7 @@ async fn next_event(receiver: &mut EventReceiver) -> anyhow::Result<StreamEvent>
             Err(error) => error,
         };
 
+        // The first of consecutive failures begins an outage. The receiver retries by itself.
         if failed_reads(receiver) == 1 {
             outage_start = Instant::now();
         } else if outage_start.elapsed() >= OUTAGE_LIMIT {

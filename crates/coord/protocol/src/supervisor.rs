@@ -9,6 +9,10 @@
 //! 2. The running jobs finish, or are released after the grace period.
 //! 3. The last failures are reported to the processes.
 //! 4. `shutdown` is cancelled, which tells the processes to exit.
+//!
+//! The *program* is the app's code, which each process runs. A *dispatcher* claims the jobs of a pool's queues and
+//! assigns each to a *slot*, the capacity of a process for one job. A *consumer* handles a stream's events in
+//! batches. With `Launch::Parent`, the app has started Esker, and its own process is the only one.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -60,7 +64,7 @@ pub struct Supervisor<'a> {
     pub filter: QueueFilter<'a>,
     /// Whether to run the store's schedules even if the program declares none.
     pub run_schedules: bool,
-    /// The number of processes for each kind of queue, unless it is the default.
+    /// The number of processes for each kind of queue, or `None` for the default of each kind.
     pub processes: Option<usize>,
     /// The time in which running jobs may finish at a stop.
     pub grace: Duration,
@@ -79,6 +83,8 @@ impl Supervisor<'_> {
         Box::pin(self.keep_working())
     }
 
+    /// Starts the first process, and then runs four tasks together: keeping the pools full, working on the queues,
+    /// seeing replaced processes to their end, and reporting failures.
     async fn keep_working(&self) -> anyhow::Result<()> {
         // This token tells the processes to exit, once the jobs have ended.
         let shutdown = CancellationToken::new();
@@ -99,6 +105,7 @@ impl Supervisor<'_> {
             .flat_map(|pool| std::iter::repeat_n(pool, pool.processes))
             .map(|pool| self.keep_running(pool, first.take(), retire.clone(), &shutdown));
         let keeping = join_all(keepers);
+        // `retiring` ends when all senders are gone, so only the keepers may have one.
         drop(retire);
         let retiring = for_each_received(retiring, async |process: Process<'_>| drop(process.ended().await));
 
@@ -109,6 +116,7 @@ impl Supervisor<'_> {
             let consumers = consumers_of(self.store, specs.iter().copied())?;
             let mut queues = declare(self.store, hello.app.as_deref(), &hello.queues).await?;
             queues.retain(|(spec, _)| specs.iter().any(|selected| selected.name == spec.name));
+            // The answer to its `hello` tells a parent that its queues are set up.
             if let Some(parent) = parent {
                 parent.welcome(&hello);
             }
@@ -164,6 +172,7 @@ impl Supervisor<'_> {
             .iter()
             .partition(|spec| spec.consumer.is_some() && !self.is_in_parent());
 
+        // The dispatchers of all pools belong to one worker.
         let group = Arc::<DispatcherGroup>::default();
         Ok(kinds
             .into_iter()
@@ -282,12 +291,14 @@ impl Supervisor<'_> {
                 }
                 forwarder.forward(spec, job, link).await
             };
+            // A job without a slot must run alone, because a process has crashed during its previous attempt (CJ-21).
             match Remote::slot(job).map(|slot| slot.executor()) {
                 Some(executor) => forward(&pool.process(executor).ok_or_else(JobError::release)?).await,
                 None => Box::pin(self.run_in_extra_process(forward)).await,
             }
         };
 
+        // If this dispatcher ends for any reason, the whole worker stops.
         let _stop = self.stop.drop_guard_ref();
         self.stop.run_until_cancelled(pool.wait_for_processes()).await;
 
@@ -324,6 +335,7 @@ impl Supervisor<'_> {
             Ok((process, _)) => process,
             Err(error) => {
                 self.log_exit(&format!("{error:#}"), &shutdown);
+                // Pause, because the released job can be claimed again at once.
                 sleep(Duration::from_secs(1)).await;
                 return Err(JobError::release());
             }
@@ -358,6 +370,7 @@ impl Supervisor<'_> {
                 }
             }
 
+            // The app's own process cannot be replaced, so its end stops the worker.
             if self.is_in_parent() {
                 self.stop.cancel();
             }
@@ -404,6 +417,7 @@ impl Supervisor<'_> {
         matches!(self.launch, Launch::Parent)
     }
 
+    /// Logs the end of a process, unless the shutdown has asked for it.
     fn log_exit(&self, how: &str, shutdown: &CancellationToken) {
         if !shutdown.is_cancelled() {
             tracing::warn!(program = %self.launch, how, "a process has ended");

@@ -1,4 +1,9 @@
 //! The engine: each operation is one write or one read of the database handle.
+//!
+//! The database handle owns the connections, and commits concurrent writes together (a *group commit*). A *wake* is a
+//! hint to the listeners of a channel that they should read again, sent after the commit. `Engine` is the public
+//! interface of an engine, and documents each method. The internal calls are in the `engine.rs` of each subject's
+//! folder.
 
 use std::{any::Any, ops::RangeInclusive, path::Path, time::Duration};
 
@@ -54,6 +59,7 @@ pub struct SqliteEngine {
     database: Database,
     clock: Clock,
     read_budget: Duration,
+    /// The queues that probably have more jobs, so that a claim need not check with a read first.
     pub(crate) busy: BusyQueues,
 }
 
@@ -118,6 +124,7 @@ impl SqliteEngine {
         held.run(work).await.map_err(|CallerError(error)| error)
     }
 
+    /// Adapts a caller's closure, which takes `Effects`, to a write of the handle.
     fn with_effects<T, E>(
         &self,
         work: impl FnOnce(&mut Effects<'_, '_>) -> Result<T, E> + Send + 'static,
@@ -137,7 +144,7 @@ impl SqliteEngine {
         Box::pin(async move { Ok(self.database.write(move |tx| work(tx, clock.now())).await?) })
     }
 
-    /// Like [`write_at`](Self::write_at), for a write that may change many jobs (CX-18).
+    /// Like `write_at`, but in a transaction of its own, which is faster for a write that changes many jobs (CX-18).
     pub(crate) fn write_alone_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
     where
         F: FnOnce(&mut Savepoint<'_>, i64) -> Result<T, Error> + Send + 'static,
@@ -176,6 +183,8 @@ impl SqliteEngine {
         Box::pin(async move {
             let read = self.read_at(|snapshot, _| {
                 let events = work(snapshot)?;
+                // A commit can be visible before it is on disk. Each publish adds a wake, so the events are durable
+                // once the snapshot's newest wake is.
                 let seen = (!events.is_empty()).then(|| SeenWake::of(snapshot));
                 Ok((events, seen.transpose()?))
             });
@@ -190,12 +199,14 @@ impl SqliteEngine {
 }
 
 impl FullEngine for SqliteEngine {
+    // "Released" is the public `Engine` interface, as opposed to the internal calls.
     fn released(&self) -> &dyn Engine {
         self
     }
 }
 
 impl Engine for SqliteEngine {
+    // Implements the methods of `Engine` that only forward to the internal calls.
     esker_coord_api::derived_engine_calls!();
 
     fn kind(&self) -> &'static str {
@@ -276,6 +287,7 @@ impl Engine for SqliteEngine {
         self.write_alone_at(move |tx, now| {
             let moved = dead::sweep_expired(tx.connection(), &queue, now)?;
             if moved > 0 {
+                // Workers must check whether they still hold their jobs, and whether other jobs can start.
                 tx.wake(&channels::taken(&queue));
                 tx.wake(&channels::queue(&queue));
             }

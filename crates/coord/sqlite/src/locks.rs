@@ -1,6 +1,9 @@
 //! Locks, which expire and have fencing tokens (CL-*).
 //!
 //! A release only clears the owner. The row stays, so that the next holder gets a greater fence.
+//!
+//! A *fence* is a number that increases with each acquisition, so that stale writes can be rejected. A holder also
+//! identifies itself by its fence when it renews or releases the lock. `line` has the queue of waiters.
 
 pub(crate) mod line;
 
@@ -11,8 +14,10 @@ use crate::{Error, Savepoint};
 
 pub(crate) const FIND: &str = "SELECT fence, owner, expires_at, ttl FROM esker_locks \
      WHERE name = ?1 AND owner IS NOT NULL AND expires_at > ?2";
-/// `jumped_to` is 0 until the store loses commits. A new name starts above it, because a lock with that name
-/// may have been lost (CX-12).
+/// Takes a free lock, and returns its new fence.
+///
+/// After a restore has lost commits, the store moves its counters past the lost values, to `jumped_to` (otherwise 0).
+/// A new name starts above that, because a lock with that name may have been lost (CX-12).
 pub(crate) const TAKE: &str = "INSERT INTO esker_locks (name, fence, owner, expires_at, ttl) \
      SELECT ?1, jumped_to + 1, ?2, ?3, ?4 FROM esker_history WHERE one = 1 \
      ON CONFLICT DO UPDATE SET fence = fence + 1, owner = excluded.owner, expires_at = excluded.expires_at, \
@@ -22,8 +27,9 @@ pub(crate) const RENEW: &str = "UPDATE esker_locks SET expires_at = ?4, ttl = ?5
 pub(crate) const RELEASE: &str = "UPDATE esker_locks SET owner = NULL \
      WHERE name = ?1 AND fence = ?2 AND owner IS NOT NULL AND expires_at > ?3";
 
-/// The store detects lost commits by counting its wakes and ticks (CX-12). Taking a lock adds no wake, so it adds a tick.
+/// Counts a write that sends no wake. The store detects lost commits by counting its wakes and these ticks (CX-12).
 const TICK: &str = "UPDATE esker_history SET ticks = ticks + 1";
+/// Shortens a lock whose expiry is too far ahead, because the clock was set back.
 const CUT: &str = "UPDATE esker_locks SET expires_at = ?2 WHERE name = ?1";
 
 /// The answer to an attempt on a held lock, or `None` if the lock is free.
@@ -111,6 +117,7 @@ pub(crate) fn release(tx: &mut Savepoint<'_>, name: &Name, fence: i64, now: i64)
         return Ok(false);
     }
 
+    // Only the lock of the process that fires the schedules has such a channel.
     if let Some(channel) = channels::released(name) {
         tx.wake(&channel);
     }

@@ -1,4 +1,11 @@
 //! Queues: new jobs, and the operations on claimed ones (CQ-*).
+//!
+//! A *claim* is a worker's temporary hold on a job. It is valid while the job has its token and worker, and its
+//! deadline has not passed. A job is *live* until it is acknowledged, cancelled or *dead* (failed for good).
+//!
+//! A *unique key* deduplicates jobs, and is normally given up at the first claim. Jobs with the same *serial key* or
+//! *tenant* share a limited number of *slots*. A *step* is a saved partial result of a job. A *journal* is a stream
+//! of a queue's state changes, which triggers write. A *wake* tells idle workers to look for jobs again.
 
 #[cfg(test)]
 mod claim_cost;
@@ -43,6 +50,7 @@ const REMEMBER_CANCELLED: &str = "INSERT OR REPLACE INTO esker_cancelled_claims 
      SELECT id, token, claim_expires_at FROM esker_jobs WHERE id = ?1";
 const FORGET_CANCELLED: &str = "DELETE FROM esker_cancelled_claims WHERE expires_at < ?1";
 const WAS_CANCELLED: &str = "SELECT 1 FROM esker_cancelled_claims WHERE job_id = ?1 AND token = ?2";
+/// Ends a claim. A non-null `sleeps_on`, even an empty one, records that the job has begun its work (`?5`).
 pub(crate) const MAKE_PENDING: &str = concat!(
     "UPDATE esker_jobs SET state = ",
     state!(Pending),
@@ -53,13 +61,17 @@ const SET_ATTEMPTS: &str = "UPDATE esker_jobs SET attempts = ?2, state = ?3 WHER
 /// Merging in SQL keeps the options that only a newer version knows.
 const ADD_OPTIONS: &str = "UPDATE esker_jobs SET options = json_patch(ifnull(options, '{}'), ?2) \
      WHERE id = ?1 AND json_patch(ifnull(options, '{}'), ?2) IS NOT json(options)";
-/// True if a handler has written a step of a job.
+/// True if a handler has written a step of a job. A signal that the handler has not asked for does not count: it is a
+/// step with a `signal_order` and no `begin_order`.
 pub(crate) const HAS_BEGUN: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = ?1 AND (begin_order IS NOT NULL OR signal_order IS NULL))";
+/// Copies the job of a valid claim to the done jobs, through the trigger of a view.
 const KEEP_DONE: &str = "INSERT INTO esker_keep_done SELECT id, ?5 FROM esker_jobs \
      WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5";
 /// A job that is given back before it has done anything regains its unique key, unless another has taken it.
 const RESTORE_KEY: &str = "UPDATE OR IGNORE esker_job_keys SET unique_key = former_key \
      WHERE job_id = ?1 AND unique_key IS NULL AND NOT key_until_done AND (SELECT sleeps_on IS NULL FROM esker_jobs WHERE id = ?1)";
+/// Selects the live jobs after the id `?2` that are in the phase `?3`, or in any phase if that is null. `NOT INDEXED`
+/// makes SQLite read them in the order of their ids.
 const LIST: &str = live_jobs!(
     "NOT INDEXED WHERE id > ?2 AND queue_id = ?1 \
      AND ifnull(?3 = iif(token IS NOT NULL, 'running', iif(run_at <= ?4, 'ready', 'scheduled')), true) ORDER BY id"
@@ -148,6 +160,8 @@ pub(crate) fn delete_claimed(
 }
 
 /// Makes a claimed job pending again, or moves it to the dead ones (CQ-03, CQ-15).
+///
+/// Returns `false` if the claim is no longer valid. `crash` is stored with the job if a crash has ended the attempt.
 pub(crate) fn end_claim(
     tx: &mut Savepoint<'_>,
     queue: &Name,
@@ -172,6 +186,7 @@ pub(crate) fn end_claim(
                 job.last_error = error.or(job.last_error);
                 job.run_at = now.saturating_add(delay);
             }
+            // The claim has counted an attempt, which a release, a decline and a snooze give back.
             ClaimEnd::Release => job.attempts -= 1,
             ClaimEnd::Decline { reason, delay } => {
                 job.attempts -= 1;
@@ -257,6 +272,7 @@ pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) ->
         return Ok(false);
     };
 
+    // `None` if the queue has no such live job.
     let claimed: Option<bool> = conn
         .prepare_cached(IS_CLAIMED)?
         .query_one([id, queue_id], |row| row.get(0))
@@ -273,6 +289,7 @@ pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) ->
         wake_next_of_key(tx, queue)?;
     }
     if claimed == Some(true) {
+        // This tells the worker that its job is gone.
         tx.wake(&channels::taken(queue));
     }
     Ok(claimed.is_some())
@@ -321,6 +338,8 @@ pub(crate) fn list(conn: &Connection, queue: &Name, page: JobPage, now: i64) -> 
 }
 
 /// Runs `then` on the job of a claim, unless the claim has expired. Returns whether it ran.
+///
+/// `then` gets the id of the queue, and the job without its payload.
 pub(crate) fn with_claimed(
     tx: &mut Savepoint<'_>,
     queue: &Name,
@@ -354,6 +373,8 @@ fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool, crash: Option<
         crash.map(Crash::as_str)
     ])?;
 
+    // The job competes for its tenant's slots again. If it has used no attempt, it may also regain its unique key,
+    // and the slots of its serial key are assigned anew.
     rejoin_tenant(conn, job.id)?;
     if job.attempts == 0 {
         conn.prepare_cached(RESTORE_KEY)?.execute([job.id])?;

@@ -1,4 +1,8 @@
 //! Schedules, which are fired by the holder of a lock (CD-*).
+//!
+//! A schedule enqueues a job at each of its *boundaries*, the times at which it is due. Its *specification*, an
+//! interval or a cron expression, defines them. The *fence* identifies one acquisition of the lock, so a process that
+//! has lost the lock fires nothing. Each change wakes the holder, which may be sleeping until a later boundary.
 
 mod engine;
 
@@ -77,7 +81,8 @@ pub(crate) fn unschedule(tx: &mut Savepoint<'_>, name: &Name) -> Result<bool, Er
     Ok(removed)
 }
 
-/// [`ScheduleEngine::retract_schedule`](esker_coord_api::internal::ScheduleEngine::retract_schedule).
+/// Removes an app from those that declare a schedule. If it was the only one, removes the schedule and returns
+/// `true`.
 pub(crate) fn retract(tx: &mut Savepoint<'_>, name: &Name, app: &str) -> Result<bool, Error> {
     let conn = tx.connection();
     let options: Option<String> = conn
@@ -143,7 +148,8 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
     })
 }
 
-/// The row of a schedule that fires, the schedule, its other options, and its boundaries.
+/// A schedule that fires: its row id, the schedule, its further job options, and the boundaries to fire with the next
+/// one.
 type Due = (i64, CheckedSchedule, JobExtras, CatchUp);
 
 /// Returns as many due schedules as one transaction may fire, the longest overdue first. The second list names
@@ -184,6 +190,7 @@ fn next(conn: &Connection, unknown: &[String]) -> rusqlite::Result<Option<i64>> 
     Ok(None)
 }
 
+/// Reads a row of `DUE`, whose specification and keys the caller has parsed.
 fn read(row: &Row<'_>, spec: Spec, keys: JobKeys) -> rusqlite::Result<CheckedSchedule> {
     let job = CheckedJob {
         payload: Payload::new(row.get::<_, Vec<u8>>(11)?),

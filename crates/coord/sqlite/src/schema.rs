@@ -1,11 +1,17 @@
 //! The tables of the coordination store.
+//!
+//! A new store runs `TABLES`. An older store runs the entries of `SCHEMA.upgrades` from its version on, the first of
+//! which leads from version 1 to 2. Both ways must give the same schema, which `schema/current.sql` shows.
+//!
+//! The SQL files outside `schema/upgrades/` mostly define views with triggers, which act as stored procedures.
 
 #[cfg(test)]
 mod query_plans;
 
 use esker_db_sqlite::Schema;
 
-/// The last upgrade with the views. Those of earlier versions are not kept, so the next upgrade that changes a view takes them over.
+/// The upgrade to version 12, which also creates the views in their current form. The views of earlier versions are
+/// not kept. A future upgrade that changes a view therefore takes that view's file from this list.
 macro_rules! to_version_12 {
     () => {
         concat!(
@@ -42,14 +48,14 @@ pub const SCHEMA: Schema = Schema {
             include_str!("schema/upgrades/4_to_5.sql"),
             include_str!("queues/key_table.sql")
         ),
-        // Version 6 only had another view.
+        // Version 6 only changed a view, and the upgrade to version 12 creates the views anew.
         "",
         concat!(
             include_str!("schema/secrets.sql"),
             include_str!("schema/upgrades/6_to_7.sql")
         ),
         include_str!("schema/upgrades/7_to_8.sql"),
-        // So had version 9.
+        // Version 9 only changed a view too.
         "",
         include_str!("schema/upgrades/9_to_10.sql"),
         include_str!("schema/upgrades/10_to_11.sql"),

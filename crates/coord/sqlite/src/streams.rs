@@ -1,4 +1,8 @@
 //! Streams: their events, the offset counters, and the saved offsets of consumers (CS-*).
+//!
+//! A stream is an append-only log. An event's *offset* is its position, from 1. A *consumer* is a named reader, whose
+//! saved offset is that of the last event that it has handled. All streams share one table, whose key combines the
+//! stream's id and the offset: see `event_key`.
 
 pub(crate) mod consumers;
 mod engine;
@@ -124,6 +128,9 @@ pub(crate) fn read(
 }
 
 /// Saves an offset if the one that was saved before is in `from` (CS-06).
+///
+/// A consumer's first offset is always saved. Returns the offset that is saved afterwards, or refuses one beyond the
+/// newest event.
 pub(crate) fn save_offset(
     conn: &Connection,
     stream: &Name,
@@ -140,7 +147,7 @@ pub(crate) fn save_offset(
         return Ok(SavedOffset::BeyondNewest(newest));
     }
 
-    // A consumer can begin before the first event.
+    // A consumer can begin before the first event. Reserving no offsets only creates the stream.
     let id = match id {
         Some(id) => id,
         None => advance(conn, stream, 0)?.0,
@@ -182,6 +189,7 @@ pub(crate) fn trim_to(conn: &Connection, stream: &Name, horizon: i64) -> Result<
     Ok(u64::try_from(trimmed).unwrap_or(u64::MAX))
 }
 
+/// Returns the id of a stream, if it exists.
 pub(crate) fn find(conn: &Connection, stream: &Name) -> rusqlite::Result<Option<i64>> {
     conn.prepare_cached(FIND)?
         .query_one([stream.as_str()], |row| row.get(0))

@@ -14,6 +14,8 @@ use crate::{
 };
 
 /// The source of a store's time. Each operation reads it once.
+///
+/// It is either the system's clock, or a manual clock for tests, which has a shared time inside.
 #[derive(Clone)]
 pub struct Clock(Option<Arc<Mutex<ManualTime>>>);
 
@@ -21,6 +23,7 @@ struct ManualTime {
     now: i64,
     /// Each reading advances the time by a second.
     ticks: bool,
+    /// The tasks in `sleep_until`. Each change of the time wakes all of them, and they check the time again.
     sleepers: Vec<Waker>,
 }
 

@@ -1,4 +1,7 @@
 //! Older forms of the API (REL-01).
+//!
+//! Each forwards to the form that replaces it. A `Channel` names a topic whose listeners can be woken, and `RESERVED`
+//! is the prefix of Esker's own names.
 
 use std::{
     fmt::Display,
@@ -67,6 +70,7 @@ impl Channel {
     #[deprecated(note = "use `channels::released`")]
     #[expect(deprecated, reason = "it is built from another older form")]
     pub fn released(lock: &impl Display) -> Option<Self> {
+        // Only the release of the scheduler's lock wakes a channel, so that another process takes over the schedules.
         (lock.to_string() == format!("{RESERVED}scheduler")).then(Self::schedules)
     }
 }

@@ -22,6 +22,7 @@ impl Location {
     pub fn of(text: &str) -> Result<Self, String> {
         match Self::of_url(text) {
             Ok(Some(location)) => Ok(location),
+            // An existing file is accepted even if its name looks like a malformed URL.
             _ if Path::new(text).is_file() => Self::file(text, ""),
             // These are valid file names, but the user has more likely meant a URL.
             Ok(None) if text.split_once('?').is_some_and(|(_, rest)| rest.contains('=')) => Err(
@@ -77,6 +78,7 @@ fn is_scheme(scheme: &str, rest: &str) -> bool {
     let bytes = scheme.as_bytes();
     let has_scheme_bytes =
         bytes.iter().all(letter) || (rest.starts_with("//") && bytes.iter().all(scheme_byte));
+    // A single letter is a Windows drive.
     bytes.len() > 1 && bytes.first().is_some_and(letter) && has_scheme_bytes
 }
 

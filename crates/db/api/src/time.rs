@@ -1,4 +1,6 @@
 //! The one source of time for code that waits. It is the system's, unless the thread runs a simulation.
+//!
+//! A simulation is a test that supplies its own clocks and timers, so that it can repeat a run and skip the waits.
 
 use std::{
     cell::Cell,
@@ -34,7 +36,7 @@ pub fn simulate(time: Option<&'static dyn SimulatedTime>) {
     SIMULATED.set(time);
 }
 
-/// Resolves after this much real time. The timer needs no runtime.
+/// Resolves after this much time, which is simulated if the thread runs a simulation. The timer needs no runtime.
 pub async fn sleep(wait: Duration) {
     let wait = wait.min(LONGEST_SLEEP);
     let simulated = SIMULATED.get().map(|time| time.sleep(wait));

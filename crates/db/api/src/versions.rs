@@ -3,13 +3,17 @@
 //! An upgrade is *additive* if programs of the version before can ignore it, and otherwise *breaking*. The table of
 //! versions has a row for each component, with the oldest version whose programs can use its tables. After additive
 //! upgrades, a second row, `COMPONENT newest`, has the version that the tables really have.
+//!
+//! A *component* is a part of Esker with its own tables, such as events or coordination. Its `upgrades` are SQL
+//! scripts: the first leads from version 1 to 2, the second from 2 to 3. A program's version is the one to which its
+//! upgrades lead.
 
 use std::collections::BTreeMap;
 
 /// An upgrade whose script begins with this line only adds what programs of the version before can ignore.
 const ADDITIVE: &str = "-- additive";
 
-/// The rows of a store's table of versions.
+/// The rows of a store's table of versions: each row's name, and its version.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Versions(BTreeMap<String, i64>);
 
@@ -17,11 +21,11 @@ pub struct Versions(BTreeMap<String, i64>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Need {
-    /// Nothing.
+    /// The program can use the tables as they are.
     Nothing,
-    /// Upgrade them from this version, or create them if it is 0.
+    /// The program must upgrade the tables from this version, or create them if it is 0.
     Upgrade(i64),
-    /// Give up: they have this version, and are too new.
+    /// The tables have this version, which only a newer program can use.
     NewerProgram(i64),
 }
 
@@ -34,6 +38,7 @@ impl FromIterator<(String, i64)> for Versions {
 impl Versions {
     /// The version of a component's tables, or 0 if there are none.
     pub fn of(&self, component: &str) -> i64 {
+        // A breaking upgrade rewrites only the first row, so the row `COMPONENT newest` may have a lower version.
         self.0.get(component).map_or(0, |oldest| {
             self.0
                 .get(&newest_row(component))
@@ -61,7 +66,8 @@ pub fn version(upgrades: &[&str]) -> i64 {
     i64::try_from(upgrades.len()).map_or(i64::MAX, |upgrades| upgrades + 1)
 }
 
-/// The oldest version whose programs can use the tables after these upgrades.
+/// The oldest version whose programs can use the tables after these upgrades. That is the version to which the last
+/// breaking upgrade leads, or 1 if there is none.
 pub fn oldest_user(upgrades: &[&str]) -> i64 {
     let breaking = upgrades
         .iter()
@@ -84,7 +90,8 @@ pub fn rows(component: &str, upgrades: &[&str]) -> String {
     )
 }
 
-/// The scripts that lead from a version to the current one. `tables` creates them all.
+/// The scripts that lead from the version `from` to the current one. From version 0 that is only `tables`, the script
+/// that creates the current tables.
 pub fn scripts<'s>(tables: &'s str, upgrades: &[&'s str], from: i64) -> Vec<&'s str> {
     match usize::try_from(from) {
         Ok(version @ 1..) => upgrades[version - 1..].to_vec(),
@@ -92,6 +99,7 @@ pub fn scripts<'s>(tables: &'s str, upgrades: &[&'s str], from: i64) -> Vec<&'s 
     }
 }
 
+/// The name of a component's second row.
 fn newest_row(component: &str) -> String {
     format!("{component} newest")
 }

@@ -1,4 +1,11 @@
 //! Wakes: hints to read again, and the receivers that wait for them (CW-01 to CW-06).
+//!
+//! A task that waits for a change in the database listens to a named `Channel`. After a commit, the database handle
+//! wakes that channel in its `WakeHub`, and the task reads the database again. Each listener is a `WakeReceiver`, and
+//! shares a `Mailbox` with the hub.
+//!
+//! On SQLite, the wakes of other processes are numbered rows, which this process reads with some delay. The numbers let
+//! a new receiver skip the wakes that were committed before it began to listen.
 
 use std::{
     collections::HashMap,
@@ -67,15 +74,18 @@ struct HubState {
 /// The pending wakes of one receiver, merged into one.
 struct Mailbox {
     state: Mutex<MailboxState>,
-    /// The number of the last wake that came before this receiver.
+    /// The number of the last wake that came before this receiver. Wakes up to this number are not delivered.
     last_before: i64,
 }
 
 #[derive(Default)]
 struct MailboxState {
+    /// The receiver's channel was woken since the receiver last took a wake.
     woken: bool,
+    /// Wakes may have been lost, so the receiver's next wake is `RECONNECTED`.
     reconnected: bool,
     closed: bool,
+    /// The task that waits for the next wake.
     waiter: Option<Waker>,
 }
 
@@ -126,6 +136,7 @@ impl WakeHub {
 
     /// Wakes the listeners of this channel.
     pub fn wake(&self, channel: &Channel) {
+        // No listener skips the highest number.
         self.wake_late(channel, i64::MAX);
     }
 
@@ -172,6 +183,7 @@ impl fmt::Debug for WakeHub {
 }
 
 impl Mailbox {
+    /// Changes the state, and wakes the waiting task after releasing the lock.
     fn change(&self, change: impl FnOnce(&mut MailboxState)) {
         let waiter = {
             let mut state = lock(&self.state);

@@ -1,12 +1,15 @@
 //! Group commit: concurrent calls of one kind share a statement and a commit.
 //!
-//! There is no timer. A call starts a batch at once, unless [`Call::IN_FLIGHT`] batches are running. Then it
-//! queues, and the end of a batch starts the next one with the calls that have gathered.
+//! A *call* is one caller's request, such as enqueueing a job, and its *answer* is the result that the caller gets.
+//! Each kind of call implements [`Call`]. A *held transaction* is one that an application keeps open across several
+//! calls.
 //!
-//! A *lane* is such a queue. Normally there is only the shared lane. A call that needs a lock of a held
-//! transaction would stall its whole batch, so it moves to a lane named after what it waits for
-//! ([`Call::lane`]). Later calls with that name queue behind it. A named lane runs one batch at a time, and
-//! is removed when it is empty.
+//! There is no timer. A call starts a batch at once, unless [`Call::IN_FLIGHT`] batches are running. Then it queues,
+//! and the end of a batch starts the next one with the calls that have gathered.
+//!
+//! A *lane* is such a queue. Normally there is only the shared lane. A call that needs a lock of a held transaction
+//! would stall its whole batch, so it moves to a lane named after what it waits for ([`Call::lane`]). Later calls with
+//! that name queue behind it. A named lane runs one batch at a time, and is removed when it is empty.
 
 use std::{
     borrow::Cow,
@@ -58,6 +61,7 @@ pub trait Call: Send + Sync + Sized + 'static {
 /// Gathers calls of one kind into batches while earlier batches are under way.
 pub struct Batcher<C: Call>(Arc<Batches<C>>);
 
+/// The state that a batcher shares with its running batches.
 struct Batches<C: Call> {
     database: Database,
     lanes: Mutex<Lanes<C>>,
@@ -66,7 +70,7 @@ struct Batches<C: Call> {
 struct Lanes<C: Call> {
     /// All calls except those that wait for a held transaction.
     shared: Lane<C>,
-    /// The calls that wait for a held transaction.
+    /// The calls that wait for a held transaction, by the name of their lane.
     held: HashMap<String, Lane<C>>,
 }
 
@@ -75,6 +79,7 @@ struct Lane<C: Call> {
     capacity: Arc<Semaphore>,
     /// Each call holds a permit of `capacity` until its batch starts, unless it came from another lane.
     waiting: VecDeque<(SubmittedCall<C>, Option<OwnedSemaphorePermit>)>,
+    /// The number of this lane's batches that are running.
     in_flight: usize,
     /// Set if the last batch had several calls.
     has_concurrent_callers: bool,
@@ -82,6 +87,7 @@ struct Lane<C: Call> {
 
 struct SubmittedCall<C: Call> {
     call: C,
+    /// Sends the answer to the caller.
     caller: oneshot::Sender<Result<C::Answer, Error>>,
     /// Keeps the handle from closing before the call is answered.
     _operation: OwnedSemaphorePermit,
@@ -126,6 +132,7 @@ impl<C: Call> Batcher<C> {
         };
 
         if let Some(batch) = batches.next(lane) {
+            // The batch's first poll runs on this thread, which saves a context switch.
             eager::spawn(&batches.database.shared().runtime, batch);
         }
         answer.await.unwrap_or(Err(Error::Lost))
@@ -142,6 +149,7 @@ impl<C: Call> Lanes<C> {
         (name.map(Cow::into_owned), lane.unwrap_or(&mut self.shared))
     }
 
+    /// Returns the lane of this name, or the shared lane for `None`.
     fn get(&mut self, name: Option<&str>) -> Option<&mut Lane<C>> {
         match name {
             Some(name) => self.held.get_mut(name),
@@ -162,6 +170,7 @@ impl<C: Call> Lane<C> {
 }
 
 impl<C: Call> Batches<C> {
+    /// Spawns a lane's next batch, if one may start.
     fn start(self: &Arc<Self>, lane: Option<String>) {
         if let Some(batch) = self.next(lane) {
             self.database.shared().runtime.spawn(batch);
@@ -219,12 +228,14 @@ impl<C: Call> Batches<C> {
 /// One of the batches in flight. Dropping it starts the next of its lane.
 struct RunningBatch<C: Call> {
     batches: Arc<Batches<C>>,
+    /// The name of the batch's lane, or `None` for the shared lane.
     lane: Option<String>,
     /// False until the batch's future is first polled.
     started: bool,
 }
 
 impl<C: Call> RunningBatch<C> {
+    /// Removes calls from the front of the lane, until their weights reach `max_batch` or none is left.
     fn take(&self) -> Vec<SubmittedCall<C>> {
         let mut lanes = self.batches.lanes();
         let mut weight = 0_usize;
@@ -244,6 +255,7 @@ impl<C: Call> RunningBatch<C> {
         batch
     }
 
+    /// Executes the batch, and answers each call or moves it to its named lane.
     async fn run(&self, batch: Vec<SubmittedCall<C>>) {
         let calls: Vec<&C> = batch.iter().map(|submitted| &submitted.call).collect();
         self.batches.database.shared().stats.batches.increment();
@@ -255,7 +267,7 @@ impl<C: Call> RunningBatch<C> {
                     self.answer(submitted, Ok(answer));
                 }
             }
-            // A call with a bad value must not fail the others.
+            // A call with a bad value must not fail the other calls, so each is repeated alone.
             Err(error) if batch.len() > 1 && error.is_of_one_call() => {
                 for submitted in batch {
                     let alone = self.execute(&[&submitted.call]).await;
@@ -271,6 +283,8 @@ impl<C: Call> RunningBatch<C> {
         }
     }
 
+    /// Runs the calls in one transaction. Only in a named lane may they wait for a held transaction. In the shared
+    /// lane, a call that would have to wait gets `None`.
     async fn execute(&self, calls: &[&C]) -> Result<Vec<Option<C::Answer>>, Error> {
         let database = &self.batches.database;
         if self.lane.is_some() {
@@ -280,6 +294,7 @@ impl<C: Call> RunningBatch<C> {
         }
     }
 
+    /// Sends the answer to the caller. `Ok(None)` means that the call is blocked, and moves it to its named lane.
     fn answer(&self, submitted: SubmittedCall<C>, answer: Result<Option<C::Answer>, Error>) {
         match answer.transpose() {
             Some(answer) => drop(submitted.caller.send(answer)),

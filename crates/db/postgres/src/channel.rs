@@ -1,4 +1,7 @@
 //! The names of channels in Postgres (CW-04).
+//!
+//! A channel is the subject to which listeners subscribe, and may have any name. `LISTEN` and `NOTIFY` accept only
+//! short names that the database's encoding can represent.
 
 use esker_db_api::{Channel, RESERVED};
 use sha2::{Digest, Sha256};
@@ -14,6 +17,8 @@ const HASH_PREFIX: &str = "esker_";
 /// It is the channel's own name, so that other programs can LISTEN and NOTIFY there. A name that Postgres does not accept
 /// becomes a hash. So does a name of the store's own channels, together with the schema: handles on two schemas of one
 /// database do not wake each other.
+///
+/// `accepts_unicode` is true if the database's encoding is UTF-8.
 pub(crate) fn postgres_name(schema: &str, accepts_unicode: bool, channel: &Channel) -> String {
     let name = channel.as_str();
     if name.starts_with(RESERVED) {
@@ -28,11 +33,13 @@ pub(crate) fn postgres_name(schema: &str, accepts_unicode: bool, channel: &Chann
     }
 }
 
+/// The prefix, and the first 16 bytes of the name's SHA-256 as 32 hexadecimal digits.
 fn hashed(name: &str) -> String {
     format!("{HASH_PREFIX}{}", const_hex::encode(&Sha256::digest(name)[..16]))
 }
 
-/// Returns `true` if a name could be the hashed one of another channel.
+/// Returns `true` if a name has the form of a hashed one. Such a name is hashed too, so that it cannot collide with
+/// another channel.
 fn is_hashed(name: &str) -> bool {
     name.strip_prefix(HASH_PREFIX)
         .is_some_and(|hash| hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))

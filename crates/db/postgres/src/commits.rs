@@ -3,6 +3,9 @@
 //! Usually such a transaction sends a notification itself. But PostgreSQL then holds a server-wide lock while the
 //! commit is flushed, so those commits cannot share a flush. When they are frequent, the handle instead polls until
 //! each transaction has ended, and then sends the wakes.
+//!
+//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A *handle* is an
+//! open `Database` with its clones.
 
 use std::{
     collections::BTreeMap,
@@ -23,15 +26,18 @@ use crate::{connections::Connections, wakes::Wakes};
 
 /// The most transactions in a [`WINDOW`] that notify by themselves.
 const MAX_NOTIFYING: u32 = 25;
+/// The period in which transactions are counted.
 const WINDOW: Duration = Duration::from_millis(100);
 
 /// The shortest time between two polls. Polls get rarer as the newest transaction ages.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A transaction is watched for this long. Listeners find a later commit at their safety poll.
+/// The longest time for which a transaction is watched. Listeners find a later commit at their safety poll: the
+/// periodic read that they make even without a wake.
 const WATCH_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Selects the transactions among `$1` that have ended, in the same order.
+/// A transaction is visible in a new snapshot once it has committed or rolled back.
 const ENDED: &str = "SELECT id FROM unnest($1) id WHERE pg_visible_in_snapshot(id::text::xid8, (SELECT pg_current_snapshot()))";
 
 /// Watches for the ends of joined transactions that do not notify.
@@ -39,19 +45,21 @@ pub(crate) struct CommitWatcher {
     connections: Connections,
     wakes: Arc<Wakes>,
     state: Mutex<WatchState>,
+    /// Tells the watching task that a transaction was added.
     ready: Notify,
 }
 
 #[derive(Default)]
 struct WatchState {
     rate: TransactionRate,
-    /// The transactions with their channels, and since when they are watched.
+    /// The id of each watched transaction with a channel to wake, and the time at which the watch began.
     open: BTreeMap<(i64, Channel), Instant>,
 }
 
 /// Counts the transactions of this window and of the one before.
 #[derive(Default)]
 struct TransactionRate {
+    /// The start of the present window, or `None` before the first transaction.
     began: Option<Instant>,
     /// The present window's count comes first.
     counts: [u32; 2],
@@ -62,6 +70,7 @@ impl TransactionRate {
     fn count_and_check(&mut self, now: Instant) -> bool {
         let age = now - *self.began.get_or_insert(now);
         if age >= WINDOW {
+            // A new window begins. The old count is kept only if its window was the one just before.
             self.counts = [0, if age < WINDOW * 2 { self.counts[0] } else { 0 }];
             self.began = Some(now);
         }
@@ -97,6 +106,8 @@ impl CommitWatcher {
             loop {
                 self.ready.notified().await;
                 while let Some(age) = self.newest_age() {
+                    // A transaction that has been open for long is unlikely to end in the next moment. The extra wait
+                    // delays its wake by a tenth of its age at most, and a new transaction ends that wait.
                     if age / 10 > POLL_INTERVAL {
                         let _sooner = tokio::time::timeout(age / 10, self.ready.notified()).await;
                     }
@@ -108,12 +119,14 @@ impl CommitWatcher {
         stop.run_until_cancelled(watching).await;
     }
 
+    /// The time for which the newest transaction has been watched, or `None` if none is watched.
     fn newest_age(&self) -> Option<Duration> {
         self.state().open.values().max().map(Instant::elapsed)
     }
 
     /// Wakes the channels of the transactions that have ended. After a rollback, that wake finds nothing.
     async fn poll(&self) {
+        // The ids are sorted, and the query keeps their order, which the binary search below needs.
         let ids: Vec<i64> = self.state().open.keys().map(|(id, _)| *id).collect();
         let rows = self.connections.read(ENDED, &[(&ids, Type::INT8_ARRAY)]).await;
         // If the query fails, all count as ended. A needless wake does no harm.
@@ -137,7 +150,7 @@ impl CommitWatcher {
         self.wakes.wake(open.into_keys().map(|(_, channel)| channel));
     }
 
-    /// A panic elsewhere cannot leave the state half changed.
+    /// Ignores poisoning, because a panic cannot leave the state half changed.
     fn state(&self) -> MutexGuard<'_, WatchState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -16,7 +16,8 @@ const TABLES: &str = "SELECT c.relname::text FROM pg_class c JOIN pg_namespace n
 const BYTES: &str = "SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1 AND c.relkind = 'r'";
 
-/// The invalid indexes that an interrupted `REINDEX CONCURRENTLY` has left.
+/// The invalid indexes that an interrupted `REINDEX CONCURRENTLY` has left. Postgres ends their names with `_ccnew` or
+/// `_ccold`. An index that is still being built is left out.
 const UNFINISHED: &str = "SELECT c.relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_index i ON i.indexrelid = c.oid WHERE n.nspname = $1 AND NOT i.indisvalid AND c.relname ~ '_cc(new|old)[0-9]*$' \
     AND NOT EXISTS (SELECT FROM pg_stat_progress_create_index p WHERE p.index_relid = c.oid)";
@@ -44,6 +45,7 @@ impl Database {
     }
 }
 
+/// Runs a query whose parameter is the schema's name, and returns the names that it selects.
 async fn names(connections: &Connections, sql: &str) -> Result<Vec<String>, Error> {
     let rows = connections
         .read(sql, &[(&connections.schema(), Type::TEXT)])
@@ -51,6 +53,7 @@ async fn names(connections: &Connections, sql: &str) -> Result<Vec<String>, Erro
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 
+/// The size of the schema's tables and indexes.
 async fn bytes(connections: &Connections) -> Result<u64, Error> {
     let rows = connections
         .read(BYTES, &[(&connections.schema(), Type::TEXT)])

@@ -1,5 +1,12 @@
 //! The connection pool, and the ways to run a statement on it.
 //!
+//! A *handle* is an open `Database` with its clones. A *pooler* is a proxy such as `PgBouncer`, which may run each
+//! transaction in another session of the server. A *held transaction* is one that an application keeps open across
+//! several calls. Its locks can make other statements wait for a long time.
+//!
+//! A *template* is SQL in which `{schema}` stands for the schema's name. A `CommitPhase` says whether a statement can
+//! commit. It decides whether an error without an answer from the server reports the work as undone or as unknown.
+//!
 //! # Invariants
 //!
 //! - Each attempt has its own operation timeout. A connection that misses it is cancelled and leaves the pool.
@@ -55,16 +62,20 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 #[derive(Clone)]
 pub(crate) struct Connections {
     pub(crate) pool: Pool,
-    /// `None` behind a pooler, which may run each statement on another server connection (CW-08).
+    /// Decides which statements are prepared. `None` behind a pooler, which may run each statement on another server
+    /// connection (CW-08).
     sessions: Option<Sessions>,
     /// Permits for held transactions, and for work that may wait for one. There are fewer permits than
     /// connections, so that other work can always get a connection.
     wait_permits: Arc<Semaphore>,
+    /// The TLS configuration, for the extra connection that cancels a statement.
     tls: Arc<Connector>,
+    /// The time limit of an operation.
     timeout: Duration,
     schema: Arc<SchemaName>,
     /// Set if the database's encoding is UTF-8. Other encodings reject names that they cannot represent.
     accepts_unicode: Arc<AtomicBool>,
+    /// The clock of a test, which replaces the database's.
     clock: Option<Clock>,
     stats: Arc<Counters>,
     runtime: Handle,
@@ -86,6 +97,8 @@ impl Connections {
         stats: Arc<Counters>,
     ) -> BoxFuture<'a, Self> {
         Box::pin(async move {
+            // A direct connection sends settings at its start, and reads one back. A pooler either drops them, which
+            // gives `Error::Pooler`, or refuses the connection with an error code.
             let direct = Self::new(target, options, stats.clone(), Some(Sessions::default()));
             let is_refused = match timeout(direct.timeout, direct.pool.get()).await {
                 Ok(Err(PoolError::Backend(Error::Pooler))) => true,
@@ -103,6 +116,7 @@ impl Connections {
         })
     }
 
+    /// Creates an empty pool. `sessions` is `None` behind a pooler.
     fn new(target: &Target, options: &Options, stats: Arc<Counters>, sessions: Option<Sessions>) -> Self {
         let manager = Manager::new(target.clone(), sessions.is_some(), options);
         // The connection that was used last has its statements prepared.
@@ -169,7 +183,8 @@ impl Connections {
         }
     }
 
-    /// Detaches a connection from the pool, for a statement without a timeout. The pool replaces it.
+    /// Detaches a connection from the pool, and turns off the server's timeouts for it, unless a pooler shares its
+    /// session. The pool replaces the connection.
     pub(crate) fn own_connection(&self) -> BoxFuture<'_, Result<Arc<ClientWrapper>, Error>> {
         Box::pin(async move {
             let client = PooledConnection::take(self.connection().await?).client;
@@ -186,10 +201,13 @@ impl Connections {
         self.sessions.is_none()
     }
 
+    /// The times for which the server waits for this process before it ends a session.
     pub(crate) fn silence(&self) -> SilenceLimits {
         self.pool.manager().silence
     }
 
+    /// The state that tracks whether another server has become the primary. Its `suspect` reports a read-only
+    /// connection, which starts the search for the new primary.
     pub(crate) fn switch_over(&self) -> &SwitchOver {
         &self.pool.manager().switch_over
     }
@@ -203,6 +221,7 @@ impl Connections {
         if let Ok(Ok(answer)) = timeout_at(deadline, switch_over::is_read_only(&connection)).await {
             return answer;
         }
+        // The connection has failed or is silent. Taking it out of the pool and dropping it closes it.
         drop(PooledConnection::take(connection));
         false
     }
@@ -236,11 +255,12 @@ impl Connections {
             .unwrap_or_else(|_| Err(self.timed_out(CommitPhase::BeforeCommit)))
     }
 
+    /// Takes a connection from the pool before `deadline`, with the database's usual planner settings.
     pub(crate) fn connection_by(&self, deadline: Instant) -> BoxFuture<'_, Result<PooledConnection, Error>> {
         Box::pin(async move { self.connection_with(Planner::Usual, deadline).await })
     }
 
-    /// Takes a connection from the pool, and sets its planner.
+    /// Takes a connection from the pool, and gives its session these settings of the query planner.
     async fn connection_with(&self, planner: Planner, deadline: Instant) -> Result<PooledConnection, Error> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         loop {
@@ -392,6 +412,7 @@ impl Connections {
         written.await.map(drop)
     }
 
+    /// Runs a statement once, on a pooled connection and within the operation timeout.
     async fn run(
         &self,
         template: &str,
@@ -444,7 +465,9 @@ impl Connections {
             Err(_) => return Err(self.give_up(connection, CommitPhase::BeforeCommit)),
         };
 
+        // Behind a pooler, `timeouts` has the `SET LOCAL` statements that each transaction needs.
         let begin = format!("{begin}{}", connection.timeouts);
+        // The result of `begin` is not needed: if one of its settings fails, the statement fails too.
         let (_, rows, committed) = join3(
             timeout_at(deadline, connection.batch_execute(&begin)),
             self.send(&connection, &ready, parameters, deadline),
@@ -490,10 +513,11 @@ impl Connections {
         }
     }
 
-    /// As [`prepare`](Self::prepare), for a transaction that holds locks.
+    /// As [`prepare`](Self::prepare), for a transaction that holds locks. It prepares a statement at its first use.
     ///
     /// The server's idle timer runs until the first message of a request is complete. So the parameters must be in that
-    /// message, or a process that goes silent while it sends them would keep its locks. Only a kept statement allows that.
+    /// message, or a process that goes silent while it sends them would keep its locks. Only a statement that the
+    /// session has prepared before allows that.
     pub(crate) async fn prepare_under_lock(
         &self,
         client: &ClientWrapper,
@@ -551,6 +575,7 @@ impl Connections {
         error
     }
 
+    /// The error for a missed deadline. The outcome is unknown if the statement could commit.
     fn timed_out(&self, phase: CommitPhase) -> Error {
         let outcome = match phase {
             CommitPhase::BeforeCommit => Outcome::Aborted,
@@ -580,7 +605,8 @@ impl Connections {
 
             match ended {
                 Ok(Ok(is_read_only)) => {
-                    // The handle does not see the errors of the caller's own statements.
+                    // The handle does not see the errors of the caller's own statements, so it learns only from this
+                    // check that the primary may have moved.
                     if is_read_only {
                         this.switch_over().suspect();
                     }

@@ -12,7 +12,7 @@ use esker_db_api::internal::parse_duration;
 pub(crate) use self::files::PasswordFile;
 use crate::{Error, Options, system::USER_FILES};
 
-/// libpq's parameters, each with its environment variable.
+/// libpq's parameters, each with its environment variable, or with `""` if it has none.
 const PARAMETERS: &[(&str, &str)] = &[
     ("application_name", "PGAPPNAME"),
     ("channel_binding", "PGCHANNELBINDING"),
@@ -80,7 +80,7 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// The parameters of the handle itself.
+/// The parameters that Esker adds to libpq's.
 const ESKER_PARAMETERS: &[&str] = &[
     "listener",
     "migrate",
@@ -104,11 +104,13 @@ pub(crate) fn process_environment(name: &str) -> Option<String> {
 /// The parameters of a connection, by libpq's names. It has no `Debug`, because one of them is the password.
 pub(crate) struct Conninfo {
     values: BTreeMap<String, String>,
+    /// The folder in which the user's password file, service file and certificates are looked up.
     home: Option<PathBuf>,
 }
 
 impl Conninfo {
-    /// Reads `postgres://user@host/database?…`. The handle's own parameters are written to `options`.
+    /// Reads `postgres://user@host/database?…`, and adds what the service file and the environment give. `schema`,
+    /// `listener` and `pool_size` are written to `options` instead.
     pub(crate) fn gather(
         url: &str,
         options: &mut Options,
@@ -155,6 +157,7 @@ impl Conninfo {
                 info.values.entry(name.to_owned()).or_insert(value);
             }
         }
+        // This is libpq's deprecated form of `PGSSLMODE=require`.
         if variable("PGREQUIRESSL").is_some_and(|value| value.starts_with('1')) {
             info.values
                 .entry("sslmode".into())
@@ -211,7 +214,7 @@ impl Conninfo {
         })
     }
 
-    /// The value of a parameter that is a number. Zero and less select the default.
+    /// The value of a parameter that is a number. Zero and less give `None`, which selects the default.
     pub(crate) fn number(&self, name: &str) -> Result<Option<u32>, Error> {
         let number = self
             .get(name)
@@ -221,8 +224,8 @@ impl Conninfo {
         Ok(number.filter(|number| *number > 0).map(i32::unsigned_abs))
     }
 
-    /// The value of a parameter that is a duration (RELAY-92). `plain` gives a number its unit. Zero and less
-    /// select the default.
+    /// The value of a parameter that is a duration, such as `5s` (RELAY-92). `plain` converts a number without a unit.
+    /// Zero and less give `None`, which selects the default.
     pub(crate) fn duration(&self, name: &str, plain: fn(u32) -> Duration) -> Result<Option<Duration>, Error> {
         if let Ok(number) = self.number(name) {
             return Ok(number.map(plain));
@@ -235,7 +238,8 @@ impl Conninfo {
         Ok(Some(duration).filter(|duration| !duration.is_zero()))
     }
 
-    /// The file that a TLS parameter names, or else the user's file of this name, if that exists.
+    /// The file that the TLS parameter `name` names, or else the file `default` in the user's folder of certificates,
+    /// if that exists.
     #[cfg(feature = "tls")]
     pub(crate) fn tls_file(&self, name: &str, default: &str) -> Option<PathBuf> {
         let usual = || {

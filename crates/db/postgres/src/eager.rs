@@ -1,7 +1,8 @@
 //! Spawns a task whose first poll runs at once, on the caller's thread.
 //!
-//! Tokio wakes a second thread when more than three tasks wake each other in a row. A caller, its batch and the
-//! connection would cause that context switch for each statement, unless the caller sends the statement itself.
+//! `batch.rs` starts a batch of database calls in this way. Tokio wakes a second thread when more than three tasks wake
+//! each other in a row. A caller, the task of its batch and the task of the connection would cause that context switch
+//! for each statement. With the first poll, the caller sends the statement itself.
 
 use std::{
     mem,
@@ -40,8 +41,11 @@ struct EagerTask {
 }
 
 enum TaskState {
+    /// The first poll is running, so `spawn` still has the work.
     FirstPoll,
+    /// The first poll returned `Pending`. The next wake spawns this work.
     Waiting(BoxFuture<'static, ()>),
+    /// The waker was called.
     Woken,
 }
 

@@ -1,4 +1,9 @@
 //! The errors of the handle, each with the [`Outcome`] of the work that failed.
+//!
+//! A *handle* is an open `Database` with its clones. The outcome tells the caller whether the work was certainly
+//! undone, or may have been committed. A *component* is a part of Esker with its own tables, such as events or
+//! coordination. A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another session of the
+//! server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -66,7 +71,8 @@ pub enum Error {
         /// [`Outcome::Unknown`] if a commit had been sent.
         outcome: Outcome,
     },
-    /// A trial commit was not confirmed in time, so other commits hang too.
+    /// A commit that a health check made as a test was not confirmed by a synchronous standby in time, so other commits
+    /// hang too.
     #[error("no synchronous standby has confirmed a commit within {after:?}")]
     #[non_exhaustive]
     #[doc(hidden)]
@@ -241,10 +247,15 @@ impl Error {
         };
         match cause.as_db_error() {
             Some(_) if self.is_connection_limit() => true,
-            // A pooler reports both a server that is down and a setting that it does not know as a protocol violation.
+            // Class 08 has the connection errors. A pooler reports both a server that is down and a setting that it
+            // does not know as such an error, and waiting helps only with the first.
             Some(db) if db.code().code().starts_with("08") => !db.message().contains("unsupported"),
+            // The server is shutting down (57P01), has crashed (57P02), is starting (57P03), or is read-only (25006),
+            // as during a fail-over.
             Some(db) => matches!(db.code().code(), "57P01" | "57P02" | "57P03" | "25006"),
             None => {
+                // The server sent no error. A network failure may pass, but a TLS failure is also an I/O error, and
+                // lasts.
                 let is_io = std::error::Error::source(&**cause)
                     .is_some_and(<dyn std::error::Error>::is::<std::io::Error>);
                 cause.is_closed() || is_io && tls::cause(cause).is_none()
@@ -276,6 +287,7 @@ impl Error {
     }
 
     /// Returns `true` if the connection failed rather than the statement.
+    /// Either the server sent no error, or the severity is `FATAL` or `PANIC`, which ends the session.
     pub(crate) fn is_lost_connection(&self) -> bool {
         matches!(self, Self::Statement { cause, .. }
             if cause.as_db_error().is_none_or(|db| db.parsed_severity() != Some(Severity::Error)))

@@ -2,6 +2,10 @@
 //!
 //! Closing unused connections is not enough. Background calls often poll at the same moment, and would use or
 //! reopen a connection each. So calls on an idle pool queue for the connections that it has kept.
+//!
+//! A background task (`shrink`) checks the pool's load at intervals, and closes spare connections. While the pool is
+//! idle, a call first takes one of `KEPT_CONNECTIONS` permits. A long wait for a permit, or much use of the
+//! connections, ends the idle state at once.
 
 use std::{
     sync::{
@@ -18,6 +22,7 @@ use tokio::{
 
 use crate::pool::Pool;
 
+/// The time between two checks of the load.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A pool is idle if all its connections together were in use for less than this between two checks.
@@ -26,6 +31,7 @@ const IDLE_BELOW: Duration = Duration::from_millis(500);
 /// The time after which even a busy pool closes a connection that it has not used.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The number of connections that an idle pool keeps open.
 const KEPT_CONNECTIONS: usize = 2;
 
 /// A call waits for a permit as long as a new connection would take, within these limits.
@@ -57,6 +63,7 @@ impl PoolLoad {
         self.connect_micros.store(micros(time), Relaxed);
     }
 
+    /// Adds one use of a connection to the load. Enough load ends the idle state before the next check.
     fn record_use(&self, time: Duration) {
         let used = micros(time);
         let earlier = self.busy_micros.fetch_add(used, Relaxed);
@@ -66,6 +73,7 @@ impl PoolLoad {
     }
 
     /// Waits briefly for a kept connection if the pool is idle. If none becomes free, the pool may grow.
+    /// `None` means that the caller continues without a permit.
     pub(crate) async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         if !self.is_idle.load(Relaxed) {
             return None;
@@ -114,6 +122,7 @@ pub(crate) async fn shrink(pool: Pool) {
 
         let status = pool.status();
         let mut spare = spare_connections(status.size, status.available);
+        // `retain` visits only the free connections. Dropping those that it removes closes them.
         drop(pool.retain(|_, metrics| {
             let is_closed = spare > 0 && is_unneeded(is_idle, metrics.last_used());
             spare -= usize::from(is_closed);

@@ -59,11 +59,12 @@ pub(crate) fn build_all<'a>(
         loop {
             match build_missing(connections, indexes).await {
                 Ok(true) => return Ok(()),
-                // Other processes may build the same indexes. One succeeds, and the others pause for different times.
+                // Another process is building one of the indexes.
                 Ok(false) => {}
                 Err(error) if error.is_conflict() => {}
                 Err(error) => return Err(error),
             }
+            // The pause is random, so that processes whose builds have conflicted do not try again together.
             sleep(MIN_RECHECK_PAUSE * fastrand::u32(1..=8)).await;
         }
     })
@@ -79,11 +80,14 @@ async fn build_missing(connections: &Connections, indexes: &[DeferredIndex]) -> 
             .await?;
 
         match found.first().map(|row| row.get::<_, i32>(0)) {
+            // The index is valid.
             Some(1) => continue,
+            // Another process is building the index.
             Some(2) => {
                 ready = false;
                 continue;
             }
+            // An interrupted build has left the index invalid.
             Some(_) => {
                 connections
                     .run_alone(&format!("DROP INDEX CONCURRENTLY IF EXISTS {{schema}}.{name}"))

@@ -6,6 +6,11 @@
 //!
 //! Postgres keeps no notifications for a lost connection. So after reconnecting, the task first listens to
 //! every channel again, and then wakes all listeners.
+//!
+//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A *listener* is a
+//! receiver in this process, and the *hub* delivers wakes to the listeners. Other processes send their wakes as
+//! Postgres notifications. A *switch-over* means that another server has become the primary, so the task must connect
+//! again.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -68,6 +73,7 @@ impl ListenRequest {
 
 /// The callers' side of the listening connection.
 pub(crate) struct Listener {
+    /// The queue of the task that owns the connection.
     requests: mpsc::Sender<ListenRequest>,
     mode: watch::Receiver<WakeMode>,
     channels: Arc<Channels>,
@@ -99,6 +105,7 @@ impl Listener {
         })
     }
 
+    /// The number of channels that are registered for listening.
     pub(crate) fn channels(&self) -> usize {
         self.channels.lock().len()
     }
@@ -135,6 +142,7 @@ impl Channels {
 struct ListenerTask {
     target: Target,
     channels: Arc<Channels>,
+    /// The Postgres name of this handle's private channel for probes.
     probe: String,
     mode: watch::Sender<WakeMode>,
     shared: Arc<Shared>,
@@ -143,13 +151,16 @@ struct ListenerTask {
 /// A connection that runs LISTEN, and notifies itself.
 struct ListeningSession {
     client: Client,
+    /// The Postgres names of the channels for which this connection has run `LISTEN`.
     listened: HashSet<String>,
     /// Resolves at the end of the connection.
     ended: oneshot::Receiver<()>,
+    /// Signalled each time that a probe arrives.
     probed: Arc<Notify>,
 }
 
 impl ListenerTask {
+    /// Connects, reports the result through `ready`, and then listens or polls until the handle ends.
     async fn run(
         self,
         mut requests: mpsc::Receiver<ListenRequest>,
@@ -193,7 +204,8 @@ impl ListenerTask {
         let is_standby = recovery.first().is_some_and(|row| row.get(0));
         let was_standby = self.shared.is_standby.swap(is_standby, Relaxed);
         if is_standby != was_standby {
-            // The pool may have connections to both servers.
+            // The server's role has changed, so the pool may have connections to both the former and the new primary.
+            // This starts the search for the primary.
             connections.switch_over().suspect();
         }
         if is_standby {
@@ -212,6 +224,7 @@ impl ListenerTask {
             channels: self.channels.clone(),
             shared: self.shared.clone(),
         };
+        // This task drives the connection. Dropping `end` tells the session that the connection has ended.
         self.shared.runtime.spawn(async move {
             while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
                 if let AsyncMessage::Notification(notification) = message {
@@ -236,8 +249,8 @@ impl ListenerTask {
         connections.write(PROBE, &[(&self.probe, Type::TEXT)]).await?;
         let probe = tokio::select! {
             probe = timeout(limit, session.probed.notified()) => probe,
-            // The probe may have gone to the other server. The switch-over also ends the polling, so the next
-            // attempt follows at once.
+            // After a switch-over, the probe may have gone to another server than the one this connection listens to.
+            // The switch-over also ends the polling, so the next attempt follows at once.
             _ = switch_overs.changed() => {
                 self.mode.send_replace(WakeMode::Polling);
                 return Ok(None);
@@ -253,7 +266,8 @@ impl ListenerTask {
             return Ok(None);
         }
 
-        // A notification has arrived, so no other client shares this session.
+        // A notification has arrived, so no pooler shares this session with other clients, and its settings may be
+        // changed.
         let set_timeouts = async {
             session.client.batch_execute(timeouts::STAY_OPEN).await?;
             Ok(connections
@@ -270,6 +284,7 @@ impl ListenerTask {
 
     /// Reconnects until it succeeds. Requests are completed at once meanwhile, because every listener is
     /// woken afterwards.
+    /// Returns `None` if the new connection cannot receive notifications.
     async fn reconnect(&self, requests: &mut mpsc::Receiver<ListenRequest>) -> Option<ListeningSession> {
         self.mode.send_if_modified(|mode| {
             let lost = *mode == WakeMode::Listening;
@@ -322,6 +337,7 @@ impl ListenerTask {
     ) {
         let heartbeat = self.shared.options.heartbeat;
         let mut beats = interval(heartbeat);
+        // An interval's first tick would come at once.
         beats.reset();
 
         loop {
@@ -337,6 +353,7 @@ impl ListenerTask {
                     let names = all.iter().map(|request| self.register(&request.channel)).collect();
                     let listening = async {
                         session.listen(names).await?;
+                        // A new receiver must not get a notification that was committed before its request (CW-01).
                         session.catch_up(&self.probe).await
                     };
                     let listening = timeout(heartbeat, listening).await;
@@ -408,6 +425,7 @@ impl ListenerTask {
         name
     }
 
+    /// Registers the request's channel and answers the caller, without running `LISTEN`. The next connection does that.
     fn complete(&self, request: ListenRequest) {
         self.register(&request.channel);
         request.complete(&self.shared.wakes.hub);
@@ -448,7 +466,7 @@ impl ListeningSession {
         Ok(())
     }
 
-    /// Runs the command for each name.
+    /// Runs the command for each name in one round trip, and returns the names.
     async fn each(&self, command: &str, names: Vec<String>) -> Result<Vec<String>, Error> {
         if !names.is_empty() {
             let quoted = |name: &String| format!("{command} \"{}\"", name.replace('"', "\"\""));
@@ -461,7 +479,9 @@ impl ListeningSession {
 
 /// Turns notifications into wakes.
 struct NotificationRouter {
+    /// The Postgres name of this handle's private channel for probes.
     probe: String,
+    /// Tells the session that a probe has arrived.
     probed: Arc<Notify>,
     channels: Arc<Channels>,
     shared: Arc<Shared>,
@@ -473,7 +493,8 @@ impl NotificationRouter {
             self.probed.notify_one();
             return;
         }
-        // This handle's own wakes reached the listeners of this process before they were sent.
+        // The origin is the payload that marks this handle's own wakes. Those reached the listeners of this process
+        // before they were sent.
         if notification.payload() == self.shared.wakes.origin {
             return;
         }

@@ -6,6 +6,10 @@
 //! - A short read needs no ping, because it can be [repeated](read_promptly) (DB-66).
 //!
 //! Connections usually go silent together, so one timeout discards all others. A call then does not wait for each in turn.
+//!
+//! The pool counts these timeouts, and each connection remembers the count at its last checkout. The pool discards a
+//! connection whose count is out of date. A *coordination store* is the part of Esker that has the job queues and
+//! locks.
 
 use std::{
     pin::pin,
@@ -39,8 +43,10 @@ pub async fn read_promptly(
     template: &str,
     parameters: &[Parameter<'_>],
 ) -> Result<Vec<Row>, Error> {
+    // The time after which a server that should answer at once counts as silent: three seconds at most.
     let patience = patience(database);
     let read = |limit| database.read_planned(planner, limit, template, parameters);
+    // The first attempt is limited only by the operation timeout.
     let mut first = pin!(read(Duration::MAX));
     if let Ok(rows) = timeout(patience, &mut first).await {
         return rows;
@@ -49,7 +55,8 @@ pub async fn read_promptly(
     let liveness = &database.shared().connections.pool.manager().liveness;
     let repeats = Box::pin(async {
         loop {
-            // This also discards the connection of each attempt that is dropped.
+            // This makes the pool discard all present connections, including those of abandoned attempts, so the read
+            // gets a new one.
             liveness.note_silence();
 
             // The inner limit cancels the statement. The outer one also covers the attempt to connect.
@@ -78,10 +85,12 @@ pub(crate) struct Liveness {
 pub(crate) struct Checkout {
     /// This is the wall clock, because the monotonic clock stands still while a machine is suspended.
     time: SystemTime,
+    /// The pool's count of silences at that moment.
     silences: u64,
 }
 
 impl Liveness {
+    /// Returns the record for a connection that is taken from the pool now.
     pub(crate) fn checkout(&self) -> Checkout {
         Checkout {
             time: SystemTime::now(),
@@ -89,6 +98,7 @@ impl Liveness {
         }
     }
 
+    /// Records that a connection has not answered, which makes all present connections count as dead.
     fn note_silence(&self) {
         self.silences.fetch_add(1, Relaxed);
     }

@@ -2,6 +2,14 @@
 //!
 //! A request for a lock makes all later requests wait behind it. An upgrade that waited for a dump would
 //! therefore stop the application. So it gives up quickly, rolls back, pauses, and tries again.
+//!
+//! An *upgrade* changes the definitions of Esker's tables in one transaction (`schema.rs`), and a *try* is one attempt
+//! at that transaction. After a failed try, there are two cases:
+//!
+//! - One of the earlier transactions still holds its lock, as a dump does. A longer wait would only stall the
+//!   application, so the next try is short again.
+//! - All earlier lock holders are gone, and new ones have taken their place. The next try waits longer, so that the
+//!   running transactions can end while new ones queue behind the upgrade.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,8 +19,9 @@ use tokio_postgres::{Client, types::Type};
 /// The time for which a try usually waits for each lock.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
 
-/// The pause after a try, as a multiple of its duration, and its maximum.
+/// The pause after a try, as a multiple of the try's duration. The application thus runs freely for most of the time.
 const PAUSE_FACTOR: u32 = 4;
+/// The longest pause after a try.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The number of transactions that a message names.
@@ -20,6 +29,8 @@ const MAX_NAMED: usize = 3;
 
 /// The transactions that have locked tables of the schema `$1`, oldest first. The server shows every role these
 /// columns, except for the start of another role's transaction.
+/// Each row has the transaction's id and a description for messages. `SIReadLock` is left out, because it blocks
+/// nobody.
 const HOLDERS: &str = "SELECT l.virtualtransaction, coalesce(\
         'process ' || l.pid || coalesce(' (' || nullif(concat_ws(', ', nullif(a.application_name, ''), \
             'role ' || a.usename, 'for ' || date_trunc('second', now() - a.xact_start)), '') || ')', ''), \
@@ -32,6 +43,8 @@ const HOLDERS: &str = "SELECT l.virtualtransaction, coalesce(\
 
 /// Keeps vacuums away from the tables. The server cancels an autovacuum only for a request that has waited for
 /// `deadlock_timeout`, which a short try never does. This kind of lock delays neither readers nor writers.
+/// So the statement waits 500 ms longer than `deadlock_timeout` for each table, but at most 5 s, and stops at the first
+/// table that it cannot lock.
 const STOP_VACUUMS: &str = "DO $$ DECLARE locked regclass; BEGIN \
     PERFORM set_config('lock_timeout', least(setting::bigint + 500, 5000)::text, true) \
         FROM pg_settings WHERE name = 'deadlock_timeout'; \
@@ -45,6 +58,7 @@ const STOP_VACUUMS: &str = "DO $$ DECLARE locked regclass; BEGIN \
 /// A transaction that has locked one of the tables.
 #[derive(Debug, Clone)]
 pub(crate) struct LockHolder {
+    /// The virtual transaction id, by which a later try recognises the same transaction.
     transaction: String,
     description: String,
 }
@@ -63,14 +77,17 @@ pub(crate) async fn holders(client: &Client, schema: &str) -> Vec<LockHolder> {
 pub(crate) struct LockTries {
     /// The time for which the tries go on after the first has failed.
     patience: Duration,
+    /// The time at which the tries end. `None` until the first has failed.
     deadline: Option<Instant>,
-    /// The pause before the next try, and the time for which that try waits for a lock.
+    /// The pause before the next try.
     pause: Duration,
+    /// The time for which the next try waits for each lock.
     limit: Duration,
-    /// The wait of the last long try. The next long try waits half as long again.
+    /// The wait of the last long try. The next long try waits 1.5 times as long.
     longest_limit: Duration,
     /// The transactions that have held their locks since an earlier try.
     blockers: Vec<LockHolder>,
+    /// True once the log has named the blockers.
     has_warned: bool,
 }
 
@@ -92,8 +109,10 @@ impl LockTries {
         self.deadline
     }
 
-    /// The statements before a try. Its transaction has the lock of upgrades already, so other processes that
-    /// want to upgrade do not fill the pause with their own tries.
+    /// The statements before a try: the pause, and the locks that stop vacuums. `None` before the first try.
+    ///
+    /// The pause runs inside the try's transaction, which already has the advisory lock that lets one process upgrade
+    /// at a time. So other processes that want to upgrade do not fill the pause with their own tries.
     pub(crate) fn prelude(&self) -> Option<String> {
         let rest = self.deadline?.saturating_duration_since(Instant::now());
         let seconds = self.pause.min(rest).as_secs_f64();
@@ -106,7 +125,8 @@ impl LockTries {
         format!("SET LOCAL lock_timeout = {}", limit.clamp(1, i32::MAX as u128))
     }
 
-    /// Plans the next try after one that has failed. Returns `false` if the time is up.
+    /// Plans the next try after one that has failed. `took` is the duration of the failed try, and `holders` are the
+    /// transactions that have locks now. Returns `false` if the time is up.
     pub(crate) fn retry(&mut self, took: Duration, holders: Vec<LockHolder>) -> bool {
         let is_first = self.deadline.is_none();
         let deadline = *self

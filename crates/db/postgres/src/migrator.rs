@@ -1,5 +1,8 @@
 //! The parts of `esker migrate` besides opening a store: reading its versions, printing the SQL of its migrations, and
 //! granting rights (DB-29).
+//!
+//! A *store* is Esker's tables in one Postgres schema. A *component* is a part of Esker with its own tables, such as
+//! events or coordination. A `Schema` value describes the tables of one component.
 
 use std::sync::Arc;
 
@@ -16,6 +19,7 @@ use crate::{
 };
 
 /// A row for each right that the role `$2` lacks on a table of the schema `$1`.
+/// `MAINTAIN`, the right to vacuum, exists from Postgres 17 on.
 const MISSING_RIGHTS: &str = "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, \
     unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE', \
         CASE WHEN current_setting('server_version_num')::int >= 170000 THEN 'MAINTAIN' END]) AS privilege \
@@ -80,6 +84,7 @@ impl Migrator {
 
         // Creating a schema needs a right that using one does not, even with `IF NOT EXISTS`.
         let create = unless_exists("to_regnamespace('{schema}')", "CREATE SCHEMA {schema}");
+        // Each script that all components share runs only if the function that it creates is missing.
         let shared = SHARED
             .map(|(function, script)| unless_exists(&format!("to_regproc('{{schema}}.{function}')"), script));
         let first = [create, format!("{VERSIONS};")].into_iter().chain(shared);
@@ -104,7 +109,7 @@ impl Migrator {
         statements
     }
 
-    /// The first of some roles that does not exist.
+    /// The alphabetically first of these roles that does not exist. `public` stands for all roles, and is always valid.
     pub async fn unknown_role(&self, roles: &[String]) -> Result<Option<String>, Error> {
         let sql =
             "SELECT min(r) FROM unnest($1) r WHERE r <> 'public' AND r NOT IN (SELECT rolname FROM pg_roles)";
@@ -143,12 +148,14 @@ impl Migrator {
         Connections::open(&self.target, &self.options, Arc::default()).await
     }
 
+    /// Replaces `{schema}` with the schema's quoted name.
     fn in_schema(&self, template: &str) -> String {
         template.replace("{schema}", &format!("\"{}\"", self.options.schema))
     }
 }
 
-/// Wraps a statement so that older servers skip it. A script can be printed without asking a server.
+/// Wraps a statement so that servers before Postgres 17 skip it. The check is in the SQL, so that a script can be
+/// printed without asking a server.
 fn from_version_17(statement: &str) -> String {
     // A role's name may contain the tag that would end the block.
     let mut tag = "grant".to_owned();

@@ -1,4 +1,7 @@
 //! Notifications with a payload, which listeners outside Esker can read too (CW-01, CW-04).
+//!
+//! Each open database (a *handle*) also sends notifications of its own, to wake other processes after a commit. Their
+//! payload is the handle's *origin*, a random text by which the handle recognises and ignores them.
 
 use tokio_postgres::types::Type;
 
@@ -11,12 +14,15 @@ const MAX_PAYLOAD: usize = 7999;
 pub(crate) struct Notification {
     /// The channel's name in Postgres.
     channel: String,
+    /// The payload, followed by an empty one if it looks like an origin.
     payloads: Vec<String>,
 }
 
 impl Notification {
+    /// Sends the notification, with the values of `parameters`.
     pub(crate) const SQL: &'static str = "SELECT pg_notify($1, payload) FROM unnest($2) AS payload";
 
+    /// Encodes a payload for the channel with this Postgres name. Fails if the payload is too large.
     pub(crate) fn new(channel: String, payload: &[u8]) -> Result<Self, Error> {
         let text = str::from_utf8(payload).ok().filter(|text| !text.contains('\0'));
         // The hexadecimal form has two digits for each byte, after `\x`.
@@ -38,6 +44,7 @@ impl Notification {
         })
     }
 
+    /// The arguments of each `pg_notify` call: the channel and a payload.
     pub(crate) fn into_calls(self) -> Vec<[String; 2]> {
         let call = |payload| [self.channel.clone(), payload];
         self.payloads.into_iter().map(call).collect()

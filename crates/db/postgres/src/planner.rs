@@ -1,12 +1,14 @@
 //! The query planner's settings for a statement.
 //!
-//! A session keeps its settings until a statement needs others, because setting them in a transaction takes longer than
-//! a short query. Behind a pooler, each transaction sets its own (CW-08).
+//! A session keeps its settings until a statement needs different ones, because setting them in a transaction takes
+//! longer than a short query. A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another
+//! session of the server. Behind one, each transaction makes its own settings (CW-08).
 
 /// The settings of [`Planner::ByIndex`], for one transaction.
 pub const BY_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; \
     SET LOCAL plan_cache_mode = force_generic_plan; SET LOCAL max_parallel_workers_per_gather = 0";
 
+/// Returns a session from `ByIndex` to the database's settings.
 const RESET: &str = "RESET enable_seqscan; RESET enable_bitmapscan; RESET jit; \
     RESET plan_cache_mode; RESET max_parallel_workers_per_gather";
 
@@ -16,16 +18,17 @@ const RESET: &str = "RESET enable_seqscan; RESET enable_bitmapscan; RESET jit; \
 pub enum Planner {
     /// With the database's settings.
     Usual,
-    /// With an index, whatever the statistics say. They are wrong for a table that has just been filled, and for a
-    /// frequent value. A statement then has one plan for all values, and starts no parallel workers, which would take
-    /// longer than the work.
+    /// With an index, whatever the table's statistics say. Statistics mislead the planner for a table that has just
+    /// been filled, and for a frequent value. A statement then has one plan for all values, and starts no parallel
+    /// workers, which would take longer than the work.
     ByIndex,
-    /// With either, for tables of a few rows.
+    /// With the settings that the session has at the moment, for tables so small that the plan does not matter.
     Any,
 }
 
 impl Planner {
-    /// The statements that change a session from this to `wanted`, if it needs any.
+    /// Changes `self`, the present settings of a session, to `wanted`. Returns the statements that the session must run
+    /// for that, or `None` if its settings already suit.
     pub(crate) fn change_to(&mut self, wanted: Self) -> Option<String> {
         let statements = match (*self, wanted) {
             (Self::Usual, Self::ByIndex) => BY_INDEX.replace("SET LOCAL", "SET"),

@@ -1,4 +1,8 @@
 //! Opens the pool's connections, and checks each one before it is used again.
+//!
+//! A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another session of the server. To
+//! detect one, a connection sends a random *mark* as the setting `esker.session` at its start, and reads it back. A
+//! pool that is known to be behind a pooler has no mark, and makes its settings in each transaction.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -23,7 +27,7 @@ use crate::{
 /// All statements expect this level, whatever the database's default is (CX-13). Behind a pooler, each transaction names it.
 const ISOLATION: &str = r"default_transaction_isolation=read\ committed";
 
-/// Reads the mark that a connection has set at its start. A pooler drops it (see `sessions.rs`).
+/// Reads the mark that a connection has set at its start, or null if a pooler has dropped it.
 const FIND_MARK: &str = "SELECT current_setting('esker.session', true)";
 
 pub(crate) type Pool = managed::Pool<Manager>;
@@ -31,7 +35,8 @@ pub(crate) type Pool = managed::Pool<Manager>;
 /// A connection that returns to the pool when it is dropped.
 pub(crate) struct PooledConnection {
     connection: managed::Object<Manager>,
-    /// This is dropped last, so that the call that gets its permit finds the connection in the pool.
+    /// Measures the time of use, and holds the permit with which an idle pool limits its connections (`idle.rs`). It is
+    /// dropped last, so that the next call that gets the permit finds the connection in the pool.
     _in_use: UseGuard,
 }
 
@@ -69,13 +74,15 @@ impl DerefMut for PooledConnection {
 /// A client, and the state of its session.
 pub(crate) struct Connection {
     pub(crate) client: Arc<ClientWrapper>,
+    /// The session's present settings of the query planner.
     planner: Planner,
     /// The statements that follow each `BEGIN` behind a pooler, where the session cannot keep settings.
     pub(crate) timeouts: String,
-    /// True if `tcp_user_timeout` has Esker's value.
+    /// True if the server's `tcp_user_timeout` has Esker's value, which limits how long an answer may stay unread.
     pub(crate) limits_unread: bool,
-    /// The [generation](SwitchOver::generation) of the primary to which it was opened.
+    /// The number of times that the primary had moved to another server when this connection was opened.
     generation: u64,
+    /// The moment at which the connection was last taken from the pool.
     checkout: Checkout,
 }
 
@@ -100,17 +107,21 @@ impl Deref for Connection {
 /// The pool's factory of connections, with the state that they share.
 pub(crate) struct Manager {
     target: Target,
-    /// The mark that each session must have ([`sessions`](crate::sessions)).
+    /// The mark that each session must have, or `None` behind a pooler.
     mark: Option<String>,
     operation_timeout: Duration,
+    /// The times for which the server waits for this process before it ends a session.
     pub(crate) silence: SilenceLimits,
+    /// Counts the moves of the primary. Connections from before the last move are discarded.
     pub(crate) switch_over: SwitchOver,
+    /// The pool's recent load, which decides whether it shrinks.
     pub(crate) load: Arc<PoolLoad>,
+    /// Finds the connections that no longer answer.
     pub(crate) liveness: Liveness,
 }
 
 impl Manager {
-    /// With `marks`, a connection that leads to a pooler fails.
+    /// With `marks`, each connection sets and checks a mark, so a connection that leads to a pooler fails.
     pub(crate) fn new(mut target: Target, marks: bool, options: &Options) -> Self {
         let mark = marks.then(|| format!("{:016x}", fastrand::u64(..)));
         if let Some(mark) = &mark {

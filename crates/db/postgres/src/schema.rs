@@ -2,6 +2,11 @@
 //!
 //! Each *component*, such as events or coordination, has its own [`Schema`], and its version in the table `schema`.
 //!
+//! A *store* is all these tables in one Postgres schema. Opening also detects a store that was restored from a dump.
+//! Clients may have seen numbers that such a store has lost, such as the offsets of events and the fencing tokens of
+//! locks. So a restore changes the store's *timeline* (`history.sql`), a number whose change makes those counters jump
+//! ahead.
+//!
 //! # Invariants
 //!
 //! - All components are brought up to date in one transaction, so a failed upgrade changes nothing.
@@ -39,8 +44,8 @@ pub struct Schema {
     pub functions: &'static str,
     /// Indexes that are built while the database is in use.
     pub indexes: &'static [DeferredIndex],
-    /// A query for tables of version 1 that a build without versions per component left. Its parameter is the schema's name,
-    /// its answer a boolean.
+    /// A query that detects this component's tables in a store from before versions were recorded. Such tables have
+    /// version 1. Its parameter is the schema's name, and its result is a boolean.
     pub unrecorded: Option<&'static str>,
 }
 
@@ -59,6 +64,7 @@ impl Schema {
         .concat()
     }
 
+    /// The statements that create the deferred indexes at once, which blocks writers.
     pub(crate) fn create_indexes(&self) -> String {
         let create = |DeferredIndex { name, on }: &DeferredIndex| {
             format!("CREATE INDEX IF NOT EXISTS {name} ON {{schema}}.{on};")
@@ -67,7 +73,7 @@ impl Schema {
     }
 }
 
-/// The statement that stores rows of the table of versions.
+/// The statement that stores rows of the table of versions. `rows` is a list of SQL values.
 pub(crate) fn record(rows: &str) -> String {
     format!(
         "INSERT INTO {{schema}}.schema VALUES {rows} ON CONFLICT (component) DO UPDATE SET version = excluded.version;"
@@ -107,6 +113,7 @@ fn to_versions(rows: &[Row]) -> Versions {
 }
 
 /// The components whose tables are missing (version 0) or old, each with its version in the database.
+/// `name` is the Postgres schema, for the error if a component's tables are too new.
 pub(crate) fn pending<'s>(
     name: &str,
     versions: &Versions,
@@ -145,12 +152,14 @@ const SERVER: &str = "SELECT current_setting('server_version_num')::int, current
 const HAS_VERSIONS: &str = "SELECT count(*) = 2 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_attribute a ON a.attrelid = c.oid WHERE n.nspname = $1 AND c.relname = 'schema' AND c.relkind = 'r' \
     AND (a.attname, a.atttypid) IN (('component', 'text'::regtype), ('version', 'int'::regtype))";
+/// Creates the table of versions.
 pub(crate) const VERSIONS: &str =
     "CREATE TABLE IF NOT EXISTS {schema}.schema (component text PRIMARY KEY, version int NOT NULL)";
 const ALL_VERSIONS: &str = "SELECT component, version::bigint FROM {schema}.schema";
 const HAS_SCHEMA: &str = "SELECT count(*) > 0 FROM pg_namespace WHERE nspname = $1";
 const HAS_TABLES: &str = "SELECT count(*) > 0 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind IN ('r', 'p')";
+/// The caller appends the function's quoted name.
 const HAS_FUNCTION: &str = "SELECT count(*) > 0 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
     WHERE n.nspname = $1 AND p.proname =";
 /// The scripts that all components share, each with a function that shows that it has run.
@@ -162,11 +171,13 @@ pub(crate) const SHARED: [(&str, &str); 2] = [
 /// the *place* of its row: a hash of the table's oid and the row's transaction id, which a restore changes.
 const WAS_RESTORED: &str = "SELECT FROM {schema}.history WHERE place <> {schema}.place(tableoid, xmin) \
     AND current_setting('transaction_read_only') = 'off' AND has_table_privilege(tableoid, 'UPDATE')";
-/// Records the row's present place without changing the timeline. Otherwise a later dump could be restored to the same
-/// place on another new server, and go unnoticed.
+/// Records the row's present place. Otherwise a later dump could be restored to the same place on another new server,
+/// and go unnoticed. The timeline includes the XOR (`#`) of the salt, the recorded place and the present place, so
+/// folding both places into the salt leaves the timeline unchanged.
 const RECORD_RESTORE: &str = "UPDATE {schema}.history SET salt = salt # place # {schema}.place(tableoid, xmin), \
     place = {schema}.place(tableoid, pg_current_xact_id()::xid)";
-/// Ends with the transaction, because a pooler may change the session (CW-08). The first key is `ESKR` in ASCII.
+/// Lets one process at a time upgrade the schema `$1`. The lock ends with the transaction, because a pooler may change
+/// the session (CW-08). The first key is `ESKR` in ASCII.
 const UPGRADE_LOCK: &str = "SELECT pg_advisory_xact_lock(x'45534b52'::int, hashtext($1))";
 
 /// Brings the tables of every component up to date, in one transaction. Up-to-date tables are only read. Many processes may
@@ -207,6 +218,7 @@ pub(crate) async fn migrate(
             return Err(connections.give_up(connection, CommitPhase::Commit));
         };
         match upgraded {
+            // A table lock was not granted in time. The try has been rolled back, and another may follow.
             Err(Error::Migration { cause, .. } | Error::Statement { cause, .. })
                 if cause.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) =>
             {
@@ -329,6 +341,7 @@ impl Migration<'_> {
                 return Err(Error::ForeignSchema(name.to_owned()));
             }
             self.execute(VERSIONS).await?;
+            // A component without upgrades has version 1.
             for schema in unrecorded {
                 self.execute(&record(&versions::rows(schema.component, &[])))
                     .await?;
@@ -365,9 +378,9 @@ impl Migration<'_> {
         }
     }
 
-    /// See [`pending`].
+    /// The components whose tables are missing or old, each with its version in the database.
     async fn outdated(&self) -> Result<Vec<(&Schema, i64)>, Error> {
-        // A handle without components, such as the doctor's, needs no rights.
+        // A handle without components, such as that of `esker doctor`, needs no right to read the versions.
         if self.schemas.is_empty() {
             return Ok(Vec::new());
         }
@@ -391,6 +404,7 @@ impl Migration<'_> {
         Ok(found)
     }
 
+    /// Runs one component's scripts from the version `from`, where 0 creates its tables, and records the new version.
     async fn upgrade(&self, schema: &Schema, from: i64) -> Result<(), Error> {
         let component = schema.component;
         for script in schema.scripts(from) {

@@ -30,6 +30,7 @@ pub fn is_behind_pooler(database: &Database) -> bool {
 #[derive(Clone, Default)]
 pub(crate) struct Sessions {
     hasher: RandomState,
+    /// The hashes of the statement texts that any connection of the pool has used.
     seen: Arc<Mutex<HashSet<u64>>>,
 }
 
@@ -71,6 +72,7 @@ impl Sessions {
             .map(ReadyStatement::Kept)
     }
 
+    /// Records a use of this statement, and returns `true` if it was used before.
     fn has_seen(&self, sql: &str) -> bool {
         let hash = self.hasher.hash_one(sql);
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);

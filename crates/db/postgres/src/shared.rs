@@ -1,4 +1,7 @@
 //! The state that a handle shares with its transactions and background tasks, and how it is closed.
+//!
+//! A *handle* is an open `Database` with its clones. An *operation* is work that closing the handle waits for, such as
+//! a call in a batch. A *wake* is a hint to the listeners of a channel to read the database again. It carries no data.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -17,14 +20,19 @@ use crate::{
 /// The most operations at a time; further callers wait.
 const MAX_OPERATIONS: u32 = 1 << 16;
 
+/// The state of one handle.
 pub(crate) struct Shared {
     pub(crate) connections: Connections,
     pub(crate) options: Options,
     pub(crate) runtime: Handle,
     pub(crate) stats: Arc<Counters>,
+    /// Delivers wakes to this process's listeners, and sends them to other processes.
     pub(crate) wakes: Arc<Wakes>,
+    /// Sends wakes after the commits of transactions that applications run on their own connections.
     pub(crate) commits: Arc<CommitWatcher>,
+    /// Counts obsolete row versions, to decide when a table is vacuumed.
     pub(crate) dead_rows: Arc<DeadRows>,
+    /// True if the server was a read-only standby at the last check.
     pub(crate) is_standby: AtomicBool,
     /// Ends the background tasks.
     pub(crate) stop: CancellationToken,
@@ -72,7 +80,8 @@ impl Shared {
         answer.await.unwrap_or_else(|_| Err(Error::Lost.into()))
     }
 
-    /// The work is boxed, because tokio's task code would be compiled again for each type of future.
+    /// Spawns work as an operation. The work is boxed, because tokio's task code would be compiled again for each type
+    /// of future.
     async fn spawn(&self, work: BoxFuture<'static, ()>) -> Result<(), Error> {
         let operation = self.enter().await?;
         self.runtime.spawn(work.map(|()| drop(operation)));
@@ -92,7 +101,8 @@ impl Shared {
         self.stop.cancel();
         let all = self.operations.acquire_many(MAX_OPERATIONS).await;
 
-        // The last wakes are sent while the connections are still open.
+        // The last wakes are sent while the connections are still open. They include those of the application's
+        // transactions that are still open, whose ends nobody will watch for.
         self.commits.give_up();
         self.wakes.send().await;
 

@@ -1,4 +1,5 @@
-//! Lets the server end the sessions of a process that has gone silent, because that process cannot (DB-39 to DB-42).
+//! Lets the server end the sessions of a process that has gone silent (DB-39 to DB-42). A process that is frozen or cut
+//! off cannot end them itself, and its transactions would keep their locks.
 //!
 //! | the server waits | what ends the wait |
 //! |---|---|
@@ -6,7 +7,11 @@
 //! | until the client reads an answer | `tcp_user_timeout`; no other timeout interrupts that wait |
 //! | for a client outside a transaction | TCP keepalives |
 //!
-//! A short transaction has a short idle timeout. [`Pings`] restart it for as long as the process runs.
+//! A *short* transaction is one of Esker's own, and has a short idle timeout. [`Pings`] restart that timeout for as
+//! long as the process runs. A *held* transaction belongs to an application, and has a longer timeout and no pings.
+//!
+//! A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another session of the server. Behind
+//! one, each transaction must make its own settings.
 
 use std::{
     fmt::Write as _,
@@ -31,10 +36,12 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Unread answers get this many times `silence_timeout`. TCP needs some time to recover from lost packets.
 const UNREAD_FACTOR: u32 = 3;
 
+/// The number of pings within the short idle timeout. Several may be late without ending the transaction.
 const PINGS_PER_TIMEOUT: u32 = 5;
 
 /// Sets the settings `$1` to the values `$2`, if they are off or longer, and not from the URL's `options`. Returns
 /// those that have taken effect: socket files have no TCP settings, and only Linux has `tcp_user_timeout`.
+/// `$3` is true if the settings last for the transaction only.
 const SHORTEN: &str = "WITH changed AS MATERIALIZED (SELECT name, wanted, set_config(name, wanted::text, $3) AS shown \
     FROM pg_settings JOIN unnest($1, $2) w (name, wanted) USING (name) \
     WHERE source <> 'client' AND setting::int NOT BETWEEN 1 AND wanted) \
@@ -80,6 +87,7 @@ impl SilenceLimits {
         let is_local = scope == SettingScope::Transaction;
         let mut settings = vec![(IDLE, millis(self.other)), (UNREAD, millis(self.unread))];
         if !is_local {
+            // These values are in seconds.
             settings.extend([("tcp_keepalives_idle", 60), ("tcp_keepalives_interval", 10)]);
         }
 
@@ -108,6 +116,8 @@ impl SilenceLimits {
     }
 
     /// The statements that give a transaction the limit of a held one.
+    /// `limits_unread` says that Esker has set the connection's `tcp_user_timeout`, which must then not end the
+    /// transaction earlier.
     pub(crate) fn for_held(&self, limits_unread: bool) -> String {
         let mut statements = format!("SET LOCAL {IDLE} = {}", millis(self.held));
         if limits_unread {
@@ -121,6 +131,7 @@ impl SilenceLimits {
     }
 }
 
+/// A duration as the value of a setting. It is at least 1, because 0 would turn the timeout off.
 fn millis(time: Duration) -> i32 {
     i32::try_from(time.as_millis()).unwrap_or(i32::MAX).max(1)
 }
@@ -157,6 +168,7 @@ impl Pings {
         Self { state, task }
     }
 
+    /// Records that the transaction was used, so that the pings continue.
     pub(crate) fn note_use(&self) {
         lock(&self.state).last_use = Instant::now();
     }

@@ -1,18 +1,24 @@
 //! Finds out whether commits hang for lack of a synchronous standby (RELAY-210).
 //!
 //! Only a commit can tell. `pg_stat_replication` hides its details from most roles, and lists a frozen standby too.
+//!
+//! With synchronous replication, each commit that writes waits until a standby confirms it. Health checks call
+//! `check_standbys`, which makes a *trial* commit that changes no data.
 
 use std::time::Duration;
 
 use crate::{Database, Error};
 
 /// A commit waits for the standbys only if it has written to the log, which a row lock does. This lock blocks no writer.
+/// The table `history` has exactly one row, and `waits_for_standby()` is false on a server without synchronous
+/// standbys.
 const TRIAL: &str = "SELECT FROM {schema}.history WHERE {schema}.waits_for_standby() FOR KEY SHARE";
 
-/// Health checks give up after five seconds.
+/// The longest wait for the trial commit. It is below the five seconds after which health checks give up.
 const TIME_LIMIT: Duration = Duration::from_secs(3);
 
 /// The time after which a server that should answer at once counts as silent.
+/// It is shorter than `TIME_LIMIT` if the idle timeout of Esker's own transactions is.
 pub fn patience(database: &Database) -> Duration {
     TIME_LIMIT.min(database.shared().connections.silence().short)
 }

@@ -1,4 +1,7 @@
 //! Counters of one handle.
+//!
+//! A *handle* is an open `Database` with its clones. A *wake* is a hint to the listeners of a channel to read the
+//! database again. It carries no data. Wakes of other processes arrive as notifications on the *listening connection*.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -27,6 +30,7 @@ pub struct Stats {
     pub indexes_ready: bool,
 }
 
+/// The live values behind `Stats`, whose fields have the same meanings.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) statements: Counter,
@@ -40,6 +44,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
+    /// Reads the counters. `channels` is the number of channels with listeners.
     pub(crate) fn stats(&self, channels: usize) -> Stats {
         Stats {
             statements: self.statements.get(),

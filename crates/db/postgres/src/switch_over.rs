@@ -1,8 +1,10 @@
-//! Follows the primary when it moves behind one name (DB-16).
+//! Follows a *switch-over*: another server becomes the primary, and the same host name leads to it (DB-16).
 //!
-//! Connections to the former primary stay open, but can only read. Once one is found read-only, new
-//! connections are tried, and the first that can write replaces all others. Until then, the old ones serve
-//! reads. This also ends a read-only period whose setting applies to new sessions only.
+//! Connections to the former primary stay open, but can only read. Once one is found read-only, new connections are
+//! tried. As soon as one of them can write, all old connections are replaced. Until then, the old ones serve reads.
+//!
+//! The same steps help after an operator has turned `default_transaction_read_only` off again for a database or a role,
+//! because only new sessions see that change.
 
 use std::time::Duration;
 
@@ -20,6 +22,7 @@ const MIN_ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);
 /// The state that the pool, the listening connection and [`follow`] share.
 #[derive(Default)]
 pub(crate) struct SwitchOver {
+    /// Signalled when a connection is found read-only.
     read_only: Notify,
     generation: watch::Sender<u64>,
 }
@@ -35,6 +38,7 @@ impl SwitchOver {
         *self.generation.borrow()
     }
 
+    /// Returns a receiver that sees each later switch-over.
     pub(crate) fn generations(&self) -> watch::Receiver<u64> {
         self.generation.subscribe()
     }
@@ -45,7 +49,8 @@ impl SwitchOver {
     }
 }
 
-/// Replaces the connections after each switch-over. A handle that never writes notices it at a heartbeat.
+/// Counts up the generation after each switch-over, which makes the pool and the listening connection reconnect. It
+/// also checks a pooled connection once in each `heartbeat`, so that a process that never writes notices too.
 pub(crate) async fn follow(connections: Connections, target: Target, heartbeat: Duration) {
     let state = connections.switch_over();
     loop {
@@ -55,13 +60,14 @@ pub(crate) async fn follow(connections: Connections, target: Target, heartbeat: 
 
         while !is_writable(&connections, &target).await {
             sleep(MIN_ATTEMPT_INTERVAL).await;
+            // The next attempt follows the next report, or a heartbeat without one.
             state.is_suspected_within(heartbeat).await;
         }
 
         tracing::info!("Postgres accepts writes on new connections; replacing the read-only ones");
         state.generation.send_modify(|generation| *generation += 1);
         sleep(MIN_ATTEMPT_INTERVAL).await;
-        // Reports up to here were about the replaced connections.
+        // This discards any pending report, which was about the replaced connections.
         state.is_suspected_within(Duration::ZERO).await;
     }
 }

@@ -28,6 +28,7 @@ pub(crate) type Connected = (
     Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Stream>,
 );
 
+/// Asks whether the server is a standby, and whether the session is read-only.
 const ROLE_QUERY: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean";
 
 /// The servers and the database to connect to.
@@ -47,6 +48,7 @@ pub(crate) struct Target {
     pub(crate) preferred_schema: Option<String>,
     /// The time after which the server rolls back a short transaction of a silent process (DB-39).
     pub(crate) silence_timeout: Duration,
+    /// The TLS configuration for all servers.
     pub(crate) tls: Arc<Connector>,
 }
 
@@ -66,6 +68,7 @@ struct Server {
 /// A requirement that `target_session_attrs` makes of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
+    /// Every server is acceptable.
     Any,
     ReadWrite,
     ReadOnly,
@@ -92,6 +95,7 @@ impl Target {
 
         let for_role = |role: &Role| servers.iter().map(|server| (*role, *server)).collect::<Vec<_>>();
         let mut attempts: Vec<_> = self.roles.iter().flat_map(for_role).collect();
+        // The sort is stable, and `false` comes first, so the other servers keep their order.
         attempts.sort_by_cached_key(|(_, server)| silent_servers::is_silent(&server.key));
         attempts
     }
@@ -99,6 +103,8 @@ impl Target {
     /// Finds out in the background whether silent servers are back, so that they regain their places.
     fn check_silent_servers(&self) {
         for server in &self.servers {
+            // Only one caller in each interval gets `true`. A check takes at most two time limits: one to connect, and
+            // one to close.
             if silent_servers::take_check(&server.key, 2 * server.time_limit()) {
                 let server = server.clone();
                 let tls = self.tls.clone();
@@ -119,6 +125,8 @@ impl Target {
     pub(crate) async fn connect(&self) -> Result<Connected, Error> {
         self.check_silent_servers();
 
+        // These collect the first error that waiting cannot cure (or any error of a single server), each server's
+        // reason, and the error of a server without a free connection.
         let mut refusal = None;
         let mut reasons = Vec::new();
         let mut at_limit = None;
@@ -130,6 +138,7 @@ impl Target {
             };
             let reason = match attempt {
                 Some(Ok(Some(connected))) => return Ok(connected),
+                // The server answered, but has another role.
                 Some(Ok(None)) => format!("it is not {}", role.describe()),
                 Some(Err(error)) => {
                     let reason = crate::error::text(&error);
@@ -192,10 +201,11 @@ impl Server {
             .expect("each server has a default")
     }
 
-    /// As [`connect`](Self::connect), and remembers whether the server was silent. `None` after `connect_timeout`.
+    /// As [`connect`](Self::connect), and remembers whether the server was silent. The outer `None` means that
+    /// `connect_timeout` has passed, and the inner `None` that the server does not have this role.
     ///
-    /// The driver's timeout covers only the TCP handshake. A server that hangs after it must not prevent the
-    /// attempt on the next one.
+    /// The driver's timeout covers only the TCP handshake. A server that hangs after it must not prevent the attempt on
+    /// the next one.
     async fn connect_in_time(
         &self,
         tls: &Connector,
@@ -250,6 +260,8 @@ impl Server {
             () = driving => return Ok(None),
         };
 
+        // Column 0 is true on a standby, and column 1 in a read-only session. The last arm is for `ReadWrite` and
+        // `ReadOnly`.
         let has_role = match role {
             Role::Primary | Role::Standby => row.get::<_, bool>(0) == (role == Role::Standby),
             _ => row.get::<_, bool>(1) == (role == Role::ReadOnly),

@@ -1,4 +1,6 @@
 //! Turns the parameters of a connection into a [`Target`], with libpq's meanings and defaults (DB-11).
+//!
+//! A target is the list of servers that a URL names, with the settings for connecting to them.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -33,6 +35,7 @@ impl Target {
         environment: Environment<'_>,
     ) -> Result<Self, Error> {
         let info = Conninfo::gather(url, options, environment)?;
+        // This only refuses `gssencmode=require`, because the driver has no GSSAPI encryption.
         info.choice("gssencmode", &[("disable", ()), ("prefer", ())])?;
         let common = common_config(&info, options)?;
         let mode = TlsMode::of(&info)?;
@@ -40,6 +43,7 @@ impl Target {
         let hosts = info.list("host");
         let addresses = info.list("hostaddr");
         let ports = info.list("port");
+        // `count` is the number of servers. Each list is empty or has an entry for each server.
         let count = hosts.len().max(addresses.len()).max(1);
         if ![0, count].contains(&hosts.len())
             || ![0, count].contains(&addresses.len())
@@ -76,6 +80,7 @@ impl Target {
                 if uses_tls { mode } else { TlsMode::Disable },
                 &info,
             )?),
+            // With several servers or an explicit timeout, `connect_timeout` covers the login too.
             limits_login: servers.len() > 1 || info.get("connect_timeout").is_some(),
             servers,
             roles: info
@@ -115,6 +120,7 @@ impl Server {
             config.hostaddr(address);
         }
 
+        // `hostaddr` overrides a missing host and a socket folder, which is a host that begins with `/`.
         let host = match (host, address) {
             ("", "") => system::default_host(port),
             ("", _) => address,
@@ -135,6 +141,7 @@ impl Server {
             config.password(password);
         }
 
+        // The mode to try first, and the mode to fall back to if the server refuses the first.
         let modes = match mode {
             // A socket file never has TLS.
             _ if host.starts_with('/') => (SslMode::Disable, None),

@@ -8,15 +8,18 @@ use std::{fmt::Write as _, time::Duration};
 use tokio_postgres::{Client, Error};
 
 /// The timeouts that are set, in milliseconds. `transaction_timeout` exists from Postgres 17 on.
+/// The source `client` means that the URL's `options` have set the timeout.
 const FIND: &str = "SELECT name, setting::bigint FROM pg_settings \
     WHERE setting <> '0' AND source <> 'client' AND name IN \
     ('statement_timeout', 'lock_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout')";
 
-/// Keeps the server from closing an idle session. A write that is sent at that moment has an unknown outcome.
+/// Keeps the server from closing an idle session. A write that is sent just as the server closes the session would have
+/// an unknown outcome.
 pub(crate) const STAY_OPEN: &str = "SELECT set_config(name, '0', false) FROM pg_settings \
     WHERE name = 'idle_session_timeout' AND source <> 'client'";
 
-/// How long a changed setting lasts. Behind a pooler, other clients share the session.
+/// How long a changed setting lasts. Behind a connection pooler, other clients share the session, so a setting may last
+/// only for a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SettingScope {
     Session,
@@ -36,7 +39,8 @@ pub(crate) async fn raise(client: &Client, least: Duration, scope: SettingScope)
     for row in client.query_typed(FIND, &[]).await? {
         if row.get::<_, i64>(1) < i64::from(least) {
             let name: &str = row.get(0);
-            // Only 0 stops the timer of a transaction that has begun.
+            // The timer of a transaction that has begun keeps its old limit unless the setting is first turned off with
+            // 0.
             let _ = write!(statements, "; {set} {name} = 0; {set} {name} = {least}");
         }
     }

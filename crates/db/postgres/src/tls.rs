@@ -11,7 +11,8 @@ pub(crate) use self::connector::{Connector, Maker, cause};
 pub(crate) use self::without::{Connector, Maker, cause};
 use crate::{Error, conninfo::Conninfo};
 
-/// The use of TLS, and the checks of the server's certificate (`sslmode`).
+/// The use of TLS, and the checks of the server's certificate (`sslmode`). The variants are ordered from the weakest to
+/// the strictest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TlsMode {
     /// No TLS.
@@ -29,6 +30,8 @@ pub(crate) enum TlsMode {
 }
 
 impl TlsMode {
+    /// Reads `sslmode`. The default is `prefer`, or `verify-full` with `sslrootcert=system`, which selects the system's
+    /// root certificates.
     pub(crate) fn of(info: &Conninfo) -> Result<Self, Error> {
         let modes = [
             ("disable", Self::Disable),
@@ -53,6 +56,7 @@ impl TlsMode {
     }
 }
 
+/// Stand-ins for `connector.rs` in a build without the feature `tls`.
 #[cfg(not(feature = "tls"))]
 mod without {
     pub(crate) use tokio_postgres::NoTls as Maker;
@@ -64,6 +68,7 @@ mod without {
     pub(crate) struct Connector;
 
     impl Connector {
+        /// Fails if the URL demands TLS, or allows TLS and names certificates for it.
         pub(crate) fn new(mode: TlsMode, info: &Conninfo) -> Result<Self, Error> {
             let names_files = info.get("sslrootcert").or(info.get("sslcert")).is_some();
             if mode >= TlsMode::Require || mode != TlsMode::Disable && names_files {

@@ -1,5 +1,12 @@
 //! A transaction that its caller holds across awaits (CT-01 to CT-05).
 //!
+//! A *held* transaction belongs to an application, and may be idle for a long time. A *short* one is Esker's own: it
+//! has a short idle timeout, which *pings* from a background task restart while this process runs. `HeldTransaction` is
+//! the type of both.
+//!
+//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A *handle* is an
+//! open `Database` with its clones.
+//!
 //! # Invariants
 //!
 //! - Each transaction has an idle timeout on the server, so its locks are freed even if this process freezes
@@ -45,8 +52,10 @@ pub struct HeldTransaction {
     pings: Option<Pings>,
     /// The time after which the server ends it, if this process sends nothing.
     idle_limit: Duration,
-    /// Released after the connection.
+    /// Limits the transactions that may stay open or wait for long, so that they cannot take the whole pool. It is
+    /// released after the connection.
     permit: Option<OwnedSemaphorePermit>,
+    /// The channels to wake after the commit.
     wakes: BTreeSet<Channel>,
 }
 
@@ -87,6 +96,7 @@ pub async fn begin_short_waiting(database: &Database) -> Result<HeldTransaction,
 
 /// Gives a short transaction the limits of one that an application holds. It does not wait for the server.
 pub fn hold_longer(transaction: &mut HeldTransaction) {
+    // Dropping the pings stops them. A transaction without pings already has the longer limits.
     let (Some(_pings), Some(connection)) = (transaction.pings.take(), &transaction.connection) else {
         return;
     };
@@ -111,7 +121,8 @@ impl HeldTransaction {
         Ok(transaction)
     }
 
-    /// If the connection was dead, this tries once more on another (DB-44).
+    /// Begins a transaction and runs its first queries. If the connection was dead, this tries once more on another
+    /// (DB-44).
     fn begin_with_queries<'a>(
         shared: &'a Arc<Shared>,
         mode: TransactionMode,
@@ -134,6 +145,7 @@ impl HeldTransaction {
             loop {
                 transaction.connection = Some(shared.connections.connection_by(deadline).await?);
                 let answer = transaction.send_begin(mode, settings, queries, deadline);
+                // Both kinds of timeout, this one and that of a statement, become `None`.
                 let answer = timeout_at(deadline, answer)
                     .await
                     .ok()
@@ -208,6 +220,7 @@ impl HeldTransaction {
         self.session().map(|client| &**client)
     }
 
+    /// Returns the connection, or `Error::Ended` if it is gone. This counts as a use of the transaction.
     fn session(&self) -> Result<&ClientWrapper, Error> {
         self.note_use();
         // A lost connection has rolled the transaction back.
@@ -244,6 +257,8 @@ impl HeldTransaction {
         self.finish_statement(answer)
     }
 
+    /// Makes a statement ready to send. A short transaction prepares it at its first use, so that the server's idle
+    /// timeout also covers the sending of the parameters.
     fn prepare<'a>(
         &'a self,
         client: &'a ClientWrapper,
@@ -268,18 +283,21 @@ impl HeldTransaction {
             let error = Error::statement(error, CommitPhase::BeforeCommit);
             // The driver may not have noticed the loss yet.
             if error.is_lost_connection() {
+                // `PooledConnection::take` removes the connection from the pool, so dropping it closes it.
                 self.take_connection().map(PooledConnection::take);
             }
             error
         })
     }
 
+    /// Keeps the pings going. They stop once the transaction is unused for about as long as a held one may be idle.
     fn note_use(&self) {
         if let Some(pings) = &self.pings {
             pings.note_use();
         }
     }
 
+    /// Stops the pings, and takes the connection out of the transaction.
     fn take_connection(&mut self) -> Option<PooledConnection> {
         self.pings = None;
         self.connection.take()
@@ -344,6 +362,7 @@ impl HeldTransaction {
             }
         };
 
+        // The pair has the results of the last statement and of the commit. The first arm is a timeout of either.
         let rows = match both {
             (None, _) | (_, Err(_)) => return Err(self.give_up(CommitPhase::Commit)),
             // After a failed statement the commit rolls back. After a lost connection it may have succeeded.
@@ -361,6 +380,7 @@ impl HeldTransaction {
 
     /// Rolls back, and resolves once the locks are released. Dropping the future does not stop the rollback.
     pub async fn rollback(mut self) -> Result<(), Error> {
+        // This fails if the connection was lost, and the transaction with it.
         self.client()?;
         match self.roll_back() {
             Some(ended) => ended.await.unwrap_or(Err(Error::Lost)),
@@ -368,6 +388,7 @@ impl HeldTransaction {
         }
     }
 
+    /// Starts the rollback in a task of its own. Returns `None` if the transaction has no connection any more.
     fn roll_back(&mut self) -> Option<JoinHandle<Result<(), Error>>> {
         let connection = self.take_connection()?;
         Some(self.shared.connections.roll_back(connection, self.permit.take()))

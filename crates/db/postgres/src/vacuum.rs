@@ -1,10 +1,12 @@
-//! Vacuums tables that have lost many row versions.
+//! Vacuums tables in which updates and deletes have left many dead row versions.
 //!
-//! A queue's claims start at the head of an index, where the entries of finished jobs gather: each claim scans them
-//! until a vacuum has removed them. The server's own vacuum runs once a minute at best, and a minute is a million jobs.
+//! A worker looks for its next job at the start of an index, where the entries of finished jobs gather. Each such
+//! search scans them until a vacuum has removed them. The server's own vacuum runs once a minute at best, and a busy
+//! queue finishes a million jobs in that time. So each open database (a *handle*) counts the rows that it makes
+//! obsolete, and vacuums in a background task.
 //!
-//! Only the table's owner may vacuum it (from Postgres 17 also a role with MAINTAIN). Other roles depend on the server's own
-//! vacuum.
+//! Only the table's owner may vacuum it (from Postgres 17 also a role with `MAINTAIN`). Other roles depend on the
+//! server's own vacuum.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +26,8 @@ const DEAD_ROW_THRESHOLD: u64 = 40_000;
 /// removes nothing while an older transaction stays open.
 const PAUSE_FACTOR: u32 = 3;
 
-/// Skips a table that is locked; blocks neither readers nor writers.
+/// The caller appends the table's name. The statement skips a table that is locked, and blocks neither readers nor
+/// writers.
 const VACUUM: &str = "VACUUM (SKIP_LOCKED, INDEX_CLEANUP ON, TRUNCATE OFF) {schema}.";
 
 /// The row versions of each table that this handle made obsolete since the table's last vacuum. Each handle counts its own,
@@ -32,6 +35,7 @@ const VACUUM: &str = "VACUUM (SKIP_LOCKED, INDEX_CLEANUP ON, TRUNCATE OFF) {sche
 #[derive(Default)]
 pub(crate) struct DeadRows {
     tables: Mutex<BTreeMap<&'static str, u64>>,
+    /// Signalled when a table reaches the threshold.
     enough: Notify,
 }
 

@@ -2,6 +2,9 @@
 //!
 //! One task sends the notifications, and pauses after each. Wakes that gather during a pause share the next one. The
 //! pause grows with the rate of commits, but a wake of a channel that was quiet ends a long pause.
+//!
+//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A *handle* is an
+//! open `Database` with its clones. A channel is *busy* if the last notification included it, and otherwise *quiet*.
 
 use std::{
     collections::BTreeSet,
@@ -21,15 +24,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{connections::Connections, stats::Counters};
 
-/// The pause after a notification. Where commits are more frequent, a notification for each would cost as much as they do.
+/// The shortest pause after a notification. Without a pause, frequent commits would each cause a notification, which
+/// costs as much as the commit.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
-/// Each time that this many commits fall into one pause, the next pause is [`MIN_PAUSE`] longer, up to [`MAX_PAUSE`].
-/// Pauses therefore grow from about 2,000 commits a second on.
+/// A pause lasts one [`MIN_PAUSE`] for every this many commits that the notification before it covered, up to
+/// [`MAX_PAUSE`]. Pauses therefore grow from about 2,000 commits a second on.
 const COMMITS_PER_STEP: u32 = 2;
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 
 /// Notifies other processes, in a transaction of its own that need not be flushed: a wake is a hint.
+/// `$1` has the channels, and `$2` the handle's origin.
 const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify(channel, $2) \
     FROM unnest($1) AS channel";
 
@@ -40,12 +45,13 @@ const ORIGIN: &str = "esker wakes ";
 pub(crate) struct Wakes {
     /// The listeners of this process.
     pub(crate) hub: WakeHub,
-    /// The payload of this handle's notifications, by which it ignores them. It is not drawn from the database, so that a
-    /// role that may only read can open a handle.
+    /// The *origin*: the random payload of this handle's notifications, by which it recognises and ignores them. It is
+    /// not drawn from the database, so that a role that may only read can open a handle.
     pub(crate) origin: String,
     connections: Connections,
     stats: Arc<Counters>,
     unsent: Mutex<UnsentWakes>,
+    /// Tells the sending task that there are unsent wakes.
     ready: Notify,
     /// Held while a notification is sent, so that closing the handle waits for it.
     sending: tokio::sync::Mutex<()>,
@@ -57,13 +63,15 @@ pub(crate) struct Wakes {
 #[derive(Default)]
 struct UnsentWakes {
     channels: BTreeSet<Channel>,
+    /// The number of commits since the last notification.
     commits: u32,
     /// The channels of the last notification.
     busy: BTreeSet<Channel>,
 }
 
 impl UnsentWakes {
-    /// Adds the wakes of a commit. True if one of them should not wait for a long pause.
+    /// Adds the wakes of a commit. Returns `true` if one of the channels is quiet, and so should not wait for a long
+    /// pause.
     fn add(&mut self, channels: impl IntoIterator<Item = Channel>) -> bool {
         self.commits = self.commits.saturating_add(1);
         let mut has_quiet_channel = false;
@@ -116,6 +124,7 @@ impl Wakes {
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         while stop.run_until_cancelled(self.ready.notified()).await.is_some() {
             let pause = self.send().await;
+            // The pause lasts at least `MIN_PAUSE`. A quiet channel's wake ends the rest of it.
             let pause = join(
                 sleep(MIN_PAUSE),
                 timeout(pause, self.quiet_channel_woken.notified()),
@@ -151,7 +160,7 @@ impl Wakes {
         pause
     }
 
-    /// A panic elsewhere cannot leave the set half changed.
+    /// Ignores poisoning, because a panic cannot leave the set half changed.
     fn unsent(&self) -> MutexGuard<'_, UnsentWakes> {
         self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -159,6 +168,7 @@ impl Wakes {
 
 /// Returns `true` if a payload could be the origin of some handle.
 pub(crate) fn is_origin(payload: &str) -> bool {
+    // An origin ends with 32 hexadecimal digits.
     payload.len() == ORIGIN.len() + 32 && payload.starts_with(ORIGIN)
 }
 

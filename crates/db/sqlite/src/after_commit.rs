@@ -1,4 +1,8 @@
 //! The work that the writes of one transaction leave for its commit: hooks and wakes.
+//!
+//! Several writes share one transaction, each in its own savepoint. A *hook* is a closure that a write registers to run
+//! after the commit. A *wake* is a hint to the listeners of a channel to read the database again. It carries no data.
+//! When a write is undone, its hooks and wakes are dropped with it.
 
 use std::{
     any::{Any, TypeId},
@@ -20,7 +24,8 @@ pub(crate) struct AfterCommit {
     pub(crate) wakes: Wakes,
     /// A write of the transaction found the file damaged.
     pub(crate) found_damage: bool,
-    /// A write was refused because it took reserved pages (`space.rs`). This is set even if the closure hides the error.
+    /// A write was refused because it grew the file into the disk space that is kept in reserve (`space.rs`). This is
+    /// set even if the write's closure hides the error.
     pub(crate) found_no_space: bool,
     /// The pages that the file may have, if that is limited now.
     pub(crate) page_limit: Option<u32>,

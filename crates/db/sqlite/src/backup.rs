@@ -1,5 +1,9 @@
 //! Online backups: copies of one snapshot, made while others write (DB-06).
 //!
+//! A restored backup lacks the later commits, whose offsets and ids clients may have seen. Two signs reveal a backup:
+//! its *epoch*, the random number that identifies a store, is retired, and a *mark* of two bytes follows its last page.
+//! The first open for writing then makes the store's counters *jump* past the lost values.
+//!
 //! # Invariants
 //!
 //! - The copy has a temporary name until it is verified and flushed. A backup that fails or is stopped leaves no file.
@@ -69,6 +73,7 @@ pub(crate) fn back_up(
             match backup.step(PAGES_PER_STEP)? {
                 StepResult::Done => break,
                 StepResult::More => {}
+                // The source is locked at the moment.
                 _ => sleep(LOCK_POLL),
             }
         }
@@ -140,7 +145,7 @@ impl UnfinishedCopy {
         Ok(conn)
     }
 
-    /// Scrubs the copy, marks it as a backup, flushes it, and gives it its final name.
+    /// Overwrites the copy's unused bytes with zeros, marks it as a backup, flushes it, and gives it its final name.
     fn finish(&self, to: &Path) -> Result<(), Error> {
         let failed = |error: io::Error| Error::io(to, error);
         let seal = |mut file: File| {
@@ -155,6 +160,7 @@ impl UnfinishedCopy {
         file.and_then(seal).map_err(failed)?;
 
         match system::rename_new(&self.0, to) {
+            // The new name is durable only after its folder is flushed.
             Ok(()) => system::flush_name(to).map_err(|error| {
                 let _ = fs::remove_file(to);
                 failed(error)

@@ -13,7 +13,7 @@ use std::{
 /// same chance. SQLite's own handler waits longer each time, and so starves the process that has waited longest.
 pub(crate) const LOCK_POLL: Duration = Duration::from_millis(1);
 
-/// The busy timeout of one connection. It can be changed while SQLite's busy handler uses it.
+/// The busy timeout of one connection, in milliseconds. It can be changed while SQLite's busy handler uses it.
 #[derive(Clone)]
 pub(crate) struct BusyTimeout(Arc<AtomicU64>);
 
@@ -30,6 +30,7 @@ impl BusyTimeout {
     }
 
     /// The busy handler to install on the connection.
+    /// SQLite passes it the number of earlier calls for the same lock, and tries again if it returns `true`.
     pub(crate) fn handler(&self) -> impl FnMut(i32) -> bool + Send + 'static {
         let timeout = self.0.clone();
         let mut began = Instant::now();

@@ -2,6 +2,9 @@
 //!
 //! Linux reports a failed flush once, and then treats the unwritten pages as written. A second flush would succeed
 //! without them, and SQLite would reuse the log that has their only copy. So a failed flush is never repeated.
+//!
+//! The *log* is SQLite's write-ahead log (`-wal`). Each of its *frames* holds one version of a page, and a *checkpoint*
+//! copies the frames to the database file. To *flush* is to `fsync`.
 
 use std::{
     fs::OpenOptions,
@@ -17,7 +20,8 @@ use crate::{Error, error::extended_code, files::index_path, system};
 /// The offset of `nBackfill` in the log's index (`-shm`). That field counts the frames that checkpoints have copied.
 const BACKFILL_OFFSET: u64 = 96;
 
-/// Returns the number of frames in the log, and how many of them the database file has.
+/// Runs a checkpoint. Returns the number of frames in the log, and how many of them the database file has. After a
+/// failed flush, it keeps the log and makes the next checkpoint copy all frames again.
 pub(crate) fn run(conn: &Connection, database: &Path, mode: CheckpointMode) -> Result<(i32, i32), Error> {
     conn.wal_checkpoint_v2(Some(MAIN_DB), mode).map_err(|cause| {
         let Some(error) = failed_flush(&cause, database) else {
@@ -43,6 +47,7 @@ pub(crate) fn try_copy(conn: &Connection, database: &Path) -> Result<(), Error> 
 /// Returns the same numbers as [`run`], but copies nothing. Fails if the connection has no log.
 pub(crate) fn progress(conn: &Connection) -> rusqlite::Result<(u32, u32)> {
     conn.prepare_cached("PRAGMA wal_checkpoint(NOOP)")?
+        // The columns are: whether the checkpoint was blocked, the frames in the log, and the copied frames.
         .query_one([], |row| Ok((row.get(1)?, row.get(2)?)))
 }
 
@@ -68,6 +73,7 @@ pub(crate) fn keep_log(conn: &Connection) {
 /// Makes the next checkpoint of any process copy the whole log. A checkpoint that a reader has cut short does not
 /// flush, so the pages that it copied may be among the lost ones.
 fn rewind(database: &Path) -> io::Result<()> {
+    // The descriptor is never closed, because that would drop SQLite's locks on the index.
     let mut index = system::keep_open(OpenOptions::new().write(true).open(index_path(database))?);
     index.seek(SeekFrom::Start(BACKFILL_OFFSET))?;
     index.write_all(&[0; 4])

@@ -7,6 +7,9 @@
 //! 2. `PRAGMA incremental_vacuum` moves the last pages into free ones and truncates the file. Each write handles a
 //!    slice of the pages, so other writes run in between.
 //! 3. The unused bytes within the remaining pages are overwritten (`scrub.rs`), and the write-ahead log is emptied.
+//!
+//! *Scrubbing* is that overwriting. The *log* is the write-ahead log, and a *checkpoint* copies its pages to the
+//! database file. A read of an old snapshot keeps a checkpoint from completing, and so delays the scrubbing.
 
 use std::{
     fs::OpenOptions,
@@ -44,6 +47,7 @@ const READ_BUDGET: Duration = Duration::from_secs(10);
 /// The value of `PRAGMA auto_vacuum` that allows `PRAGMA incremental_vacuum`.
 const INCREMENTAL: i64 = 2;
 
+/// The numbers of all pages and of free pages in the database, and the size of a page in bytes.
 struct PageCounts {
     all: u64,
     free: u64,
@@ -119,7 +123,8 @@ impl Database {
 /// Moves up to [`VACUUM_PAGES`] pages from the end of the file into free ones, and truncates the file.
 fn vacuum_slice(savepoint: &mut Savepoint<'_>) -> Result<PageCounts, Error> {
     let conn = savepoint.connection();
-    // Only a commit that changes a row gets the log mark, which protects it (see `pairing.rs`).
+    // This update changes no value, but counts as a changed row. Only such a commit marks the file as needing its log,
+    // which lets a later open detect a missing log (see `pairing.rs`).
     conn.execute("UPDATE esker_schema SET version = version", [])?;
 
     let mut vacuum = conn.prepare_cached(&format!("PRAGMA incremental_vacuum({VACUUM_PAGES})"))?;
@@ -148,12 +153,14 @@ fn connect_writer(shared: &Shared) -> Result<Connection, Error> {
 fn scrub_file(shared: &Shared) -> Result<bool, Error> {
     let path = &shared.location.path;
     let failed = |error| Error::io(path, error);
+    // `locker` holds the write lock. `copier` runs the checkpoints, which a connection cannot do inside a transaction.
     let locker = connect_writer(shared)?;
     let copier = connect_writer(shared)?;
     copier.busy_timeout(SCRUB_PAUSE)?;
     // A connection opens the log with its first read.
     PageCounts::read(&copier)?;
 
+    // The descriptor is never closed, because that would drop SQLite's locks on the file.
     let file = system::keep_open(
         OpenOptions::new()
             .read(true)
@@ -176,6 +183,7 @@ fn scrub_file(shared: &Shared) -> Result<bool, Error> {
 
         locker.execute_batch("BEGIN IMMEDIATE")?;
         shared.check_files()?;
+        // `copy_log` returns `true` if the checkpoint was complete. Otherwise this slice is tried again.
         if shared.copy_log(&copier) {
             next = None;
             if let Some(mut scrubber) = Scrubber::of(&file).map_err(failed)? {

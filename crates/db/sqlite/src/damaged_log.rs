@@ -2,6 +2,10 @@
 //!
 //! Recovery ends silently at the first frame with a wrong checksum. The later frames still have the log's *salt*: a
 //! random number in its header, which distinguishes its frames from those that an earlier log has left in the file.
+//!
+//! The log is a header followed by *frames*, each of which is a frame header and one page. *Recovery* is SQLite's
+//! reading of the log when the first connection opens the file. The format is that of
+//! <https://sqlite.org/fileformat2.html#walformat>.
 
 use std::{
     fs::File,
@@ -13,16 +17,20 @@ use rusqlite::Connection;
 
 use crate::{files::log_path, open::page_size};
 
+/// The size of the log's header, in bytes.
 const LOG_HEADER: u64 = 32;
+/// The size of a frame's header, in bytes.
 const FRAME_HEADER: usize = 24;
 
-/// Returns `true` if several commits follow the recovered frames. A crash alone can tear the last one.
+/// Returns `true` if several commits follow the recovered frames. One such commit proves no damage, because a crash can
+/// leave the last commit partly written. If the check fails, the result is `false`.
 ///
-/// No process may have had the store open before this connection.
+/// No other process may have had the database open when `conn` opened it.
 pub(crate) fn has_lost_commits(conn: &Connection, database: &Path) -> bool {
     let check = || -> Result<bool, Box<dyn std::error::Error>> {
         let mut log = File::open(log_path(database))?;
         let salt = salt_of(&mut log)?;
+        // This pragma copies nothing. Its second column is the number of valid frames.
         let recovered: u64 = conn.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(1))?;
         let commits = commits_after(&mut log, salt, recovered, page_size(conn)?);
 
@@ -33,6 +41,7 @@ pub(crate) fn has_lost_commits(conn: &Connection, database: &Path) -> bool {
     check().unwrap_or(false)
 }
 
+/// Reads the salt, which is in bytes 16 to 24 of the log's header.
 fn salt_of(log: &mut File) -> io::Result<u64> {
     let mut salt = [0; 8];
     log.seek(SeekFrom::Start(16))?;
@@ -51,6 +60,7 @@ fn commits_after(log: &mut File, salt: u64, frames: u64, page_size: u64) -> usiz
 
     // Only the last frame of a commit has the database's size in bytes 4 to 8.
     let is_commit = |header: &[u8; FRAME_HEADER]| {
+        // The frame's salt is in bytes 8 to 16.
         let frame_salt = u64::from_be_bytes(header.as_chunks().0[1]);
         // The damage may be a flipped bit in the salt of the log's header.
         header[4..8] != [0; 4] && (frame_salt ^ salt).count_ones() <= 1

@@ -1,4 +1,11 @@
 //! [`Database`], the handle on one SQLite file, and the calls on it that only Esker's own crates use.
+//!
+//! A handle has one *writer* thread, which runs queued writes together in one transaction (a *group commit*), and a
+//! pool of *readers*. A *held transaction* occupies the writer across several calls. The *log* is SQLite's write-ahead
+//! log, a *checkpoint* copies it to the database file, and a *flush* is an `fsync`.
+//!
+//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. Wakes are also
+//! stored as numbered rows, from which the *watcher* thread learns of other processes' commits.
 
 use std::{
     fmt,
@@ -137,12 +144,14 @@ impl Database {
         let shared = &self.handle.shared;
         shared.check_intact()?;
         watcher::start(shared).await?;
-        // The watcher may not have read the newest wakes yet.
+        // The watcher may not have read the newest wakes yet. With the number of the last one, the receiver can skip
+        // them.
         let newest = self.read(READ_ROW, |snapshot| {
             Ok::<_, Error>(wakes::newest(snapshot.connection())?)
         });
         let newest = newest.await?;
 
+        // Without listeners the watcher is parked. Nobody needs the wakes that it has missed meanwhile.
         if !shared.hub.has_listeners() {
             shared.watcher.skip_to(newest);
         }
@@ -151,9 +160,9 @@ impl Database {
         Ok(receiver)
     }
 
-    /// The random number that distinguishes this store from its [backups](Self::back_up). An offset from one epoch
-    /// means nothing in another. A backup chooses its own epoch when it is first written, and has the epoch 0 while it
-    /// is only open for reading.
+    /// The random number that distinguishes this store from its [backups](Self::back_up). An offset, such as a position
+    /// in the log of events, is valid only in its own epoch. A backup chooses its own epoch when it is first written,
+    /// and has the epoch 0 while it is only open for reading.
     pub async fn epoch(&self) -> Result<u64, Error> {
         let read = |snapshot: &mut Snapshot<'_>| Ok::<_, Error>(epoch::read(snapshot.connection())?);
         loop {
@@ -217,6 +226,7 @@ impl Database {
         if !shared.is_failing.load(Relaxed) {
             return Ok(());
         }
+        // Rewriting the file's header changes no data, but needs a real commit.
         self.write(|savepoint| Ok(write_header(savepoint.connection())?))
             .await
     }

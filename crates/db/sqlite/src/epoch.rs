@@ -1,11 +1,15 @@
-//! The epoch: a random number that distinguishes a store from its backups.
+//! The epoch: a random number that distinguishes a store (Esker's database file) from its backups.
 //!
-//! An offset is only meaningful together with the epoch of the store that assigned it. A backup *retires* the epoch
-//! that it was copied with, and chooses its own when it is first written.
+//! Clients remember offsets, such as their position in the store's sequence of events. A restored backup may give the
+//! same offset to another event, so an offset is only meaningful together with the epoch of the store that assigned it.
+//! A backup *retires* the epoch that it was copied with, and chooses its own when it is first written.
+//!
+//! Epochs are rows of `esker_schema`, the table that otherwise has the versions of Esker's tables. The row whose
+//! `component` is `epoch` has the present epoch as its `version`. Retiring renames that row to `former epoch N`.
 
 use rusqlite::{Connection, OptionalExtension};
 
-/// The epochs are rows of the table that also has the components' versions.
+/// Selects the present epoch.
 const READ: &str = "SELECT version FROM esker_schema WHERE component = 'epoch'";
 const CHOOSE: &str = "INSERT OR IGNORE INTO esker_schema (component, version) VALUES ('epoch', ?1)";
 const RETIRE: &str =

@@ -1,4 +1,9 @@
 //! The errors of a handle, and whether the failed work was undone.
+//!
+//! A *handle* is an open `Database` with its clones. A *store* is the database file with its write-ahead log (`-wal`)
+//! and the log's index (`-shm`). Reads and writes are closures that the handle's threads run, and several writes share
+//! one commit. A *component* is a part of Esker with its own tables, such as events or coordination. A *held
+//! transaction* is one that an application keeps open across several calls.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -346,7 +351,8 @@ impl From<rusqlite::Error> for Error {
     }
 }
 
-/// SQLite's extended result code. The field's type differs between the releases of rusqlite.
+/// SQLite's extended result code. The field's type differs between the releases of rusqlite, and the generic inner
+/// function accepts each of them.
 pub(crate) fn extended_code(error: ffi::Error) -> i32 {
     fn number(code: impl Into<i32>) -> i32 {
         code.into()

@@ -21,7 +21,8 @@ use crate::{
 pub(crate) struct Files {
     /// The database file, its log and the log's index, in that order, as far as they exist.
     list: Vec<TrackedFile>,
-    /// The database file had the mark of a backup when it was opened.
+    /// The database file had the mark of a backup when it was opened. A *mark* is a few bytes after the file's last
+    /// page, so the file's size reveals it. Their number tells a backup from a file that needs its log.
     was_backup: bool,
 }
 
@@ -52,6 +53,7 @@ impl Files {
             let found = identity(&file.path)
                 .ok()
                 .filter(|found| self.is_same(file, found));
+            // Every file must be unchanged, but only the size of the first, the database file, is kept.
             database_size = database_size.or(Some(found.ok_or(file.path.as_path())?.size));
         }
         Ok(database_size.unwrap_or(0))
@@ -75,9 +77,10 @@ impl Files {
     /// keeps the inode, so it is recognised by its mark (`pairing/mark.rs`).
     fn is_same(&self, file: &TrackedFile, found: &Identity) -> bool {
         let is_database = self.list[0].path == file.path;
-        // Wine extends a file one byte too far and then truncates it, so a new log mark briefly looks like a backup's.
-        // It opens no file meanwhile, so the second read has the final size.
+        // Wine extends a file one byte too far and then truncates it, so the mark of a file that needs its log briefly
+        // looks like a backup's. Wine opens no file meanwhile, so the second read of the size sees the final one.
         let is_backup = || mark::is_of_backup(found.size) && mark::is_of_backup(size(&file.path));
+        // A database file that has gained the mark of a backup since the open was overwritten.
         found.id == file.id && (!is_database || self.was_backup || !is_backup())
     }
 }

@@ -10,6 +10,10 @@
 //! The log may be opened and closed by its path: SQLite's locks are on the database file and its `-shm`, and
 //! SQLite deletes the log only after the last connection. After each flush, a check confirms that nobody else
 //! has removed it (DB-01).
+//!
+//! The *writer* is the thread that runs all write transactions, and the *log* is SQLite's write-ahead log. A commit is
+//! visible before it is flushed. A reader that must not report what a power cut could undo waits for a flush through
+//! `Flushes`.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -38,6 +42,7 @@ type SharedFlush = Arc<Mutex<dyn FnMut() -> Result<(), Error> + Send>>;
 /// ticket. A flush covers the tickets that were taken before it began.
 #[derive(Default)]
 pub(crate) struct Flushes {
+    /// The last ticket that was taken. Tickets count up from 1.
     tickets: AtomicU64,
     /// The highest ticket that a flush has covered. Without the wrapper, `Database` would not be
     /// `UnwindSafe`.
@@ -47,13 +52,13 @@ pub(crate) struct Flushes {
 }
 
 impl Flushes {
-    /// Call this for each commit that needs a flush, before anybody is told of it.
+    /// Takes the next ticket. Call this for each commit that needs a flush, before anybody is told of that commit.
     pub(crate) fn take_ticket(&self) -> u64 {
         self.tickets.fetch_add(1, SeqCst) + 1
     }
 
-    /// Resolves after a flush of all commits so far, whether or not it succeeds. With `only_own`, it requests
-    /// no new flush, because this handle's commits have already requested theirs.
+    /// Resolves after a flush of all commits so far, whether or not it succeeds. `only_own` says that the caller waits
+    /// only for this handle's commits. Those have already requested their flush, so no new one is requested.
     pub(crate) async fn wait(&self, only_own: bool) -> Result<(), Error> {
         let Some((sender, waiting)) = self.queue.get() else {
             return Ok(());
@@ -65,7 +70,7 @@ impl Flushes {
             let sender = sender.upgrade().ok_or(Error::Closed)?;
             let ticket = self.take_ticket();
             waiting.fetch_add(1, SeqCst);
-            // A full queue causes a flush too.
+            // The entry's callback does nothing, and only makes the thread flush. A full queue causes a flush too.
             if sender.try_send(Box::new(drop)).is_err() {
                 waiting.fetch_sub(1, SeqCst);
             }
@@ -85,6 +90,7 @@ pub(crate) struct Flusher {
     thread: Option<JoinHandle<()>>,
     /// The number of commits that wait for a flush.
     waiting: Arc<AtomicUsize>,
+    /// The function that flushes, for the writer's use on its own thread.
     flush: SharedFlush,
 }
 
@@ -97,6 +103,8 @@ impl Flusher {
         let of_idle = shared.clone();
         let flush = move || {
             let tickets = of_flush.flushes.tickets.load(SeqCst);
+            // An earlier flush has covered every ticket. It remains to confirm that nobody has removed or replaced the
+            // files.
             if *of_flush.flushes.covered.borrow() >= tickets {
                 return of_flush.confirm_commits();
             }
@@ -109,24 +117,27 @@ impl Flusher {
                     cause: Arc::new(error),
                 }),
             };
+            // A failed flush makes the handle refuse all further work.
             let confirmed = of_flush
                 .stop_on_failed_flush(flushed)
                 .and_then(|()| of_flush.confirm_commits())
                 .inspect(|()| of_flush.counters.flushes.increment());
 
-            // No flush follows a failed one.
+            // No flush follows a failed one, so a failure releases all waiters, present and future.
             let covered = if confirmed.is_ok() { tickets } else { u64::MAX };
             of_flush.flushes.covered.send_replace(covered);
             confirmed
         };
 
+        // When the flusher becomes idle, the writer checks again whether it should keep waiting for more writes.
         let flusher = Self::with(move || of_idle.writes.recheck(), flush)?;
         let sender = flusher.sender.as_ref().map_or_else(Weak::new, Arc::downgrade);
         drop(shared.flushes.queue.set((sender, flusher.waiting.clone())));
         Ok(flusher)
     }
 
-    /// Each time that no commit waits for a flush any more, the thread calls `idle`.
+    /// Starts a thread that calls `flush` once for each group of waiting callbacks. Each time that no commit waits for
+    /// a flush any more, the thread calls `idle`.
     fn with(
         idle: impl Fn() + Send + 'static,
         mut flush: impl FnMut() -> Result<(), Error> + Send + 'static,
@@ -198,6 +209,7 @@ fn next_group(receiver: &Receiver<Callback>) -> Option<Vec<Callback>> {
     Some(group)
 }
 
+/// Flushes under the lock that the flusher's thread and the writer share.
 fn flush_in_turn(flush: &SharedFlush) -> Result<(), Error> {
     flush.lock().unwrap_or_else(PoisonError::into_inner)()
 }

@@ -1,4 +1,8 @@
 //! The handle's threads: started by the open, ended when the last user of the handle is dropped.
+//!
+//! A *handle* is an open database file. The *writer* thread runs all writes, and each *reader* thread runs reads. The
+//! *flusher* syncs commits to the disk. The *watcher*, which the first listener starts, detects the commits of other
+//! processes.
 
 use std::{
     path::PathBuf,
@@ -23,13 +27,16 @@ use crate::{
 
 /// The part of a [`Database`](crate::Database) that its clones and held transactions share.
 pub(crate) struct Handle {
+    /// The state that the threads use too. They hold only this, so they do not keep the handle open.
     pub(crate) shared: Arc<Shared>,
     /// The process that opened the file.
     process: u32,
     /// This channel closes when the writer ends, which it does after all other threads.
     ended: watch::Receiver<()>,
+    /// The writer's thread, until `close` joins it.
     writer: Mutex<Option<JoinHandle<()>>>,
-    /// Set if the file is the temporary copy of a backup.
+    /// Set if the file is a temporary copy of a backup, which is opened so that the backup stays unchanged. This
+    /// reference keeps the copy from being removed.
     copy: Mutex<Option<Arc<TemporaryCopy>>>,
 }
 
@@ -67,6 +74,7 @@ impl Handle {
             // A read-only handle flushes the commits of other processes for its readers, if there is a log.
             Synchronous::Full if shared.options.read_only => Flusher::start(&shared).ok(),
             Synchronous::Full => Some(Flusher::start(&shared)?),
+            // At this level, writes are answered without a flush.
             Synchronous::Normal => None,
         };
 
@@ -116,6 +124,7 @@ impl Handle {
         *self.copy.lock().unwrap_or_else(PoisonError::into_inner) = copy;
     }
 
+    /// Replaces the writer's thread, and returns the former one.
     fn set_writer(&self, thread: Option<JoinHandle<()>>) -> Option<JoinHandle<()>> {
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *writer, thread)

@@ -1,4 +1,7 @@
 //! A transaction that its caller keeps open over several calls (CT-01 to CT-05).
+//!
+//! The *writer* is the one thread that runs all writes of an open database. The transaction lives on that thread. While
+//! it is open, the writer serves only the transaction's own queue of calls.
 
 use std::sync::Arc;
 
@@ -19,6 +22,7 @@ use crate::{
 pub struct HeldTransaction {
     /// Keeps the database open.
     handle: Arc<Handle>,
+    /// The queue of calls for the writer, and the reason if the writer has ended the transaction.
     calls: Arc<HeldCalls>,
 }
 
@@ -72,6 +76,7 @@ impl HeldTransaction {
         self.end(HeldCall::Rollback).await
     }
 
+    /// Sends the last call, a commit or a rollback, and waits for its result.
     async fn end(self, call: fn(oneshot::Sender<Result<(), Error>>) -> HeldCall) -> Result<(), Error> {
         self.handle.check_process()?;
         let (caller, ended) = oneshot::channel();

@@ -6,6 +6,11 @@
 //! Some restores leave evidence in the database file itself ([`RestoreEvidence`]). For the others, the writer keeps
 //! a *note*: a small file beside the store with the newest [`StoreVersion`] that it has seen (`history/note.rs`).
 //!
+//! An *offset* is a position in a stream or in the sequence of events, and a *fence* is a lock's fencing token. A
+//! *component* is a part of Esker with its own tables, such as events or coordination. A *wake* is a numbered row that
+//! tells other processes of a commit. A backup is recognised by its retired *epoch*, the random number that identifies
+//! a store (`epoch.rs`).
+//!
 //! # Invariants
 //!
 //! - The jump comes during the open, before the first write. A handle whose store is restored while it is open
@@ -47,21 +52,23 @@ pub const SCHEMA: Schema = Schema {
     upgrades: &[],
 };
 
-/// The fields of [`StoreVersion`].
+/// The fields of [`StoreVersion`]. Its count is the sum of three numbers that only grow: `ticks`, the newest wake, and
+/// the `AUTOINCREMENT` counters of Esker's tables.
 const READ_VERSION: &str = "SELECT id, jumped_to, ticks + (SELECT ifnull(max(id), 0) FROM esker_wakes) \
     + (SELECT ifnull(sum(seq), 0) FROM sqlite_sequence WHERE name GLOB 'esker_*') FROM esker_history";
 
 const READ_STORE_ID: &str = "SELECT id & 0xffffffff FROM esker_history";
 
-/// `?1` is the note's `jumped_to`, and `?2` the time in milliseconds since 2026. The jump includes the milliseconds
-/// since the last one, so that two restores of one backup get different counters.
+/// Makes a jump. `?1` is the note's `jumped_to`, and `?2` the time in milliseconds since 2026. The jump includes the
+/// milliseconds since the last one, so that two restores of one backup get different counters.
 const JUMP: &str = "UPDATE esker_history \
     SET jumped_to = max(jumped_to + max(?2 - jumped_at, 0), ?1) + step, jumped_at = max(jumped_at, ?2)";
 
 /// The time from the Unix epoch to the start of 2026.
 const START_OF_2026: Duration = Duration::from_hours(490_896);
 
-/// The most that a wrong clock can add to the counters. It leaves a stream half of its offsets.
+/// The most that a wrong clock can add to the counters. A stream's offsets have 40 bits, so this leaves it half of
+/// them.
 const MAX_CLOCK_MS: i64 = 1 << 39;
 
 /// The shortest time between two updates of the note after commits.
@@ -93,6 +100,7 @@ impl RestoreEvidence {
         }
     }
 
+    /// Logs that the store has lost commits, and why that is believed.
     pub(crate) fn warn(self, database: &Path) {
         tracing::warn!(
             path = %database.display(),
@@ -112,7 +120,7 @@ fn read_version(conn: &Connection) -> rusqlite::Result<StoreVersion> {
     })
 }
 
-/// The number that all copies of a store share.
+/// The low 32 bits of the random number that all copies of a store share.
 pub async fn store_id(database: &Database) -> Result<u32, Error> {
     let read = |snapshot: &mut Snapshot<'_>| {
         Ok(snapshot
@@ -163,8 +171,10 @@ pub(crate) fn jump_if_restored(
     Ok(())
 }
 
-/// Makes the jump in the open transaction. It also passes any jump that the note records and the store has lost.
+/// Makes the jump in the open transaction. The counters also move beyond any earlier jump that the note records and the
+/// store has lost.
 fn jump_in(conn: &Connection, database: &Path) -> rusqlite::Result<()> {
+    // The limit keeps a damaged note from moving the counters arbitrarily far.
     let noted = note::read(database).map_or(0, |noted| noted.jumped_to.min(2 * MAX_CLOCK_MS));
     let age = (SystemTime::UNIX_EPOCH + START_OF_2026)
         .elapsed()
@@ -182,6 +192,7 @@ pub async fn jump(database: &Database) -> Result<(), Error> {
 }
 
 /// Keeps the note up to date, and stops the handle if the store is restored while it is open (DB-24).
+/// A stopped handle refuses all further work.
 pub(crate) struct RestoreDetector {
     /// The newest version that this handle has read.
     seen: Option<StoreVersion>,
@@ -250,6 +261,7 @@ impl RestoreDetector {
             Err(error) if error.sqlite_error_code() != Some(ErrorCode::Unknown) || self.seen.is_none() => {
                 return Ok(None);
             }
+            // The version has gone back, the file is another store, or the table has vanished.
             _ => {}
         }
         Err(shared.stop(Error::Restored(shared.location.path.clone())))

@@ -1,7 +1,7 @@
-//! Checks the structure of a file whose tables may need an application's own code (DB-19).
+//! Checks the structure of a database file, which may also hold an application's own tables (DB-19).
 //!
-//! SQLite refuses to check a table whose collation, function or tokenizer the connection lacks. A stand-in
-//! would give other results, so such a table is skipped, with a warning.
+//! Those tables may use a collation, function or tokenizer that only the application has. SQLite refuses to check a
+//! table without that code. A stand-in would give other results, so such a table is skipped, with a warning.
 
 use rusqlite::{Connection, ErrorCode};
 
@@ -21,7 +21,8 @@ pub(crate) fn needs_application(error: &rusqlite::Error) -> bool {
         || error.sqlite_error_code() == Some(ErrorCode::Unknown)
 }
 
-/// The first problem of the file, if it has one.
+/// The first problem of the file, if it has one. If a quick check of the whole file needs an application's code, the
+/// tables are checked one by one.
 pub(crate) fn check_file(conn: &Connection) -> rusqlite::Result<Option<String>> {
     match conn.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0)) {
         Ok(problem) => Ok((problem != "ok").then_some(problem)),
@@ -67,6 +68,7 @@ pub(crate) fn check_table(conn: &Connection, table: &str) -> rusqlite::Result<Ve
     }
 }
 
+/// Runs a query, and returns the text in the first column of each row.
 fn texts(conn: &Connection, sql: &str, parameters: impl rusqlite::Params) -> rusqlite::Result<Vec<String>> {
     conn.prepare(sql)?
         .query_map(parameters, |row| row.get(0))?

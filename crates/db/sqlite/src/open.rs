@@ -1,4 +1,15 @@
 //! Opening the file: the checks before it, and the settings of each connection.
+//!
+//! The *log* is SQLite's write-ahead log (`-wal`). Each of its *frames* holds one version of a page, and a *checkpoint*
+//! copies the frames to the database file. The log's *index* is the `-shm` file. SQLite notices neither a missing log
+//! nor a log from another moment, so Esker leaves two signs (`pairing.rs`):
+//!
+//! - The *mark* is extra bytes after the file's last page. It says that the file needs its log, or that it is a backup.
+//! - A *stamp* is a row that commits replace. It shows which log continues the file.
+//!
+//! An open also looks for *evidence* that the file has lost commits, for example in a restore. The store's counters
+//! then *jump* ahead, so that no offset or id is handed out twice (`history.rs`). One source of evidence is the *note*,
+//! a small file beside the store that records the newest state that a writer has seen.
 
 use std::{
     ffi::c_int,
@@ -42,6 +53,7 @@ pub(crate) struct WriterConnection {
     /// Set by each commit that added pages to the log.
     pub(crate) logged: Arc<AtomicBool>,
     pub(crate) busy_timeout: BusyTimeout,
+    /// Tracks the stamps that this connection makes before its checkpoints.
     pub(crate) stamper: Stamper,
 }
 
@@ -49,6 +61,8 @@ impl WriterConnection {
     fn new(mut conn: Connection, busy_timeout: BusyTimeout, counters: &Arc<Counters>) -> Result<Self, Error> {
         let may_commit = Arc::new(AtomicBool::new(false));
         let gate = may_commit.clone();
+        // A hook that returns `true` turns the commit into a rollback. This keeps a caller's closure from committing
+        // the shared transaction.
         conn.commit_hook(Some(move || !gate.swap(false, Relaxed)))?;
 
         let logged = Arc::new(AtomicBool::new(false));
@@ -109,6 +123,7 @@ pub(crate) fn file_path(path: &Path) -> Result<PathBuf, Error> {
 /// The real path of a file that may not exist yet. SQLite keeps the log beside the real file, and so the flusher and the
 /// watcher must look there.
 fn follow_links(mut path: PathBuf) -> PathBuf {
+    // This is Linux's limit. It ends a cycle of links.
     const MAX_LINKS: usize = 40;
     for _ in 0..MAX_LINKS {
         match (fs::read_link(&path), path.parent()) {
@@ -178,7 +193,8 @@ pub(crate) fn open(
 /// Refuses a file whose log is elsewhere, because a process has opened it by another name (DB-08). SQLite would mix
 /// the pages of two logs.
 fn check_name(path: &Path, options: &Options) -> Result<(), Error> {
-    // Linux takes 10 ms or more to list its locks, which is longer than the rest of an open.
+    // The check below lists the system's file locks, which only Linux allows (`ARE_KNOWN`). That takes 10 ms or more,
+    // longer than the rest of an open, so it is skipped if no process has the file open.
     if lock_holders::ARE_KNOWN && !options.read_only && matches!(is_closed_everywhere(path), Ok(true)) {
         return Ok(());
     }
@@ -219,6 +235,7 @@ fn open_writable(
     counters: &Arc<Counters>,
     log: LogState,
 ) -> Result<WriterConnection, Error> {
+    // Every store also has the tables for wakes between processes and for the detection of restores.
     let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
     let create = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     let mut conn = connect(location, create, options)?;
@@ -285,7 +302,8 @@ fn connect_and_check(
     schemas: &[Schema],
     log: LogState,
 ) -> Result<Connection, Error> {
-    // A connection that could write removes the log and its index when it is the last one.
+    // The connection is opened for writing, because only such a connection removes the log and its index when it is the
+    // last one to close.
     let conn = connect(location, OpenFlags::SQLITE_OPEN_READ_WRITE, options)?;
     conn.busy_timeout(options.busy_timeout)?;
     check_owner(&conn, &location.path, options)?;
@@ -360,6 +378,7 @@ pub(crate) fn page_size(conn: &Connection) -> rusqlite::Result<u64> {
 
 /// Sets the size of the page cache. Unlike [`connect`], this reads the file.
 pub(crate) fn set_cache(conn: &Connection, kib: u32) -> rusqlite::Result<()> {
+    // A negative size is in KiB, and a positive one in pages.
     conn.pragma_update(None, "cache_size", -i64::from(kib))
 }
 
@@ -411,7 +430,9 @@ fn inspect(
         *evidence = Some(RestoreEvidence::Backup);
     }
 
-    // After a failed flush, the system's cache has frames that the disk lacks. No commit may follow them.
+    // An abandoned log is one whose last process exited without closing the store. Where the system lists no locks, any
+    // log may be abandoned. If that process failed to flush, the system's cache has frames that the disk lacks. No
+    // commit may follow them, so a checkpoint copies them first.
     if log == LogState::Abandoned || log == LogState::InUse && !lock_holders::ARE_KNOWN {
         checkpoint::try_copy(conn, path)?;
     }
@@ -465,7 +486,8 @@ fn prepare_file(
     history::jump_if_restored(conn, path, evidence)
 }
 
-/// Stamps a file that was restored or recovered. The checkpoint also removes any mark, unless a reader is in the way.
+/// Gives a new stamp to a file that was restored, or whose abandoned log does not end with a stamp. The checkpoint
+/// after it also removes any mark, unless a reader keeps it from completing.
 fn stamp_found_file(
     conn: &Connection,
     path: &Path,
@@ -477,7 +499,7 @@ fn stamp_found_file(
         return Ok(());
     }
 
-    // The store must also open on a full disk.
+    // Errors other than a failed flush are ignored, because the store must also open on a full disk.
     if let Err(error @ Error::Flush { .. }) = stamp::commit(conn, path) {
         return Err(error);
     }

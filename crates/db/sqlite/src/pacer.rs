@@ -3,6 +3,9 @@
 //! SQLite has no queue of writers. Esker's writers try for the lock every millisecond, so they fill each
 //! other's gaps. SQLite's own busy handler sleeps up to 100 ms between two attempts, and rarely finds it free.
 //! Nothing shows that such a program is waiting, so writers that wait for the lock themselves leave it a gap.
+//!
+//! Time is divided into *periods* of half a second. A writer that has often waited for the lock lately begins no
+//! transaction in the last 130 ms of a period. That pause is the *gap*.
 
 use std::{
     thread::sleep,
@@ -29,18 +32,21 @@ const GAP_MS: u32 = 130;
 const MIN_WAITS: u32 = 3;
 const MIN_WAIT_TIME: Duration = Duration::from_millis(100);
 
-/// The most pauses before one transaction. Others may leave the lock free only during the pauses.
+/// The most pauses before one transaction. Without a limit, a writer would starve if other writers left the lock free
+/// only during the pauses.
 const MAX_PAUSES: u32 = 10;
 
 /// One writer's waits for the lock.
 #[derive(Default)]
 pub(crate) struct Pacer {
-    /// The period in which its last wait ended.
+    /// The number of the period in which the writer's last wait ended, counted from the Unix epoch.
     period: u128,
-    /// The waits since it had a whole period without any. Among many writers, each has less than one in a period.
+    /// The number of waits since the last whole period without any. It spans several periods, because among many
+    /// writers each completes less than one wait in a period.
     waits: u32,
-    /// The duration of the waits that ended in that period, and in the one before.
+    /// The total duration of the waits that ended in `period`.
     waited: Duration,
+    /// The same total for the period with waits before that one.
     waited_before: Duration,
 }
 
@@ -80,6 +86,7 @@ impl Pacer {
             self.waited += wait;
         }
 
+        // The time until the end of the period, which divides a second evenly.
         let rest_ms = PERIOD_MS - unix_time.subsec_millis() % PERIOD_MS;
         let competes = self.waits >= MIN_WAITS && self.waited + self.waited_before >= MIN_WAIT_TIME;
         (competes && rest_ms <= GAP_MS).then(|| Duration::from_millis(rest_ms.into()))

@@ -7,6 +7,10 @@
 //! - A *stamp* (`pairing/stamp.rs`) is a row with a random id and the id of the stamp that it replaces. It reaches
 //!   the file only through the log, so it says which log that is.
 //!
+//! The *log* is SQLite's write-ahead log (`-wal`). Each of its *frames* holds one version of a page, and a *checkpoint*
+//! copies the frames to the database file. A *handle* is an open `Database`, and its *writer* is the thread that
+//! commits.
+//!
 //! # Invariants
 //!
 //! 1. A marked file has a log that is not empty. The mark is added after a commit that no checkpoint can have
@@ -70,10 +74,13 @@ pub(crate) fn check_log(database: &Path, log: LogState) -> Result<(), Error> {
         return Ok(());
     }
 
-    // Reading the header costs a descriptor, so an ordinary open beside another process does not.
+    // Reading the header costs a descriptor that must stay open, because closing it would drop SQLite's locks. So the
+    // header is read only if the file may be a copy.
     let may_be_copy = log == LogState::Abandoned || mark::is_of_backup(size(database));
-    // A process that has the store open has applied the log already.
+    // A process that has the store open has applied the log already. `InUse` is certain only on systems that list their
+    // file locks.
     let is_applied = log == LogState::InUse && lock_holders::ARE_KNOWN;
+    // The first condition is a violation of invariant 4, and the second of invariant 2 or 5.
     if may_be_copy && needs_no_log(database) || !is_applied && stamp::contradicts_log(database) {
         return Err(Error::ForeignLog(database.to_owned()));
     }
@@ -101,6 +108,8 @@ pub(crate) fn lacks_log(conn: &Connection, database: &Path, log: LogState) -> ru
     let reading = conn.unchecked_transaction()?;
     reading.query_row("PRAGMA schema_version", [], |_| Ok(()))?;
     let file_size = size(database);
+    // A mark of the present format proves that a commit was made. Older releases add their mark before the commit, so
+    // theirs counts only if there was no log file at all.
     let needs_frames = mark::follows_commit(file_size, page_size(conn)?)
         || mark::is_in(file_size) && log == LogState::Missing;
     let is_missing = needs_frames && size(&log_path(database)) == 0;

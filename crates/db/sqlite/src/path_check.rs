@@ -79,7 +79,8 @@ pub(crate) fn explain(file: &Path, read_only: bool, error: Error) -> Error {
     }
 }
 
-/// The error for a store that cannot be opened for reading.
+/// The error for a store that cannot be opened for reading. If all its files are readable, the cause is that SQLite
+/// cannot create the index of the write-ahead log (`-shm`).
 fn explain_reading(file: &Path, has_access: impl Fn(&Path, Access) -> bool) -> Error {
     let refused = existing_files(file).find(|path| !has_access(path, Access::Read));
     refused.map_or_else(|| Error::NoIndex(file.to_owned()), Error::NotReadable)
@@ -90,7 +91,8 @@ fn existing_files(file: &Path) -> impl Iterator<Item = PathBuf> {
     store_files(file).into_iter().filter(|path| path.exists())
 }
 
-/// Does the work of [`explain`]. `has_access` returns `true` if the user has this access to a path.
+/// Explains a refusal by the permissions of the store's files and their folder, and returns any other error unchanged.
+/// `has_access` returns `true` if the user has this access to a path. It is a parameter so that tests can replace it.
 fn explain_with(file: &Path, error: Error, has_access: impl Fn(&Path, Access) -> bool) -> Error {
     let (Error::Sqlite(cause) | Error::Migration { cause, .. }) = &error else {
         return error;

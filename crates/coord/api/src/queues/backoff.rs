@@ -16,6 +16,7 @@ pub fn backoff(attempts: i64, base: i64) -> i64 {
 
 /// The shortest and the longest possible delay.
 fn bounds(attempts: i64, base: i64) -> (i64, i64) {
+    // 62 is the largest shift that keeps `1 << doublings` positive in an `i64`.
     let doublings = u32::try_from(attempts.saturating_sub(1).clamp(0, 62)).unwrap_or(0);
     let step = base.max(0).saturating_mul(1 << doublings).min(MAX_DELAY_S);
     ((step - step / 2).max(1), step.max(1))

@@ -1,22 +1,26 @@
 //! The ways in which a claim ends without an acknowledgement, and the crashes that a store remembers.
+//!
+//! A *claim* is a worker's temporary hold on a job. An *acknowledgement* ends it by marking the job as done. A crash is
+//! stored with the job so that its last attempt can run alone, in case this job has caused the crash.
 
 use serde::Deserialize;
 
 /// The next state of a claimed job that is not done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClaimEnd {
-    /// See [`Engine::retry`](crate::Engine::retry).
+    /// The attempt has failed, and the job is retried if it has attempts left. See
+    /// [`Engine::retry`](crate::Engine::retry).
     Retry {
         /// The job's new last error.
         error: Option<String>,
         /// The seconds until the next attempt.
         delay: i64,
     },
-    /// See [`Engine::fail`](crate::Engine::fail).
+    /// The job becomes dead, with this error. See [`Engine::fail`](crate::Engine::fail).
     Fail(Option<String>),
-    /// See [`Engine::release`](crate::Engine::release).
+    /// The job is pending at once, and the attempt does not count. See [`Engine::release`](crate::Engine::release).
     Release,
-    /// See [`Engine::snooze`](crate::Engine::snooze).
+    /// Like `Release`, but after this many seconds. See [`Engine::snooze`](crate::Engine::snooze).
     Snooze(i64),
     /// A snooze with an error: the worker cannot run the job (WORK-27), or its shared process has died (CJ-47).
     Decline {

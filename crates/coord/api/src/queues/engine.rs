@@ -1,4 +1,8 @@
 //! The internal calls of an engine for queues and their claims.
+//!
+//! An *engine* implements the store on one kind of database. A *claim* is a worker's temporary hold on a job, and is
+//! *valid* until it expires or ends. All claims of one call share a random *token*. A job's *stored crash* records that
+//! its previous attempt ended with the death of a process or a worker.
 
 use crate::{
     BoxFuture, Claim, LocalName, Name, QueueSettings, Result,
@@ -19,19 +23,22 @@ pub trait QueueEngine: Send + Sync {
     /// Like [`enqueue`](crate::Engine::enqueue), with all options.
     fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>>;
 
-    /// Like [`enqueue_full`](Self::enqueue_full) for one job, and says whether it was a repeat (CJ-40).
+    /// Like [`enqueue_full`](Self::enqueue_full) for one job, and says whether an earlier job already had its unique
+    /// key or idempotency key (CJ-40).
     fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>>;
 
     /// Returns the id of the job that has a key (CJ-41).
     fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>>;
 
-    /// Like [`configure`](crate::Engine::configure), and changes the owners of the settings in the same transaction (CD-06).
+    /// Like [`configure`](crate::Engine::configure), and records in the same transaction which apps have declared the
+    /// settings (CD-06).
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>>;
 
     /// Like [`next_work`](crate::Engine::next_work), for several queues and with their priorities (CQ-20).
     fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>>;
 
-    /// The number of jobs beyond which a claim gains nothing by taking them from one queue instead of several.
+    /// The largest useful batch from one queue. A worker with several queues takes up to this many jobs from one of
+    /// them, because each further queue in a claim costs a search.
     fn longest_turn(&self) -> usize;
 
     /// Acknowledges jobs and claims others, in one transaction (CQ-20).
@@ -47,6 +54,8 @@ pub trait QueueEngine: Send + Sync {
 
     /// Ends a valid claim without acknowledging its job. A job that stays live keeps `crash` until its next
     /// claim ends, and every other way to end a claim clears it (CJ-21).
+    ///
+    /// Returns `false` if the claim is no longer valid.
     fn end_claim(
         &self,
         queue: Name,
@@ -67,13 +76,16 @@ pub trait QueueEngine: Send + Sync {
     /// Returns whether a job was cancelled under this claim (CJ-23). The engine may forget that once the claim has expired.
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>>;
 
-    /// Like [`report`](crate::Engine::report), but the value is not progress. Without a journal or a parent, nothing is written.
+    /// Like [`report`](crate::Engine::report), but does not store the value as the job's progress. It only goes to the
+    /// queue's journal and the job's parent, so without those, nothing is written.
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>>;
 
-    /// Cuts a queue's claims to their own lengths, if they began in the future (CX-14).
+    /// Repairs a queue after the clock was set back: each claim that began in the future is shortened to last only its
+    /// own length from now (CX-14).
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>>;
 
-    /// Moves the start of a pending job from the future to now, and so the deadlines of the sleeps that it is in (CI-05).
+    /// Makes a pending job with a future start ready now, and returns whether it did. The sleeps that the job is in end
+    /// now too (CI-05).
     fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
 
     /// Deletes one dead job, and returns whether the queue had it.

@@ -1,4 +1,10 @@
 //! What a dispatcher asks of an engine: to poll many queues at once, and to exchange finished jobs for new ones (CQ-18 to CQ-20).
+//!
+//! A *dispatcher* is the part of a worker that runs jobs, and an *engine* implements the store on one kind of database.
+//! A *claim* takes ready jobs for a worker, and an *acknowledgement* marks a claimed job as done. A *poll* only reads.
+//!
+//! A job that kills its worker also costs the jobs beside it an attempt. So a last attempt that follows a crash, a
+//! *suspect*, runs alone (CJ-21). A claim takes jobs in order, and stops early at a job that needs such care.
 
 use std::time::Duration;
 
@@ -17,7 +23,7 @@ pub enum QueuePoll {
         /// The time of the store's clock.
         now: i64,
     },
-    /// A claim has no work before this time, or before the queue's next wake.
+    /// A claim has no work before this time, unless the queue changes. `None` means that nothing is scheduled.
     Idle(Option<NextTime>),
 }
 
@@ -84,7 +90,8 @@ pub struct RiskyJob {
 }
 
 impl RiskyJob {
-    /// A handler may itself wait for this job, so the job's wait for other handlers must end.
+    /// The longest time for which this job waits for other handlers to end. The wait needs a limit, because one of
+    /// those handlers may itself wait for this job.
     pub(crate) fn longest_wait(self) -> Duration {
         Duration::from_secs(self.visibility_timeout_s.unsigned_abs()).min(LONGEST_SLEEP)
     }
@@ -114,8 +121,9 @@ impl ClaimRequest {
         }
     }
 
-    /// Returns how many of the queue's first ready jobs to claim. Each comes with its stored crash, and
-    /// `isolate` is the queue's setting.
+    /// Returns how many of the queue's first ready jobs to claim, and the job at which the admission has stopped the
+    /// claim. Each job in `ready` comes with its stored crash. `isolate` is the queue's setting, without which no job
+    /// is a suspect.
     pub fn select<'j>(
         &self,
         ready: impl Iterator<Item = (&'j Job, Option<Crash>)>,
@@ -123,6 +131,7 @@ impl ClaimRequest {
     ) -> (usize, Option<RiskyJob>) {
         let mut count = 0;
         for (job, crash) in ready.take_while(|(job, _)| job.priority >= self.min_priority) {
+            // The job is not claimed yet, so `attempts` lacks the coming attempt.
             let is_last_attempt = job.attempts + 1 >= job.options.max_attempts;
             let follows_stored_crash = is_last_attempt && crash == Some(Crash::Worker);
             let risky = RiskyJob {
@@ -174,7 +183,7 @@ pub struct Exchange {
     pub claims: Vec<ClaimRequest>,
     /// The worker of the new claims.
     pub worker: LocalName,
-    /// Their token.
+    /// The random number that is stored with the new claims, and identifies them.
     pub token: i64,
 }
 
@@ -215,7 +224,8 @@ pub struct ExchangeReply {
 }
 
 impl ExchangeReply {
-    /// The answer to [`Exchange::claim`], in the form of [`Engine::claim_marked`](crate::Engine::claim_marked).
+    /// The answer to [`Exchange::claim`], in the form of [`Engine::claim_marked`](crate::Engine::claim_marked): the
+    /// claimed jobs, and whether the claim has stopped at a risky job.
     pub fn into_marked(mut self) -> (Vec<Claimed>, bool) {
         let reply = self.claims.pop().unwrap_or_default();
         (reply.jobs, reply.risky.is_some())

@@ -1,7 +1,9 @@
 //! The options of a job that [`CheckedJob`] has no field for. Engines store them as JSON in one column, `options`.
 //!
-//! A new option is a field of [`JobExtras`] and a method of [`NewJob`]. It then reaches live and dead jobs, schedules, joined
-//! transactions and copies. Only an option that claims search by needs a column too. The settings of queues work alike.
+//! To add an option, add a field to [`JobExtras`] and a method to [`NewJob`]. It is then stored wherever a job is,
+//! without a change of the schema. Only an option that the query for ready jobs searches by needs a column too.
+//!
+//! Queues have a column `options` for their settings in the same way. The last two functions write and read it.
 
 use std::{collections::BTreeSet, ops::Deref};
 
@@ -11,18 +13,18 @@ use serde_json::{Map, Value, json};
 use super::options::positive;
 use crate::{CheckedJob, Error, Name, NewJob, Outcome, QueueOptions, QueueSettings, Result};
 
-/// The options. Unknown ones are ignored, because a newer version may have written them.
+/// A job's options in the column `options`. Unknown ones are ignored, because a newer version may have written them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct JobExtras {
-    /// The tenant (CQ-16).
+    /// The customer whose jobs share a concurrency limit in the queue (CQ-16).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
     /// The most jobs of the tenant that may run together with this one, which counts too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant_limit: Option<i64>,
-    /// Each saved step gives the job its attempts back (CP-11).
+    /// True if saving a step of the job resets its count of attempts (CP-11).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub attempts_per_step: bool,
     /// The idempotency key (CJ-32).
@@ -31,16 +33,16 @@ pub struct JobExtras {
     /// The seconds for which that key outlives the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idempotency_ttl_s: Option<i64>,
-    /// In a schedule: only the latest of its missed boundaries fires (CD-05).
+    /// In a schedule: only the latest of its missed due times gets a job (CD-05).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub latest_only: bool,
-    /// In a schedule: the apps that have declared it (CD-06). Whoever else writes the schedule thereby clears them.
+    /// In a schedule: the apps whose code declares it (CD-06). Writing the schedule in any other way clears this set.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub declared_by: BTreeSet<String>,
 }
 
 impl JobExtras {
-    /// The options of a schedule that its jobs get.
+    /// Returns the options for a schedule's jobs: all except those that describe the schedule itself.
     #[must_use]
     pub fn of_job(&self) -> Self {
         Self {
@@ -74,7 +76,7 @@ impl JobExtras {
         json.map_or(Some(Self::default()), |json| serde_json::from_str(json).ok())
     }
 
-    /// Fails for an engine that cannot store options.
+    /// Fails if any option is set. This guards the paths that cannot store options.
     pub(crate) fn ensure_none(&self) -> Result<()> {
         self.to_json().map_or(Ok(()), |json| {
             let reason = format!("this engine cannot store the options {json}");
@@ -95,7 +97,7 @@ impl JobExtras {
 pub struct FullJob {
     /// The options that have fields.
     pub job: CheckedJob,
-    /// The others.
+    /// The options in the column `options`.
     pub extras: JobExtras,
 }
 
@@ -147,7 +149,8 @@ impl Deref for FullJob {
 /// The settings of a queue that have columns of their own on PostgreSQL.
 const SEARCHED_SETTINGS: [&str; 5] = ["paused", "concurrency", "rate", "fair", "isolate"];
 
-/// The column `options` of a queue: its other settings. Those in `earlier` that only a newer version knows stay.
+/// Encodes a queue's column `options`: the settings that have no column of their own. `earlier` is the column's
+/// previous text, whose unknown entries are kept, because a newer version may have written them.
 pub fn settings_to_options(settings: &QueueSettings, earlier: Option<&str>) -> Option<String> {
     let mut options: Map<String, Value> = earlier
         .and_then(|json| serde_json::from_str(json).ok())
@@ -159,7 +162,7 @@ pub fn settings_to_options(settings: &QueueSettings, earlier: Option<&str>) -> O
     (!options.is_empty()).then(|| Value::Object(options).to_string())
 }
 
-/// Reads that column. The other settings have their defaults.
+/// Decodes a queue's column `options`. The settings that it lacks have their defaults.
 pub fn settings_from_options(options: Option<&str>) -> QueueSettings {
     options
         .and_then(|json| serde_json::from_str(json).ok())

@@ -1,12 +1,14 @@
-//! Idempotency keys (CJ-32 to CJ-35).
+//! Idempotency keys (CJ-32 to CJ-35). Such a key names a request: while a queue remembers it, another enqueue with that
+//! key stores nothing, and returns the first job's id.
 //!
 //! Each engine has a table of keys. A row names its job, and has a flag `has_ended` and a time `due_at`:
 //!
-//! - The acknowledgement of the job sets the flag, and the key expires at `due_at`.
-//! - Until then, `due_at` is when a worker next checks whether the job still exists. If it is gone, the
-//!   worker sets the flag instead.
+//! - Acknowledging the job as done sets the flag, and the key then expires at `due_at`.
+//! - While the flag is unset, `due_at` is when a worker next checks whether the job still exists. If the job is gone,
+//!   that worker sets the flag.
 //!
-//! So cancelling, purging and older workers need not know about keys, and can only make one last longer.
+//! So the code that cancels or purges jobs, and workers of older versions, need not know about keys. At worst, they
+//! make a key last longer.
 
 use super::{extras::JobExtras, options::positive};
 use crate::{Error, JobKeys, Name, Result};
@@ -24,7 +26,8 @@ impl JobExtras {
         Some((key, self.idempotency_ttl_s.unwrap_or(DEFAULT_TTL_S)))
     }
 
-    /// Validates both options. A time without a key is dropped, so a task can set it for all of its jobs.
+    /// Validates the key and its TTL, and fills in the default TTL. A TTL without a key is dropped instead of refused,
+    /// so that a task can set one for all of its jobs.
     pub(crate) fn check_idempotency(&mut self, keys: &JobKeys) -> Result<()> {
         if let Some(seconds) = self.idempotency_ttl_s {
             positive("idempotency_ttl_s", seconds)?;

@@ -1,4 +1,8 @@
 //! Jobs as they are stored, and the rules about their expiry (CQ-02, CQ-05).
+//!
+//! A *claim* is a worker's exclusive hold on a job until a deadline. The word also names the call that takes ready jobs
+//! from a queue. A job is *live* unless it is dead, and a *sweep* is an explicit call that marks all expired jobs as
+//! dead.
 
 use serde::de::DeserializeOwned;
 
@@ -50,7 +54,7 @@ pub struct Job {
     pub created_at: i64,
     /// The first second in which the job can no longer be claimed.
     pub expires_at: Option<i64>,
-    /// The boundary of the schedule that enqueued the job.
+    /// If a schedule has enqueued the job: the due time for which it did so.
     pub boundary: Option<i64>,
     /// The last error that a worker reported, or the [reason](super::last_error) why the job is dead.
     pub last_error: Option<String>,

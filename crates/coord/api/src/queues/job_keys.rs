@@ -1,4 +1,5 @@
-//! The keys of jobs (CJ-12).
+//! The keys of jobs (CJ-12). A *unique key* deduplicates jobs. A *serial key* makes the jobs that share it run in
+//! order, a limited number at a time.
 
 use serde::{Deserialize, Serialize};
 

@@ -113,6 +113,8 @@ impl Queue {
         // Listen before the first read, so that the job cannot end unnoticed in between.
         let wakes = self.engine.listen(channels::ended(job)).await?;
         let mut waiting = WorkWaiter::new(self.engine.clone(), wakes);
+        // If the caller is a job's handler, record its wait, so that its worker can warn when all handlers wait for
+        // jobs that cannot start.
         let _wait = ResultWait::begin_here(&self.name, job);
 
         loop {
@@ -149,6 +151,7 @@ impl Queue {
     async fn trimmed_history(&self, job: i64) -> Result<Vec<JobChange>> {
         let details = self.engine.job_details(self.name.clone(), job).await?;
         if let Some(found) = details.filter(|details| details.facts.in_journal) {
+            // `outcome` only needs to know whether the job has ended, so a running job counts as pending.
             let state = if found.job.died_at.is_some() {
                 ChangedTo::Dead
             } else {

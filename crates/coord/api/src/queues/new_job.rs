@@ -21,6 +21,7 @@ pub struct NewJob {
     keys: JobKeys,
     trace_context: Option<String>,
     extras: JobExtras,
+    /// Kept outside of `extras`, because it applies only if the job is given to a schedule.
     pub(crate) latest_only: bool,
 }
 
@@ -145,6 +146,8 @@ impl NewJob {
     ///
     /// A job that sleeps, waits or backs off holds no place. To change a tenant's limit, give its new jobs another one. A job can
     /// have a serial key too.
+    ///
+    /// A *tenant* is a customer whose jobs share this limit, and a *place* is one unit of the limit.
     #[must_use]
     pub fn tenant(mut self, tenant: impl Into<String>, limit: i64) -> Self {
         self.extras.tenant = Some(tenant.into());
@@ -152,8 +155,8 @@ impl NewJob {
         self
     }
 
-    /// Counts the attempts for each [step](crate::Attempt::step) instead of the whole job (CP-11). Once a step is saved, the run that has
-    /// saved it is the first attempt of the next.
+    /// Counts the attempts for each [step](crate::Attempt::step) instead of the whole job (CP-11). Saving a step resets
+    /// the count, and the current run becomes the first attempt of the next step.
     #[must_use]
     pub fn attempts_per_step(mut self) -> Self {
         self.extras.attempts_per_step = true;
@@ -168,6 +171,7 @@ impl NewJob {
         self
     }
 
+    /// Validates the job, and combines it with its queue's options.
     pub(crate) fn check(mut self, queue: QueueOptions) -> Result<FullJob> {
         let max_attempts = self.max_attempts.unwrap_or(queue.max_attempts);
         positive("max_attempts", max_attempts)?;
@@ -175,6 +179,7 @@ impl NewJob {
         self.extras.check()?;
         self.extras.check_idempotency(&self.keys)?;
         if let Some(traceparent) = &self.trace_context {
+            // The trace context only has to satisfy the rules for names. Its format is not checked.
             Name::new(traceparent)?;
         }
 
@@ -214,7 +219,7 @@ pub struct CheckedJob {
     pub expires_after: Option<i64>,
     /// The queue's options; [`max_attempts`](QueueOptions::max_attempts) is the job's own.
     pub options: QueueOptions,
-    /// The boundary of the schedule that enqueues the job, in unix seconds (CD-03).
+    /// If a schedule enqueues the job: the due time for which it does so, in unix seconds (CD-03).
     pub boundary: Option<i64>,
     /// The job's keys (CJ-12).
     pub keys: JobKeys,

@@ -1,4 +1,7 @@
 //! Outboxes: deliveries that commit together with the writes that cause them (CO-*).
+//!
+//! A *delivery* is a job that sends something to an external system. Enqueued in the application's transaction, it
+//! exists only if that transaction commits. A worker then runs it, and retries it after a failure.
 
 use std::sync::Arc;
 
@@ -26,7 +29,8 @@ pub(crate) fn queue_name(outbox: &Name) -> Name {
     Name::reserved(&format!("{QUEUE}{outbox}"))
 }
 
-/// Like [`Store::queue`], but also accepts the name of an outbox's queue. The packages treat that as a task (CO-03).
+/// Like [`Store::queue`], but also accepts the reserved name of an outbox's queue. The Python and Node packages need
+/// this, because they treat an outbox as a task with that queue (CO-03).
 pub fn queue_or_outbox(store: &Store, name: &str, options: QueueOptions) -> Result<Queue> {
     match Outbox::of_queue_name(name) {
         Some(outbox) => Queue::new(store.0.clone(), Outbox::queue_name(outbox)?, options),

@@ -1,5 +1,10 @@
-//! Which apps have declared a queue's settings (CD-06). Engines store that with the settings, under the names `owners`
-//! and `overridden`.
+//! Which apps have declared a queue's settings (CD-06).
+//!
+//! An *app* is a named program whose code *declares* settings and schedules, and thereby becomes one of their *owners*.
+//! Owners let a worker warn of, and remove, the entries that its code no longer declares. An *operator* who changes a
+//! setting by hand *overrides* the declaration until the app declares it again.
+//!
+//! Engines store this in the queue's JSON column `options`, under the names `owners` and `overridden`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +14,8 @@ use serde_json::{Map, Value, json};
 use super::extras::JobExtras;
 use crate::{Gate, QueueSettings, SettingsChange};
 
-/// Stands for all apps that have no name. It gets warnings, but can remove nothing.
+/// The owner that represents all apps without a name. Such an app is warned of entries that it no longer declares, but
+/// cannot remove them.
 pub(crate) const UNNAMED: &str = "";
 
 /// Adds an app to the owners of an entry. It takes the place of the unnamed app, which may be the same app
@@ -61,6 +67,7 @@ impl Setting {
             .filter(move |setting| setting.is_named_in(change))
     }
 
+    /// Returns whether `change` sets or removes this setting.
     pub(crate) fn is_named_in(self, change: &SettingsChange) -> bool {
         match self {
             Self::Concurrency => change.concurrency.is_some(),
@@ -94,6 +101,7 @@ impl Setting {
         }
     }
 
+    /// Returns the change that resets this setting to its default.
     fn removal(self) -> SettingsChange {
         let change = SettingsChange::new();
         match self {
@@ -121,20 +129,23 @@ pub enum SettingsEdit {
 /// The owners of one queue's settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SettingOwners {
+    /// The declarations that are in effect.
     owned: BTreeMap<Setting, Ownership>,
     /// The declarations that an operator has replaced. Their apps' next start restores them (WORK-32).
     overridden: BTreeMap<Setting, Ownership>,
 }
 
+/// The declaration of one setting, and the apps that have made it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct Ownership {
     apps: BTreeSet<String>,
-    /// The declared value. Version 0.1.1 changes a setting without clearing its owners, which this reveals.
+    /// The declared value. Version 0.1.1 changes a setting without clearing its owners, so a declaration counts only
+    /// while this value equals the current one.
     value: Value,
 }
 
 impl SettingOwners {
-    /// Reads them from a queue's stored options. If those are damaged, nothing has an owner.
+    /// Reads the owners from a queue's stored options. If those are damaged, nothing has an owner.
     pub fn from_options(options: Option<&str>, settings: &QueueSettings) -> Self {
         let mut stored = members(options);
         let mut read = |name: &str| -> BTreeMap<Setting, Ownership> {
@@ -150,7 +161,7 @@ impl SettingOwners {
         Self { owned, overridden }
     }
 
-    /// Returns stored options with these owners, or with null if there are none.
+    /// Returns the stored options `earlier` with `owners` and `overridden` replaced. An empty map is written as null.
     pub fn to_options(&self, earlier: Option<&str>) -> String {
         let mut options = members(earlier);
         for (name, entries) in [("owners", &self.owned), ("overridden", &self.overridden)] {
@@ -159,7 +170,7 @@ impl SettingOwners {
         Value::Object(options).to_string()
     }
 
-    /// Changes the settings together with their owners.
+    /// Applies an edit to these owners, and to the settings in `gate`.
     pub fn apply(&mut self, gate: &mut Gate, edit: &SettingsEdit) {
         match edit {
             SettingsEdit::Configure(change) => {
@@ -171,7 +182,8 @@ impl SettingOwners {
             SettingsEdit::Declare(app, change) => {
                 gate.change(change);
 
-                // The app's declaration ends the overrides that an operator has made of it.
+                // The app leaves all overridden declarations. An entry goes if it has no app left, or is declared
+                // again.
                 self.overridden.retain(|setting, declared| {
                     declared.apps.remove(app);
                     !declared.apps.is_empty() && !setting.is_named_in(change)
@@ -182,6 +194,7 @@ impl SettingOwners {
                     owned.value = setting.value(&gate.settings);
                     add_owner(&mut owned.apps, app);
                 }
+                // A setting that has its default value needs no owner.
                 self.owned.retain(|_, owned| !owned.value.is_null());
             }
             SettingsEdit::Retract(app, setting) => {
@@ -196,7 +209,7 @@ impl SettingOwners {
         }
     }
 
-    /// Returns `true` if the setting's current value was chosen, but not by an app's declaration.
+    /// Returns `true` if an operator has overridden the setting, or if it has no owner and is not at its default.
     pub(crate) fn is_set_by_operator(&self, setting: Setting, settings: &QueueSettings) -> bool {
         self.overridden.contains_key(&setting)
             || !(self.owned.contains_key(&setting) || setting.value(settings).is_null())
@@ -209,12 +222,14 @@ impl SettingOwners {
             .map(|(setting, declared)| (*setting, &declared.value))
     }
 
+    /// Returns the settings that this app owns.
     pub(crate) fn of_app(&self, app: &str) -> Vec<Setting> {
         let own = self.owned.iter().filter(|(_, owned)| owned.apps.contains(app));
         own.map(|(setting, _)| *setting).collect()
     }
 }
 
+/// Parses stored options as a JSON object. Missing or damaged options give an empty one.
 fn members(options: Option<&str>) -> Map<String, Value> {
     options
         .and_then(|json| serde_json::from_str(json).ok())

@@ -1,4 +1,8 @@
 //! Queues and the handles of claimed jobs (CQ-*).
+//!
+//! A *claim* is a worker's exclusive hold on a job until a deadline. The worker *acknowledges* a job that is done,
+//! which deletes it. A job that has failed permanently or expired is *dead*, and stays stored. All other jobs are
+//! *live*.
 
 use std::sync::Arc;
 
@@ -21,7 +25,8 @@ pub struct Queue {
     pub(crate) engine: Arc<dyn FullEngine>,
     pub(crate) name: Name,
     options: QueueOptions,
-    /// False if the handlers of its workers cannot kill their process (CJ-21).
+    /// True if this handle's workers run a last attempt alone when it follows a crash. It is false if handlers cannot
+    /// kill the worker's process (CJ-21).
     pub(crate) isolates: bool,
 }
 

@@ -1,4 +1,9 @@
 //! The settings of queues, which all processes obey and which change at run time (CQ-11 to CQ-14).
+//!
+//! A *claim* takes ready jobs from a queue for a worker, and holds each until a deadline. `Gate` applies the settings
+//! to each claim. A *tenant* (a customer) or a *serial key* groups jobs under a concurrency limit of their own. In a
+//! *fair* queue these groups take turns: a job that its group's limit admits goes behind the jobs that were ready
+//! before.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,10 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::options::clamp_limit;
 use crate::{Error, Name, Queue, Result, Store};
 
-/// The most jobs that one claim of a fair queue puts in line (CQ-14).
+/// The most jobs that one claim of a fair queue moves behind the other ready jobs (CQ-14).
 pub const MAX_TURNS_PER_CLAIM: usize = 1000;
 
-/// The most jobs of a limit or a rate.
+/// The largest number of jobs that a concurrency limit or a rate may name.
 const MAX_JOBS: i64 = 1_000_000_000;
 /// The longest period of a rate: a year.
 const MAX_PERIOD_S: i64 = 366 * 86_400;
@@ -257,10 +262,13 @@ impl Controls {
     }
 }
 
-/// A queue's settings with what they must remember, as an engine stores them. It decides how many jobs a claim gets.
+/// A queue's settings and the state of its rate limiter, as an engine stores them. It decides how many jobs a claim
+/// gets.
 ///
-/// A rate of `jobs` in `seconds` is counted in whole numbers: each second has `jobs` places, and each claimed job uses
-/// `seconds` of them. A job may be claimed if its first place is in the current second. Unused places are not saved up.
+/// A rate of `jobs` in `seconds` is counted in whole numbers: each second has `jobs` *places*, and each claimed job
+/// uses `seconds` of them. A job may be claimed if its first place is in the current second. Unused places are not
+/// saved up. For example, at 2 jobs in 3 seconds, a second has 2 places and a job uses 3, so a job starts every 1.5
+/// seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -269,9 +277,9 @@ pub struct Gate {
     pub settings: QueueSettings,
     /// The second in which the rate allows the next claim. Without a rate, that of the last claim.
     pub slot_second: i64,
-    /// The place of that claim within its second, which has as many places as the rate has jobs.
+    /// The first unused place within `slot_second`.
     pub slot_part: i64,
-    /// The number of claims that have got jobs. The next one gives out the turn after this.
+    /// The number of claims that have got jobs. It numbers the turns of a fair queue.
     pub round: i64,
 }
 
@@ -313,11 +321,13 @@ impl Gate {
 
     /// The number of jobs that a claim of `wanted` may get while `held` claims are valid.
     pub fn room(&self, wanted: usize, held: i64, now: i64) -> usize {
+        // Nothing is claimed during a pause, or if the rate's next place is in a future second.
         if self.settings.paused || self.slot_second > now && self.settings.rate.is_some() {
             return 0;
         }
 
         let free = self.settings.concurrency.map(|most| most - held);
+        // The jobs whose first place fits into this second: its unused places divided by `seconds`, rounded up.
         let slots = self
             .settings
             .rate
@@ -345,9 +355,11 @@ impl Gate {
         if self.slot_second < now { 0 } else { self.slot_part }
     }
 
-    /// The time from which a job that is ready at `at` can be claimed. `held` claims are valid, the first until `deadline`.
+    /// The time from which a job that is ready at `at` can be claimed, or `None` if the queue is paused. `held` is the
+    /// number of valid claims, and `deadline` is the earliest of their deadlines.
     pub fn allows_from(&self, at: i64, held: i64, deadline: Option<i64>) -> Option<i64> {
         let is_full = self.settings.concurrency.is_some_and(|most| held >= most);
+        // A claim is still valid in the second of its deadline, so a full queue has room one second later.
         let free = deadline
             .filter(|_| is_full)
             .map(|deadline| deadline.saturating_add(1));
@@ -396,7 +408,8 @@ impl Store {
         self.0.pause_schedule(Name::new(name)?, true).await
     }
 
-    /// Lets a paused schedule fire again from its next boundary on, and returns whether it exists. Missed boundaries get no job.
+    /// Lets a paused schedule fire again from its next due time on, and returns whether it exists. Missed due times get
+    /// no job.
     pub async fn resume_schedule(&self, name: &str) -> Result<bool> {
         self.0.pause_schedule(Name::new(name)?, false).await
     }

@@ -181,7 +181,8 @@ impl<T: Task> Tasks<T> {
         handler: impl AsyncFn(T, &Attempt) -> Result<(), JobError>,
         stop: CancellationToken,
     ) -> Result<WorkReport> {
-        // A function that returned this closure would hide that its future can be spawned.
+        // This closure is repeated in `work_ready`, because a shared function that returned it would hide from the
+        // compiler that its future is `Send`.
         let typed = async move |job: &Attempt| handler(job.task()?, job).await;
         self.queue.work(options, typed, stop).await
     }
@@ -203,7 +204,8 @@ impl<T: Task> Tasks<T> {
         &self.queue
     }
 
-    /// Consumes the task, so that the caller's future does not hold it across an await.
+    /// Builds the job for a task, and applies the functions of `using`. It consumes the task, so that the caller's
+    /// future does not hold it across an await.
     fn job_of(&self, task: impl Borrow<T>) -> Result<NewJob> {
         let task = task.borrow();
         Ok(self

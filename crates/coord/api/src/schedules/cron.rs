@@ -1,4 +1,7 @@
 //! Cron expressions with a time zone (CJ-13).
+//!
+//! A *boundary* is a time at which a schedule is due: here, a time that matches the expression. All times are unix
+//! seconds.
 
 use std::{fmt, iter::successors};
 
@@ -20,6 +23,7 @@ const FIELDS: [&str; 5] = [
     "its fourth field must be a month, from 1 to 12 or from JAN to DEC",
     "its fifth field must be a day of the week, from 0 to 7 or from SUN to SAT",
 ];
+/// The error for a text in which no single field is at fault.
 const GRAMMAR: &str =
     "it must be an interval such as \"@every 5m\", or a cron expression such as \"0 3 * * * Europe/Berlin\"";
 
@@ -61,6 +65,7 @@ impl Cron {
         if time >= SEARCHED.1 {
             return i64::MAX;
         }
+        // `false` excludes `time` itself.
         let next = self.pattern.find_next_occurrence(&self.zoned(time), false);
         next.map_or(i64::MAX, |next| next.timestamp().as_second())
     }
@@ -73,6 +78,7 @@ impl Cron {
             .map(|boundary| boundary.timestamp().as_second())
     }
 
+    /// Converts a unix time to the expression's time zone, after clamping it to `SEARCHED`.
     fn zoned(&self, time: i64) -> ZonedDateTime {
         let time = Timestamp::from_second(time.clamp(SEARCHED.0, SEARCHED.1));
         time.expect("the time is in range")
@@ -104,7 +110,7 @@ fn broken_rule(fields: &[&str]) -> &'static str {
     }
 }
 
-/// Tells the last field of an expression with seconds or years from the name of a time zone.
+/// Returns `true` if `word` looks like a cron field, and not like the name of a time zone.
 fn is_field(word: &str) -> bool {
     word.starts_with(|first: char| first.is_ascii_digit() || "*?".contains(first))
         || parse_fields(&format!("* * * * {word}")).is_some()

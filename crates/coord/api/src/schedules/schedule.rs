@@ -1,4 +1,6 @@
 //! Schedules, and the jobs of their boundaries (CD-03).
+//!
+//! A *boundary* is a time at which a schedule is due. To *fire* a boundary is to enqueue its job.
 
 use std::collections::BTreeSet;
 
@@ -99,7 +101,7 @@ impl CheckedSchedule {
         self.fire_with(&JobExtras::default(), next, now, budget)
     }
 
-    /// Like [`fire`](Self::fire), with all options.
+    /// Like [`fire`](Self::fire), but keeps only the newest boundary if `extras` has `latest_only`.
     #[doc(hidden)]
     pub fn fire_with(&self, extras: &JobExtras, next: i64, now: i64, budget: &mut Budget) -> CatchUp {
         let mut catch_up = self.spec.catch_up(next, now);

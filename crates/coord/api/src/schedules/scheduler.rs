@@ -3,6 +3,9 @@
 //! Any number of runners compete for one lock, and its holder is the *leader*. The leader fires the schedules that are
 //! due, and sleeps until the next boundary or a change of the schedules. Each firing checks the lock's fence in its own
 //! transaction, so a leader that has lost the lock fires nothing (CD-03).
+//!
+//! A *boundary* is a time at which a schedule is due, and to *fire* the schedule is to enqueue its job. A *fence* is a
+//! number that grows each time the lock is acquired anew. `self.0` is the store's engine.
 
 use std::{convert::Infallible, pin::pin, process, time::Duration};
 
@@ -61,6 +64,7 @@ pub async fn fire_due_schedules(store: &Store) -> Result<()> {
         .try_lock(name.clone(), new_owner(options)?, options.ttl_s)
         .await?
     {
+        // One call fires a limited number of jobs, so repeat it until it fires none.
         while let Firing::Fired { jobs: 1.., .. } = store.0.fire_schedules(name.clone(), fence).await? {}
         Lock::new(
             store.0.clone(),
@@ -150,6 +154,7 @@ impl Store {
         }
     }
 
+    /// Waits for the leader lock, fires the schedules while it renews the lock, and then releases it.
     async fn lead_and_release(
         &self,
         options: SchedulerOptions,
@@ -168,6 +173,7 @@ impl Store {
 
         let result = select_biased! {
             () = pin!(stop.cancelled().fuse()) => Ok(()),
+            // `keep` renews the lock, and returns `Ok` only when the lock is lost.
             kept = pin!(lock.keep(options.ttl_s).fuse()) => kept.and(Err(Error::LeadershipLost)),
             fired = pin!(self.fire(&lock, &mut waiting).fuse()) => fired.map(|never| match never {}),
         };
@@ -223,6 +229,7 @@ impl Store {
     /// Fires the schedules at each boundary while the lock is held.
     async fn fire(&self, lock: &Lock, waiting: &mut WorkWaiter) -> Result<Infallible> {
         let mut logged_unknown = Vec::new();
+        // Repair the schedules that are too far ahead because the clock was set back (CX-14).
         self.0.rewind_schedules().await?;
         loop {
             let fired = self.0.fire_schedules(lock.name.clone(), lock.fence()).await?;
@@ -243,6 +250,7 @@ impl Store {
             }
 
             if jobs > 0 {
+                // This counts a lost wake if only the periodic poll has ended the last wait.
                 waiting.found();
                 tracing::debug!(target: log_targets::SCHEDULER, jobs, "schedules fired");
             }

@@ -1,4 +1,7 @@
 //! Specifications of schedules: their grammar, and the boundaries that fire (CD-01, CD-03, CJ-13).
+//!
+//! A *boundary* is a time at which a schedule is due, in unix seconds. It *fires* when its job is enqueued. The
+//! boundary `i64::MAX` means that the schedule is never due again.
 
 use std::{fmt, str::FromStr};
 
@@ -26,7 +29,7 @@ enum Recurrence {
 pub struct CatchUp {
     /// The boundaries to fire, oldest first. If more than 64 have passed, the newest 64.
     pub fire: Vec<i64>,
-    /// The next boundary after now, on the same grid.
+    /// The first boundary after now. An interval continues from the earlier boundaries, and not from now.
     pub next: i64,
 }
 
@@ -88,6 +91,7 @@ fn on_grid(every: i64, next: i64, now: i64) -> CatchUp {
     // An `i128` holds the difference of any two times.
     let every = i128::from(every);
     let first = i128::from(next);
+    // Boundary `n` is at `first + n * every`. `oldest` and `newest` are such indexes, at most `MAX_REPLAYED` in all.
     let newest = (i128::from(now) - first) / every;
     let oldest = (newest + 1 - i128::from(MAX_REPLAYED)).max(0);
     let boundary = |n: i128| i64::try_from(first + n * every).unwrap_or(i64::MAX);

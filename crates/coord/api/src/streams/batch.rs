@@ -1,4 +1,8 @@
 //! The events that a consumer's handler gets in one call, and the save that ends its work (CS-12, CS-13).
+//!
+//! A *consumer* is a named reader of a stream. Its stored *offset* is the position of the last event that it has
+//! handled. To *save* a batch is to move that offset past the batch, with a compare-and-set. Several workers, its
+//! *replicas*, may have the same consumer, and an operator may move it with a *seek*.
 
 use std::fmt;
 
@@ -21,8 +25,8 @@ impl EventBatch {
         &self.events
     }
 
-    /// The consumer's offset before this batch. At 0, the stream begins or was [rewound](Stream::rewind), so
-    /// clear a projection.
+    /// The consumer's offset before this batch. At 0, the stream begins or was [rewound](Stream::rewind), so the
+    /// handler should clear any data that it has derived from the stream.
     pub fn saved_offset(&self) -> i64 {
         self.saved_offset
     }
@@ -111,6 +115,7 @@ pub struct OffsetAdvance {
     pub stream: Name,
     /// The consumer.
     pub consumer: LocalName,
+    /// The offset that the consumer must have before the move. Errors report it as the expected one.
     from: i64,
 }
 

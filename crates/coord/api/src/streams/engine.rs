@@ -1,4 +1,7 @@
 //! The internal calls of an engine for streams and their consumers.
+//!
+//! An *engine* implements the store on one kind of database. A *consumer* is a named reader of a stream, and its saved
+//! *offset* is the position of the last event that it has handled.
 
 use crate::{
     BoxFuture, LocalName, Name, Result, StreamInspection,
@@ -13,7 +16,8 @@ pub trait StreamEngine: Send + Sync {
     /// Reads a consumer, or returns `None` if it has no saved offset.
     fn consumer(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<StoredConsumer>>>;
 
-    /// Stores or removes a consumer's failure (CS-15). It does not wait for a transaction that has the consumer.
+    /// Stores or removes a consumer's failure (CS-15). It does not wait for a transaction that has locked the
+    /// consumer's offset.
     fn set_consumer_failure(
         &self,
         stream: Name,
@@ -21,7 +25,8 @@ pub trait StreamEngine: Send + Sync {
         failure: Option<StoredFailure>,
     ) -> BoxFuture<'_, Result<()>>;
 
-    /// Deletes a consumer's offset and failure, unless somebody holds `lock` (CS-18).
+    /// Deletes a consumer's offset and failure, unless somebody holds `lock`, as a worker does while it runs the
+    /// consumer (CS-18).
     fn delete_consumer(
         &self,
         stream: Name,

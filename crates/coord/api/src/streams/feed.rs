@@ -7,6 +7,10 @@
 //! - An empty page is valid only for the round in which its read began, because a later commit ends that round.
 //! - A page with events is valid in any round, because events never change. But they may have been trimmed since, so
 //!   the page serves only the readers that were there when its read began.
+//!
+//! A *wake* is a hint that the stream has changed. Wakes can be lost, so a round also ends after a fixed *safety
+//! interval*. A *page* is the result of one read, and a reader's *position* is the offset of the last event it has
+//! read.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,7 +34,7 @@ use crate::{
 /// The most events in a page (CS-07).
 pub const EVENTS_PER_PAGE: usize = 256;
 
-/// The most events that a feed keeps for its slower readers. Their payloads have the limit of one result.
+/// The most events that a feed keeps for its slower readers. Their payloads are also limited, to `Budget::BYTES`.
 const MAX_KEPT_EVENTS: usize = 4 * EVENTS_PER_PAGE;
 
 /// The address of an engine, and the name of a stream. A feed keeps its engine alive, so the address is unique.
@@ -39,6 +43,7 @@ type FeedKey = (usize, Name);
 /// The feeds that have readers.
 static FEEDS: Mutex<BTreeMap<FeedKey, Weak<Feed>>> = Mutex::new(BTreeMap::new());
 
+/// A read in progress. Its result is in `Arc`s, because each reader that shares the read gets a clone.
 type PageRead = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
 
 struct Feed {
@@ -49,10 +54,12 @@ struct Feed {
 
 #[derive(Default)]
 struct FeedState {
+    /// The number of the current round.
     round: u64,
     /// The wait for the end of this round, once a reader has begun it.
     round_end: Option<Shared<BoxFuture<'static, RoundEnd>>>,
-    /// True if the safety interval has begun this round. Events that a waiting reader finds now had no wake.
+    /// True if this round began because the safety interval passed. If a waiting reader now finds events, their wake
+    /// was lost.
     lacks_wake: bool,
     /// The number of reads that have begun.
     reads: u64,
@@ -66,6 +73,7 @@ struct FeedState {
     positions: BTreeMap<i64, usize>,
 }
 
+/// The reason why a round has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RoundEnd {
     Wake,
@@ -82,6 +90,7 @@ struct Page {
     /// The offset after which it has read.
     after: i64,
     events: Vec<StreamEvent>,
+    /// The total size of the events' payloads.
     bytes: usize,
 }
 
@@ -90,9 +99,10 @@ pub(super) struct FeedReader {
     feed: Arc<Feed>,
     /// The offset of the last event that was read.
     position: i64,
-    /// The round in which the last wait has ended.
+    /// The round in which this reader has joined or last stopped waiting. Empty pages of earlier rounds are stale for
+    /// it.
     round: u64,
-    /// The number of reads that began too early for this reader.
+    /// The number of reads that began before this reader joined or restarted. It takes no events from their pages.
     earlier_reads: u64,
     /// True if no event was found since the last wait.
     has_waited: bool,
@@ -134,13 +144,14 @@ impl FeedReader {
     /// Continues after events that were read.
     pub(super) fn advance_to(&mut self, offset: i64) {
         self.move_to(offset);
+        // Count a lost wake, at most once for each round.
         if mem::take(&mut self.has_waited) && mem::take(&mut lock(&self.feed.state).lacks_wake) {
             self.feed.stream.engine.note_lost_wake();
         }
     }
 
-    /// Returns a page of the events after the position. If it is empty, [`wait`](Self::wait) ends after any
-    /// commit that it has missed.
+    /// Returns a page of the events after the position. If it is empty, the next [`wait`](Self::wait) returns after any
+    /// commit that this read has missed.
     pub(super) async fn read(&self) -> Result<Vec<StreamEvent>> {
         loop {
             let read = {
@@ -152,7 +163,7 @@ impl FeedReader {
                 self.feed.join_read(&mut state, self.position)
             };
 
-            // A read that was already running may be too old.
+            // A read that was already running may be too old for this reader. The loop then begins another.
             let page = read.await.map_err(own_error)?;
             if let Some(events) = self.events_in(&page) {
                 return Ok(events);
@@ -309,6 +320,7 @@ impl FeedState {
     /// Keeps a page for other readers. The oldest pages are evicted to stay within the limits.
     fn keep(&mut self, page: Arc<Page>) {
         if page.events.is_empty() {
+            // Prefer the later round, and then the lower offset, which is why the two `after` values are swapped.
             let is_better = |end: &Arc<Page>| (page.round, end.after) >= (end.round, page.after);
             if self.end.as_ref().is_none_or(is_better) {
                 self.end = Some(page);

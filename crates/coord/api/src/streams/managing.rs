@@ -1,4 +1,8 @@
 //! Listing streams, moving consumers, and deleting consumers, events and streams (CS-16 to CS-19, CS-26, CI-22).
+//!
+//! A *consumer* is a named reader of a stream, and its saved *offset* is the position of the last event that it has
+//! handled. A *projection* is data that it derives from the events. Working *in slices* means using many short
+//! transactions, so that other writes can run in between.
 
 use super::engine::ConsumerDeletion;
 use crate::{
@@ -71,6 +75,7 @@ impl Stream {
             return Ok(false);
         }
 
+        // Save only if the offset is still `saved`. The wake then tells a running consumer that it has moved.
         let now_saved = transaction
             .save_offset(self.name.clone(), consumer, offset, saved..=saved)
             .await?

@@ -1,4 +1,7 @@
 //! The receiver with which a consumer follows a stream (CS-07).
+//!
+//! A *consumer* is a named reader whose *offset*, the position of its last handled event, is saved in the store. A
+//! *wake* is a hint that the stream has changed. A *trim* deletes a stream's oldest events.
 
 use std::collections::VecDeque;
 
@@ -18,8 +21,11 @@ use crate::{Error, LocalName, Result, Stream, StreamEvent, log_targets, wakes::w
 /// resumes from there once it runs out of events, or at the next [`save_offset`](Self::save_offset).
 pub struct EventReceiver {
     stream: Stream,
+    /// `None` if the caller tracks the offset itself.
     consumer: Option<LocalName>,
+    /// This receiver's position in the reads and wakes that the stream's subscriptions share.
     feed: FeedReader,
+    /// The events that were read, and that the caller has not received yet.
     page: VecDeque<StreamEvent>,
     /// The consumer's saved offset, as far as this subscription knows. Only a move back makes it lower.
     saved: i64,
@@ -27,6 +33,7 @@ pub struct EventReceiver {
     yielded: Option<i64>,
     /// Present after a failed read.
     backoff: Option<Backoff>,
+    /// The number of events that were trimmed before they could be read.
     missed: u64,
 }
 
@@ -66,6 +73,7 @@ impl EventReceiver {
                 Ok(events) => self.fill(events, woken).await,
                 Err(error) => Err(error),
             };
+            // Keep the back-off, or start one, after an error. Clear it after a success.
             self.backoff = filled.is_err().then(|| self.backoff.take().unwrap_or_default());
 
             match filled {
@@ -99,6 +107,7 @@ impl EventReceiver {
     pub async fn try_recv(&mut self) -> Result<Option<StreamEvent>> {
         while self.page.is_empty() {
             let events = self.feed.read_alone().await?;
+            // This call does not wait for wakes, so `true` makes each empty page check for a move back.
             if !self.fill(events, true).await? {
                 break;
             }
@@ -147,6 +156,7 @@ impl EventReceiver {
         Some(event)
     }
 
+    /// Discards the buffered events, and continues after the lower offset `saved`.
     fn move_back(&mut self, saved: i64) {
         let consumer = self.consumer.as_ref().map(LocalName::as_str);
         tracing::info!(
@@ -208,11 +218,11 @@ pub fn failed_reads(receiver: &EventReceiver) -> u32 {
     pauses.map_or(0, |pauses| pauses.saturating_add(1))
 }
 
-/// Counts and logs the events that were trimmed between `after` and the events that were read after it (CS-10).
-/// A fail-over's jump (CX-12) does not count.
+/// Counts and logs the events that were trimmed between `after` and the first of `events` (CS-10).
 ///
-/// Trims delete from the start, so the gap is a jump if an event that was already read is still stored.
-/// Otherwise the whole gap counts, including any jump within it.
+/// Offsets also have a gap after a restore or a fail-over, when they *jump* ahead so that none is used twice (CX-12).
+/// That gap does not count. Trims delete from the start, so the gap is a jump if an event that was already read is
+/// still stored. Otherwise the whole gap counts, including any jump within it.
 pub async fn count_missed(
     stream: &Stream,
     consumer: Option<&str>,

@@ -1,4 +1,8 @@
-//! How far consumers are behind, and why, for the dashboard, the metrics and `doctor` (CI-23).
+//! How far consumers are behind, and why, for the dashboard, the metrics and `esker doctor` (CI-23).
+//!
+//! A *consumer* is a named reader of a stream, whose handler gets the events in batches. Its saved *offset* is the
+//! position of the last event that it has handled. After a batch fails, its events are retried one at a time, which
+//! *narrows* the failure to one event.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +44,7 @@ pub enum ConsumerQuery {
     OfStream {
         /// The stream.
         stream: Name,
-        /// They come after this name.
+        /// Only consumers whose names sort after this one are returned.
         after: String,
     },
     /// Those that have a failure, by stream and name.

@@ -1,4 +1,7 @@
 //! Streams and the consumers that follow them (CS-*).
+//!
+//! A *stream* is an append-only log of events, and an *offset* is an event's position in it. A *consumer* is a named
+//! reader, for which the store saves the offset of the last handled event.
 
 use std::{ops::RangeInclusive, sync::Arc};
 
@@ -185,6 +188,7 @@ impl Stream {
         let before = transaction
             .get_offset(self.name.clone(), consumer.clone())
             .await?;
+        // The full range allows the save whatever the old offset is. `check` refuses an offset beyond the newest event.
         let saved = transaction
             .save_offset(self.name.clone(), consumer, offset, i64::MIN..=i64::MAX)
             .await?;

@@ -14,7 +14,9 @@ pub struct Effects<'t>(pub(crate) Within<'t>);
 
 /// The transaction that the changes belong to.
 pub(crate) enum Within<'t> {
+    /// A transaction that the store has begun.
     Own(Box<dyn EngineTransaction>),
+    /// A transaction that the application has opened with its own driver, and commits itself.
     Joined(Box<dyn EngineEffects + 't>),
 }
 
@@ -160,6 +162,7 @@ impl Effects<'_> {
         self.read(stream, ReadFrom::Saved(consumer), limit).await
     }
 
+    /// Validates the jobs, enqueues them with these queue options, and returns their ids.
     pub(crate) async fn store(
         &mut self,
         queue: &Name,

@@ -2,6 +2,10 @@
 //!
 //! An engine writes in them through statements whose parameters and results are all text, so that a driver's adapter
 //! needs only a few lines. Jobs and events are passed as JSON, with hex-encoded payloads.
+//!
+//! An *engine* implements the store on one kind of database. This module has the adapters' trait, and the JSON forms
+//! that engines pass to their statements (`JobToStore`, `EventToStore`, `ClaimToEnd`) and read back (`StoredJob`,
+//! `StoredEvent`, `StoredOffset`).
 
 mod blocking;
 
@@ -116,6 +120,7 @@ pub fn events_to_json(events: &[NewEvent], text: impl Fn(&str) -> Cow<'_, str>) 
     json(&events.iter().map(event).collect::<Vec<_>>())
 }
 
+/// Identifies a worker's claim on a job that is to be acknowledged.
 #[derive(Serialize)]
 struct ClaimToEnd {
     id: i64,
@@ -137,7 +142,7 @@ fn json<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).expect("numbers and text can be encoded")
 }
 
-/// Decodes an answer in JSON.
+/// Decodes the JSON that a statement has returned. A missing result is an error.
 pub fn from_json<T: DeserializeOwned>(answer: Option<String>) -> Result<T> {
     let malformed = |error: Box<dyn error::Error + Send + Sync>| Error::database(error, Outcome::Aborted);
     let text = answer.ok_or_else(|| malformed("the database returned no result".into()))?;
@@ -245,7 +250,7 @@ pub struct StoredOffset {
 }
 
 impl StoredOffset {
-    /// The result for the `offset` that was to be saved.
+    /// Interprets this as the result of saving `offset`, which is refused if it is beyond the newest event.
     pub fn answer(self, offset: i64) -> SavedOffset {
         if offset > self.newest {
             SavedOffset::BeyondNewest(self.newest)

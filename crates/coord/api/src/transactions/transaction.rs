@@ -1,4 +1,7 @@
 //! Transactions: changes that commit together with the caller's own writes (CT-*).
+//!
+//! A `Transaction` dereferences to `Effects`, which has the methods that enqueue, publish and save offsets. `Effects`
+//! can also wrap an application's transaction (`Within::Joined`), but inside a `Transaction` it never does.
 
 use std::{
     any::Any,

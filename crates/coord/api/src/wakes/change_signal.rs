@@ -1,6 +1,7 @@
 //! Tells any number of futures in this process that something has changed.
 //!
-//! tokio's `watch` does the same, but wakes its receivers in a random order, which no simulation could repeat.
+//! tokio's `watch` does the same, but wakes its receivers in a random order, which would keep Esker's deterministic
+//! simulation tests from repeating a run.
 
 use std::sync::{
     Arc,
@@ -9,6 +10,7 @@ use std::sync::{
 
 use tokio::sync::Notify;
 
+/// The sending side. Clones notify the same receivers.
 #[derive(Clone, Default)]
 pub(crate) struct ChangeSignal(Arc<Shared>);
 
@@ -33,9 +35,11 @@ impl ChangeSignal {
     }
 }
 
+/// The receiving side. Several changes in a row may appear as one.
 #[derive(Clone)]
 pub(crate) struct ChangeReceiver {
     shared: Arc<Shared>,
+    /// The count of changes that this receiver has seen.
     seen: u64,
 }
 

@@ -1,4 +1,7 @@
 //! The names of coordination's channels (CW-01, CW-05).
+//!
+//! A *channel* carries *wakes*: hints without data that tell its listeners to read again. The store's own channels
+//! begin with the `RESERVED` prefix, which applications cannot use.
 
 use esker_db_api::{Channel, RESERVED};
 
@@ -25,7 +28,8 @@ pub(crate) fn idle(queue: &Name) -> Channel {
     Channel::new(format!("{RESERVED}idle:{queue}"))
 }
 
-/// The channel that wakes when claimed jobs of this queue were taken from their workers (CJ-14).
+/// The channel that wakes when claimed jobs of this queue were taken from their workers, as by a cancellation (CJ-14).
+/// A change of the queue's settings wakes it too.
 pub fn taken(queue: &Name) -> Channel {
     Channel::new(format!("{RESERVED}taken:{queue}"))
 }

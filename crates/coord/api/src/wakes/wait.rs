@@ -1,6 +1,9 @@
 //! Waiting for work: for a wake, a time or the safety interval (CQ-07, CW-05).
 //!
 //! On PostgreSQL, a wake can be lost. Each waiting loop therefore also polls, at the *safety interval*.
+//!
+//! A *wake* is a hint that something has committed. The *store's clock* is the one by which the engine dates jobs and
+//! locks, and may differ from this process's.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -15,7 +18,7 @@ const OVERDUE: Duration = Duration::from_secs(2);
 /// How long a loop that must stop still waits for the answers to its last calls (CJ-39).
 pub(crate) const LAST_CALLS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Resolves at a time of the store's clock, if there is one.
+/// Resolves when the store's clock reaches `time`. With `None`, it never resolves.
 pub(crate) fn until(engine: &dyn FullEngine, time: Option<NextTime>) -> BoxFuture<'static, ()> {
     let Some(time) = time else {
         return Box::pin(pending());
@@ -79,7 +82,8 @@ impl WorkWaiter {
         }
     }
 
-    /// Records that there was work after the last wait.
+    /// Records that there was work after the last wait. If only the safety interval had ended that wait, this counts a
+    /// lost wake in the engine's statistics.
     pub(crate) fn found(&mut self) {
         if std::mem::take(&mut self.lacks_wake) {
             self.engine.note_lost_wake();

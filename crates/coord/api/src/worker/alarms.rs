@@ -1,4 +1,8 @@
-//! The reasons for a dispatcher to look at a queue again: its wakes, its next due time, and the safety interval (CQ-07, CW-05).
+//! The reasons for a dispatcher to poll a queue again: its wakes, its next due time, and the safety interval (CQ-07,
+//! CW-05).
+//!
+//! A *dispatcher* runs the jobs of several queues, and identifies each queue by its position in its list. A *wake* is a
+//! hint that a queue has changed. Wakes can be lost, so all queues are also polled at a fixed *safety interval*.
 
 use std::{
     sync::Arc,
@@ -20,6 +24,7 @@ use crate::{
 /// The wakes of several channels, each as the position of its channel. It ends when the store is closed.
 pub(super) type Wakes = SelectAll<BoxStream<'static, usize>>;
 
+/// Listens on all `channels`, and merges their wakes into one stream.
 pub(super) async fn listen(engine: &dyn FullEngine, channels: Vec<Channel>) -> Result<Wakes> {
     let listening: Vec<_> = channels
         .into_iter()
@@ -40,21 +45,25 @@ pub(super) async fn listen(engine: &dyn FullEngine, channels: Vec<Channel>) -> R
         .collect())
 }
 
+/// A reason to poll one queue, or all of them.
 pub(super) enum Alarm {
     /// The queue at this position was woken.
     Wake(usize),
-    /// The time of the queue at this position has come.
+    /// The timer of the queue at this position has fired.
     Timer(usize),
     /// The safety interval has passed, so any queue may have missed a wake.
     Safety,
 }
 
+/// The sources of one dispatcher's alarms. Each queue has at most one active timer.
 pub(super) struct Alarms {
     engine: Arc<dyn FullEngine>,
     wakes: Wakes,
+    /// The timers of all queues. Each resolves to its queue's position, or to an error if it was replaced.
     timers: FuturesUnordered<Abortable<BoxFuture<'static, usize>>>,
-    /// The latest timer of each queue.
+    /// The handle that aborts each queue's latest timer.
     current: Vec<Option<AbortHandle>>,
+    /// Resolves when the current safety interval ends.
     safety: BoxFuture<'static, ()>,
 }
 
@@ -69,7 +78,7 @@ impl Alarms {
         }
     }
 
-    /// Sets a queue's timer by the store's clock.
+    /// Sets a queue's timer to a time of the store's clock. `None` cancels the timer.
     pub(super) fn set_at(&mut self, queue: usize, time: Option<NextTime>) {
         self.set(queue, wait::until(&*self.engine, time));
     }
@@ -79,6 +88,7 @@ impl Alarms {
         self.set(queue, sleep(pause).boxed());
     }
 
+    /// Replaces a queue's timer.
     fn set(&mut self, queue: usize, timer: BoxFuture<'static, ()>) {
         let (timer, handle) = abortable(timer.map(move |()| queue).boxed());
         self.timers.push(timer);
@@ -87,7 +97,7 @@ impl Alarms {
         }
     }
 
-    /// Fails when the store is closed.
+    /// Polls for the next alarm. Fails when the store is closed.
     pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Alarm>> {
         while let Poll::Ready(Some(timer)) = self.timers.poll_next_unpin(cx) {
             if let Ok(queue) = timer {

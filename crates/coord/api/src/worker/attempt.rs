@@ -1,4 +1,12 @@
-//! A claimed job as its handler sees it.
+//! A claimed job as its handler sees it. The handler and the worker that supervises it (`run.rs`) share this state.
+//!
+//! - A *claim* is the worker's exclusive, temporary hold on the job. A *run* is one call of the handler.
+//! - A *step* is a named part of a job whose result is saved. A later run *replays* the job: it starts the handler from
+//!   the beginning, and saved steps return their results without running.
+//! - A job whose handler only waits is *suspended*, or *sleeps*: the worker drops the handler, and the job is claimed
+//!   again when one of its waits has ended.
+//! - A last attempt that follows a crash is *isolated*: it runs alone, in case this job has caused the crash.
+//! - A *dispatcher* is the part of a worker that claims jobs, and gives each handler one of its limited *slots*.
 
 use std::{
     future::{pending, poll_fn},
@@ -42,61 +50,73 @@ use crate::{
 /// The timeout for a call that may be blocked by the handler's own open transaction.
 const OWN_LOCK_WAIT: Duration = Duration::from_secs(10);
 
+/// The error message after `OWN_LOCK_WAIT` has passed.
 const OWN_LOCK: &str = "the job is locked by the transaction that has saved its step or acknowledged it; commit that before the job's next call";
 
 /// A handler's value as JSON, or the reason why it could not be encoded.
 pub(super) type EncodedResult = Result<Box<RawValue>, String>;
 
+/// The tokio task of a handler that the worker has spawned.
 pub(super) type HandlerTask = JoinHandle<Result<(), JobError>>;
 
 /// One attempt at running a job. It dereferences to the job, and provides the token that tells the handler to stop.
 pub struct Attempt {
+    /// The job and its claim.
     pub(crate) handle: JobHandle,
+    /// Tracks how long the claim stays valid, by this process's clock.
     pub(super) lease: Lease,
-    /// Made when the handler asks for it.
+    /// The token that tells the handler to stop. It exists only if the handler has asked for it.
     cancellation: OnceLock<CancellationToken>,
-    /// True if the job ends with a transaction of the handler.
+    /// True if a transaction of the handler, or of another program, acknowledges the job instead of the worker.
     pub(crate) in_transaction: AtomicBool,
     /// True if a cancellation must stop the handler although another program acknowledges the job (CJ-23).
     pub(super) stays_cancellable: AtomicBool,
     /// True once a transaction of the handler has saved a step, which locks the job until that transaction ends.
     pub(crate) has_saved_in: AtomicBool,
-    /// The worker's own token.
+    /// The worker's own token, which is cancelled when the worker is told to stop.
     pub(crate) stopping: CancellationToken,
-    /// A child of it, so that a handler cannot stop the worker.
+    /// The child of `stopping` that the handler gets, so that a handler cannot stop the worker.
     stopping_child: OnceLock<CancellationToken>,
+    /// What this run knows about the job's saved steps.
     pub(crate) replay: Mutex<Replay>,
+    /// Decides in which order the handler's concurrent steps continue, and when the job is suspended.
     pub(crate) sequencer: Sequencer,
     /// Set if the handler is a workflow in Rust.
     pub(crate) workflow: OnceLock<Weak<TypedRun>>,
-    /// True if a value that cannot be decoded is left to another worker.
+    /// True if a payload or step that cannot be decoded retries the job instead of making it dead.
     pub(crate) retries_undecodable: AtomicBool,
+    /// When the handler times out, if it has a timeout.
     timeout_at: Mutex<Option<Instant>>,
-    /// The call that puts the job to sleep.
+    /// The request to the store that puts the job to sleep. It is set when the job is suspended.
     pub(super) sleep: OnceLock<Box<StepCall>>,
     /// An error that ends the run without reaching the handler.
     abort_error: Mutex<Option<JobError>>,
-    /// Tells of a change to the last three.
+    /// Wakes `interrupted` after a change to `timeout_at`, `sleep` or `abort_error`.
     changed: Notify,
+    /// True once the timeout has interrupted the handler.
     pub(super) has_timed_out: AtomicBool,
-    /// Watches only this run, and is dropped after its outcome is stored.
+    /// Gets this run's failure instead of the worker's observer. It is dropped after the outcome is stored.
     pub(super) observer: OnceLock<Arc<dyn FailureObserver>>,
+    /// The timings and the failure that are reported to the metrics and the error hooks.
     pub(super) facts: OutcomeFacts,
+    /// The `Arc` that owns this attempt, for `shared`.
     this: Weak<Self>,
     /// The job's queue, if a dispatcher has claimed it.
     served_queue: Option<Arc<ServedQueue>>,
     /// The handler's slot. A job that gets an extra process has none.
     pub(super) slot: OnceLock<Weak<ExecutorSlot>>,
-    /// The waits for results in the job's dispatcher, once the job has one of its slots.
+    /// The dispatcher's record of handlers that wait for other jobs' results, which it uses to warn of a deadlock. It
+    /// is set once the job has a slot.
     pub(super) result_waits: OnceLock<Arc<ResultWaits>>,
     /// The crash because of which this attempt is isolated (CJ-21).
     pub(crate) previous_crash: OnceLock<Crash>,
-    /// True if that has succeeded, so that another crash of that extent would be this job's own.
+    /// True if the isolation has succeeded, so that another such crash would be this job's fault.
     pub(crate) runs_alone: AtomicBool,
     /// True while the attempt waits for its isolation, and the store does not count it.
     pub(super) is_deferred: AtomicBool,
     /// The value of a typed handler, until its middleware has succeeded too.
     pub(super) result: Mutex<Option<EncodedResult>>,
+    /// The handler's task after it was aborted, so that the worker can wait until it has really ended.
     pub(super) aborted_task: Mutex<Option<HandlerTask>>,
     /// The number of steps, waits and the like that the handler has asked for.
     pub(crate) calls: AtomicU64,
@@ -104,8 +124,11 @@ pub struct Attempt {
 
 /// The reason to end a handler whose claim is valid.
 pub(super) enum Interruption {
+    /// The handler has exceeded its timeout.
     Timeout,
+    /// The job is suspended. The worker sends this request to the store.
     Sleep(Box<StepCall>),
+    /// The run ends with this error.
     Abort(JobError),
 }
 
@@ -164,6 +187,7 @@ impl Attempt {
     pub fn set_timeout(&self, timeout: Duration) {
         let timeout_at = Instant::now().checked_add(timeout);
         *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner) = timeout_at;
+        // The replay keeps its own copy of the deadline.
         self.sequencer.catch_up(|state| state.timeout_at = timeout_at);
         self.changed.notify_one();
     }
@@ -224,6 +248,7 @@ impl Attempt {
 
     /// Returns the [token](JobHandle::token) of the claim, with which another program saves steps in SQL (CP-02).
     pub fn token(&self) -> i64 {
+        // Whoever has the token may save any step, so each step must check the store for a saved value.
         self.replay().is_shared = true;
         self.handle.token()
     }
@@ -290,6 +315,7 @@ impl Attempt {
                 result => return result,
             };
 
+            // The failed call may have committed, so a repeated save may find its own value.
             self.replay().has_retried = true;
             tracing::warn!(
                 target: log_targets::ATTEMPT,
@@ -316,7 +342,7 @@ impl Attempt {
         Ok(controls.of_queue(self.queue.as_str()))
     }
 
-    /// Returns what the runs of this worker have learned about its code (CP-22).
+    /// Returns the worker's record of whether its code can replay the jobs that newer code has run (CP-22).
     pub(crate) fn probes(&self) -> Option<Arc<Probes>> {
         self.served_queue.as_ref().map(|queue| Arc::clone(&queue.probes))
     }
@@ -332,7 +358,7 @@ impl Attempt {
         stored.ok().flatten().map_or(self.attempts, |job| job.attempts)
     }
 
-    /// Lets each further step give the job its attempts back (CP-11).
+    /// Makes each step that is saved from now on reset the job's count of attempts (CP-11).
     pub(crate) async fn count_attempts_per_step(&self) -> Result<()> {
         let handle = &self.handle;
         let options = JobExtras {
@@ -354,7 +380,7 @@ impl Attempt {
         }
 
         let engine = &self.handle.engine;
-        // A job that was swept is still stored.
+        // Acknowledging and cancelling both delete the job. A job that a sweep has marked as dead is still stored.
         let is_gone = engine.get_job(self.handle.queue(), self.id).await?.is_none();
         Ok(is_gone && !engine.was_cancelled(self.handle.claim.clone()).await?)
     }
@@ -368,7 +394,8 @@ impl Attempt {
         }
     }
 
-    /// Runs the handler. This does not resolve if the job is suspended.
+    /// Polls the handler through the sequencer. If the job is suspended, this never resolves: `interrupted` resolves
+    /// instead, and the worker drops this future.
     pub(super) async fn drive<F: Future>(&self, mut handler: Pin<&mut F>) -> F::Output {
         let mut driver = Driver::new(
             &self.sequencer,
@@ -381,12 +408,14 @@ impl Attempt {
                 steps,
                 drops_other_work,
             }) => self.fall_asleep(steps, drops_other_work),
+            // The run must not keep waiting in its slot, so it ends with an error (CP-22).
             Err(Suspension::Depart(departure)) => self.abort(Box::pin(self.depart(departure)).await),
         }
         pending().await
     }
 
-    /// Asks the worker to drop the handler, and to let the job sleep until one of these steps has an answer.
+    /// Asks the worker to drop the handler, and to let the job sleep until one of `steps` has a result.
+    /// `drops_other_work` is true if the handler still has work in progress outside of steps.
     fn fall_asleep(&self, mut steps: Vec<Name>, drops_other_work: bool) {
         let last = steps.pop().expect("the job waits for something");
         if drops_other_work {
@@ -444,7 +473,7 @@ impl Attempt {
         }
     }
 
-    /// Cancels the token, and returns whether the handler has asked for it.
+    /// Cancels the handler's `cancellation` token, and returns whether the handler has asked for that token.
     pub(super) fn cancel(&self) -> bool {
         let token = self.cancellation.get();
         token.map(CancellationToken::cancel).is_some()

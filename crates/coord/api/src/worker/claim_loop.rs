@@ -11,6 +11,16 @@
 //! - A *suspect*, a job that may have crashed a worker, starts only after the dispatcher's other jobs have
 //!   ended. Nothing is claimed while it runs (CJ-21).
 //! - When the loop ends for any reason, the dispatcher stops.
+//!
+//! Terms:
+//!
+//! - The *dispatcher* runs the handlers. It identifies a queue by its position in `Dispatcher::queues`.
+//! - A *slot* is the capacity for one claimed job. A *poll* reads whether a queue has ready jobs, and claims none.
+//! - A *wake* is a hint that a queue has changed. It can be lost, so queues are also polled at a *safety interval*.
+//! - *Permits* keep a suspect apart from the last attempts of all workers in this process: a last attempt holds one
+//!   permit, and a suspect holds all.
+//! - To keep all workers from answering each wake, some *stand by* and leave it to the one that is *on duty*. A worker
+//!   on duty that cannot claim must *hand over*, which wakes the other workers again (`standby.rs`).
 
 use std::{
     future::poll_fn,
@@ -104,7 +114,7 @@ pub(super) fn run(
     })
 }
 
-/// Listens before the first claim, so that no enqueue is missed between them.
+/// Starts listening for wakes, and reads the queues' settings if prefetching depends on them.
 async fn prepare(dispatcher: &Dispatcher) -> Result<(Alarms, Standby)> {
     let channels = dispatcher
         .queues
@@ -146,9 +156,10 @@ async fn back_off(dispatcher: &Dispatcher, error: Error, backoff: &mut Backoff) 
 struct QueueHistory {
     /// The minimum priority of the last claim, if that got no job.
     empty_claim: Option<i64>,
-    /// Grows while polls see jobs that claims do not get, because others have locked them.
+    /// The pause before the next try. It grows while polls see ready jobs that claims do not get, for example because
+    /// other transactions have locked them.
     contention: Backoff,
-    /// The distant time for which the clock was last checked (CX-14).
+    /// The distant due time that last caused a check whether the clock was set back (CX-14).
     checked_time: Option<i64>,
     /// True if only the safety interval has woken the queue, so a job in it has lost its wake (CW-05).
     lacks_wake: bool,
@@ -162,17 +173,22 @@ struct Suspect {
     start: CancellationToken,
 }
 
+/// The state that the loop keeps between its steps.
 struct ClaimLoop<'d> {
     dispatcher: &'d Dispatcher,
     slots: Slots,
+    /// Sends the claimed jobs to the dispatcher, which runs their handlers.
     jobs: mpsc::UnboundedSender<Vec<ClaimedJob>>,
     alarms: Alarms,
     standby: Standby,
+    /// Tracks which queues may have jobs (the *candidates*), and divides the free slots among them.
     planner: ClaimPlanner,
+    /// One entry for each queue.
     histories: Vec<QueueHistory>,
     /// True if nothing can be claimed before the next alarm or free slot.
     is_waiting: bool,
-    /// The end of the wait of last attempts for the suspect of another dispatcher (CJ-21).
+    /// While another dispatcher's suspect holds the permits, this loop claims no last attempts. From this time on, it
+    /// claims them without permits (CJ-21).
     last_attempts_wait_until: Option<Instant>,
 }
 
@@ -190,6 +206,7 @@ impl ClaimLoop<'_> {
             .candidates()
             .any(|(queue, _)| self.free_slots(queue) > 0);
         if has_free_slots {
+            // Wait briefly for more short jobs to finish, so that they share one commit.
             self.slots.gather().await;
             stopping
                 .run_until_cancelled(self.poll_queues())
@@ -199,18 +216,21 @@ impl ClaimLoop<'_> {
 
         let quotas = self.planner.plan(|queue| self.free_slots(queue));
         if quotas.is_empty() || stopping.is_cancelled() {
+            // There is no claim to share a commit with, so the finished jobs acknowledge themselves.
             self.slots.decline_acks();
             self.is_waiting = true;
             if self.planner.candidates().next().is_none() {
                 self.planner.rest();
             }
         } else if self.recheck_urgent_queues() {
+            // Only acknowledge. The next step polls again and claims.
             self.exchange(&[], Admission::All, None).await?;
         } else if let Some(suspect) = self.claim(&quotas).await? {
             self.standby.hand_over_all();
             self.isolate(suspect).await?;
         }
 
+        // Leave the queues that may have jobs to other workers if this one cannot claim now.
         for (queue, _) in self.planner.candidates() {
             if self.is_waiting || self.free_slots(queue) == 0 {
                 self.standby.hand_over(queue);
@@ -236,8 +256,9 @@ impl ClaimLoop<'_> {
         has_any
     }
 
-    /// Takes note of ended jobs and alarms.
+    /// Processes ended jobs and alarms. Returns `Pending` until there may be something to claim.
     fn receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        // Any message from the slots ends the wait, because a slot may have become free.
         self.is_waiting &= !self.slots.receive(cx);
 
         let mut woken = Vec::new();
@@ -257,6 +278,8 @@ impl ClaimLoop<'_> {
             }
         }
 
+        // `Standby` decides whether a wake is answered now or deferred. It must first read the other workers'
+        // announcements of idle queues, so that those cancel only earlier wakes.
         let running = self.slots.running();
         self.standby.receive(cx);
         for queue in woken {
@@ -265,8 +288,9 @@ impl ClaimLoop<'_> {
             }
         }
 
-        // A job in a deferred queue may be more urgent than those that the worker is about to claim (CQ-19).
-        // A finished job's acknowledgement can share the commit of a claim.
+        // A busy worker *yields*: it defers a wake for a moment, so that an idle worker can claim first. It stops
+        // yielding if it is about to claim anyway, because the deferred queue may have a more urgent job (CQ-19). It
+        // also stops if a job has finished, because that acknowledgement can share the claim's commit.
         let has_other_work = self.planner.candidates().next().is_some();
         let stops_yielding = has_other_work || self.slots.finished().next().is_some();
         for queue in self
@@ -276,6 +300,7 @@ impl ClaimLoop<'_> {
             self.wake(queue, Readiness::Woken);
         }
 
+        // After standing by, another worker has probably taken the job, so `Drained` polls before it claims.
         let has_other_work = self.planner.candidates().next().is_some();
         for queue in self
             .standby
@@ -304,6 +329,7 @@ impl ClaimLoop<'_> {
         self.slots.free_slots(self.dispatcher.queues[queue].prefetch())
     }
 
+    /// Polls the queues that the planner is unsure about, and updates their readiness.
     async fn poll_queues(&mut self) -> Result<()> {
         let queues = self.planner.to_poll();
         if !queues.is_empty() {
@@ -328,7 +354,7 @@ impl ClaimLoop<'_> {
         let history = &mut self.histories[queue];
         let empty_claim = history.empty_claim.take();
         match poll {
-            // The last claim accepted any priority and got nothing, so others have locked the ready jobs.
+            // The last claim accepted any priority and got nothing, so other transactions have locked the ready jobs.
             QueuePoll::Ready { .. } if empty_claim == Some(i64::MIN) => {
                 self.alarms.set_after(queue, history.contention.pause());
                 Readiness::Idle
@@ -337,12 +363,14 @@ impl ClaimLoop<'_> {
                 // A more urgent job may become due in any second, and that causes no wake.
                 self.alarms
                     .set_at(queue, Some(NextTime::new(now.saturating_add(1), now)));
-                // The jobs behind a locked one may have any priority.
+                // If the last claim should have got this job and did not, the job is locked. The jobs behind it may
+                // have any priority, so the queue gets the lowest rank.
                 let is_locked = empty_claim.is_some_and(|wanted| priority >= wanted);
                 Readiness::Ready(if is_locked { i64::MIN } else { priority })
             }
             QueuePoll::Idle(time) => {
                 history.contention.reset();
+                // A long wait may result from a clock that was set back. Check that once for each due time.
                 let distant = time.filter(|time| time.wait > LONG_WAIT).map(|time| time.at);
                 if distant.is_some() && replace(&mut history.checked_time, distant) != distant {
                     self.dispatcher
@@ -357,11 +385,14 @@ impl ClaimLoop<'_> {
         }
     }
 
-    /// Claims the jobs that may start beside the running ones.
+    /// Claims the jobs that may start beside the running ones. Returns the suspect at which a claim has stopped, if
+    /// any.
     async fn claim(&mut self, quotas: &[QueueQuota]) -> Result<Option<Suspect>> {
         if !self.dispatcher.isolates {
             return self.exchange(quotas, Admission::All, None).await;
         }
+        // Any claimed job may be a last attempt, so reserve a permit for each. This fails while a suspect of another
+        // dispatcher runs or waits.
         let permits = isolation::try_reserve(quotas.iter().map(|quota| quota.count).sum());
         if permits.is_some() {
             self.last_attempts_wait_until = None;
@@ -380,6 +411,8 @@ impl ClaimLoop<'_> {
 
     /// Acknowledges the finished jobs and claims new ones in one commit. Each job on its last attempt gets
     /// one of the permits.
+    ///
+    /// Sends the claimed jobs to the dispatcher, and returns the first suspect that a claim has met.
     async fn exchange(
         &mut self,
         quotas: &[QueueQuota],
@@ -400,6 +433,7 @@ impl ClaimLoop<'_> {
             worker: worker.clone(),
             token,
         };
+        // Subscribe before the claim, so that its jobs miss no cancellation (`taken`) or change of settings.
         let mut receivers = Vec::new();
         for quota in quotas {
             let queue = &queues[quota.queue];
@@ -416,7 +450,8 @@ impl ClaimLoop<'_> {
         }
 
         let asked = Instant::now();
-        // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on.
+        // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on. If the reply is
+        // slow, the claims that the call may have made are renewed meanwhile.
         let names = quotas.iter().map(|quota| &queues[quota.queue].name);
         let renewing = self.dispatcher.lost_claims.renew_while_overdue(names, token);
         let Either::Left((reply, _)) = select(engine.exchange(exchange), pin!(renewing)).await else {
@@ -436,6 +471,7 @@ impl ClaimLoop<'_> {
         }
         self.note_claims(quotas, &reply.claims);
 
+        // Give each claimed job a slot. The jobs share the timers for the first renewal of their claims.
         let first_renewals = Arc::default();
         let mut suspect = None;
         let mut jobs = Vec::new();
@@ -483,6 +519,7 @@ impl ClaimLoop<'_> {
         Ok(suspect)
     }
 
+    /// Records claims that have failed but may have committed, so that `lost_claims` finds and releases their jobs.
     fn note_unanswered(&self, quotas: &[QueueQuota], admission: Admission, token: i64) {
         for quota in quotas {
             self.dispatcher.lost_claims.add(UnansweredClaim {
@@ -519,6 +556,8 @@ impl ClaimLoop<'_> {
                 }
             }
 
+            // If the claim has stopped at a last attempt for lack of permits, try the queue again after a pause.
+            // Otherwise, a claim that got fewer jobs than it asked for has probably drained the queue.
             if let Some(last_attempt) = reply.risky.filter(|job| !job.is_suspect) {
                 *readiness = Readiness::Idle;
                 self.standby.hand_over(quota.queue);
@@ -535,6 +574,8 @@ impl ClaimLoop<'_> {
     /// Runs a suspect alone, and claims nothing else until its end (CJ-21).
     async fn isolate(&mut self, mut suspect: Suspect) -> Result<()> {
         let stopping = &self.dispatcher.stopping;
+        // Wait a limited time for the other jobs to end, and then for all permits. A suspect that is already claimed
+        // occupies one slot itself.
         let preparing = async {
             select(
                 pin!(self.slots.drain_to(suspect.job.is_claimed.into())),
@@ -554,7 +595,8 @@ impl ClaimLoop<'_> {
         };
 
         if !suspect.job.is_claimed {
-            // More urgent jobs may have got in front of it, or another worker may have taken it.
+            // Claim up to and including the suspect. More urgent jobs may have got in front of it, or another worker
+            // may have taken it.
             let count = self.free_slots(suspect.queue).max(1);
             let quota = QueueQuota {
                 count,

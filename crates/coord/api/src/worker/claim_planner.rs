@@ -1,15 +1,22 @@
-//! Decides which queues get a dispatcher's free slots (CQ-19). Queues are named by their positions in the
-//! dispatcher.
+//! Decides which queues get a dispatcher's free slots (CQ-19).
+//!
+//! A *dispatcher* runs the jobs of several queues, and identifies each queue by its position in its list. A *slot* is
+//! its capacity for one job. One *claim* takes jobs from several queues, each up to its *quota*. A *poll* only reads
+//! whether a queue has ready jobs, and their highest priority.
+//!
+//! The queues with the highest priority share the free slots, and the longest waiting one goes first. A regular claim
+//! for the longest waiting queue keeps the less urgent queues from starving.
 
-/// While urgent jobs keep other queues waiting, one claim in so many serves the queue that has waited longest.
+/// While urgent jobs keep other queues waiting, one in this many claims serves the queue that has waited longest.
 const STARVATION_CLAIMS: u32 = 20;
 
 /// What is known about a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readiness {
-    /// The queue was woken, and probably has a job.
+    /// The queue got a hint of a change, or its timer has fired, so it probably has a job.
     Woken,
-    /// The queue probably has no job: its last claim came up short, or only the safety interval has passed.
+    /// The queue probably has no job, and needs a poll to be sure. For example, its last claim got fewer jobs than it
+    /// asked for.
     Drained,
     /// The queue has ready jobs, with at most this priority.
     Ready(i64),
@@ -21,7 +28,9 @@ pub(super) enum Readiness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct QueueQuota {
     pub(super) queue: usize,
+    /// The most jobs to claim.
     pub(super) count: usize,
+    /// Jobs with a lower priority stay in the queue, because another queue has more urgent ones.
     pub(super) min_priority: i64,
 }
 
@@ -36,7 +45,9 @@ impl QueueQuota {
     }
 }
 
+/// Tracks the readiness of a dispatcher's queues, and the order in which they are served.
 pub(super) struct ClaimPlanner {
+    /// The readiness of each queue, which the claim loop updates.
     pub(super) queues: Vec<Readiness>,
     /// All queues, beginning with the one that has waited longest.
     order: Vec<usize>,
@@ -45,6 +56,7 @@ pub(super) struct ClaimPlanner {
     /// A quota may have this many jobs even if that exceeds an equal share, because each further queue in a
     /// claim costs the database a search.
     batch: usize,
+    /// The limit for `batch`: the engine gains nothing by taking more jobs than this from one queue.
     max_batch: usize,
 }
 
@@ -68,8 +80,8 @@ impl ClaimPlanner {
         })
     }
 
-    /// The queues to poll before the next claim. A woken queue without rivals is claimed from at once, which
-    /// saves a round trip.
+    /// The queues to poll before the next claim. A woken queue that is the only candidate needs no poll, which saves a
+    /// round trip.
     pub(super) fn to_poll(&self) -> Vec<usize> {
         let has_rivals = self.candidates().nth(1).is_some();
         let needs_poll = |queue: &usize| match self.queues[*queue] {
@@ -82,6 +94,7 @@ impl ClaimPlanner {
     /// Divides the free slots. `free_slots` gives the number of jobs that a queue could claim by itself.
     pub(super) fn plan(&self, free_slots: impl Fn(usize) -> usize) -> Vec<QueueQuota> {
         let candidates = self.candidates();
+        // Prevent starvation: claim only one job, from the queue that has waited longest.
         if self.overtakes + 1 >= STARVATION_CLAIMS {
             let longest_waiting = candidates.take(1).filter(|(queue, _)| free_slots(*queue) > 0);
             return longest_waiting
@@ -94,12 +107,16 @@ impl ClaimPlanner {
         let urgent = candidates.filter(|(_, priority)| *priority == highest);
         let rivals = urgent.clone().count();
         let next_highest = priorities.filter(|priority| *priority < highest).max();
+        // The lowest priority that the urgent queues may claim without overtaking a job of another queue.
         let min_priority = match next_highest {
+            // Another urgent queue may still have jobs with the highest priority.
             _ if rivals > 1 => highest,
+            // No other queue has jobs.
             None => i64::MIN,
             // The queue's priority is unknown, and may stay so. It must still get jobs that are only as
             // urgent as those of the next queue.
             Some(next) if highest == i64::MAX => next,
+            // Take only the jobs that outrank the next queue.
             Some(next) => next + 1,
         };
 
@@ -112,6 +129,7 @@ impl ClaimPlanner {
                 break;
             }
 
+            // An equal share among the remaining urgent queues, raised to the batch size, within the free slots.
             let count = free
                 .div_ceil(rivals - quotas.len())
                 .max(self.batch.min(self.max_batch))
@@ -126,8 +144,8 @@ impl ClaimPlanner {
         quotas
     }
 
-    /// Lets quotas grow while jobs keep ending and the queues have backlogs. The arguments describe a claim
-    /// that has replaced finished jobs.
+    /// Adapts the batch size after a claim that has replaced finished jobs. A quota that was filled suggests a backlog,
+    /// so the batch grows to twice that quota. Otherwise it falls to the number claimed, but at most by half.
     pub(super) fn resize(&mut self, wanted: usize, claimed: usize) {
         self.batch = if claimed == wanted {
             self.batch.max(2 * wanted)
@@ -136,12 +154,13 @@ impl ClaimPlanner {
         };
     }
 
-    /// Notes that no queue has a job, so that the next ones get equal shares.
+    /// Resets the batch size when no queue has a job, so that the next claim gives equal shares.
     pub(super) fn rest(&mut self) {
         self.batch = 0;
     }
 
-    /// Notes that a claim has got jobs from these queues. Call this before their readiness changes.
+    /// Moves the queues from which a claim has got jobs to the back of the order. Call this before their readiness
+    /// changes.
     pub(super) fn served(&mut self, queues: &[usize]) {
         let Some((longest_waiting, _)) = self.candidates().next().filter(|_| !queues.is_empty()) else {
             return;

@@ -7,6 +7,10 @@
 //!
 //! - Each batch begins at the stored offset. A replica keeps no position of its own.
 //! - A batch's save fails unless the stored offset is still that one (CS-12).
+//!
+//! A *consumer* is a named reader of a stream. Its stored *offset* is the position of the last event that it has
+//! handled, and a handler *saves* a batch by moving that offset past it. A *wake* is a hint that the stream has
+//! changed.
 
 pub(crate) mod options;
 mod progress;
@@ -48,7 +52,7 @@ pub struct ConsumerStop {
     pub stop: CancellationToken,
     /// The time in which the running batch may then finish.
     pub grace: Duration,
-    /// Ends that time early.
+    /// Cancelling this ends the grace period early.
     pub grace_expired: CancellationToken,
 }
 
@@ -104,8 +108,8 @@ impl Consumer {
         }
     }
 
-    /// Handles batches until none is left or a single event has failed. This is for tests, so it takes no lock,
-    /// and does not back off (CJ-30).
+    /// Handles batches until none is left or a single event has failed. A larger batch that fails is *narrowed*: its
+    /// events are retried one at a time. This is for tests, so it takes no lock, and does not back off (CJ-30).
     pub async fn run_ready(&self, handler: &impl BatchHandler) -> Result<ReadyBatches> {
         let mut progress = ConsumerProgress::new(self);
         let mut ready = ReadyBatches::default();
@@ -125,7 +129,8 @@ impl Consumer {
         Ok(ready)
     }
 
-    /// Makes the consumer known, so that a trim keeps its events (CS-17), and waits for its lock.
+    /// Stores the consumer's first offset if it has none, so that a trim keeps its events (CS-17). Then waits for the
+    /// consumer's lock.
     async fn stand_by(&self) -> Result<LockGuard> {
         ConsumerProgress::new(self).load().await?;
 
@@ -190,6 +195,8 @@ impl Consumer {
         }
     }
 
+    /// Handles batches until the stop or the first error. It resets the caller's `backoff` after each batch. The stop
+    /// interrupts the waits between batches, but not a running handler.
     async fn follow_until_error(
         &self,
         progress: &mut ConsumerProgress<'_>,

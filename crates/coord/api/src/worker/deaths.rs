@@ -2,6 +2,9 @@
 //!
 //! A claim returns them without their payloads. Those are read one at a time beside the claim loop, so a
 //! backlog of expired jobs does not delay other jobs.
+//!
+//! A *claim* takes ready jobs from a queue. It also marks jobs as dead if they have expired, or if the claim of their
+//! last attempt has. No handler runs for those jobs, so this module passes them to the metrics and the error hooks.
 
 use std::{
     collections::VecDeque,
@@ -26,6 +29,7 @@ pub(super) struct Deaths {
     worker: LocalName,
     observers: Observers,
     unreported: Mutex<VecDeque<Job>>,
+    /// Signals that `unreported` has new jobs.
     has_more: Notify,
 }
 
@@ -47,7 +51,7 @@ impl Deaths {
         }
     }
 
-    /// Runs `work`, and reports the jobs that it adds, also those that are left at its end.
+    /// Runs `work`, and meanwhile reports the jobs that are added. It reports the remaining ones before it returns.
     pub(super) async fn report_during<T>(
         &self,
         work: impl Future<Output = T>,
@@ -75,6 +79,7 @@ impl Deaths {
             let Some(mut job) = self.unreported().front().cloned() else {
                 return;
             };
+            // Only error hooks need the payload.
             if self.observers.failures.is_some()
                 && let Some(payload) = self.read_payload(&job, give_up).await
             {
@@ -97,6 +102,7 @@ impl Deaths {
         }
     }
 
+    /// Passes a dead job to the observers, as if a run of it had failed.
     fn report(&self, job: Job) {
         let has_expired = job.expires_at.is_some_and(|time| Some(time) <= job.died_at);
         let failure = JobFailure {
@@ -110,6 +116,8 @@ impl Deaths {
             is_dead: true,
         };
 
+        // Observers take an `Attempt`, so build one without a real claim. Its lease has a timeout of 0 seconds, and the
+        // number of heartbeats (1) does not matter.
         let claimed = Claimed { job, token: NO_CLAIM };
         let handle = JobHandle::new(self.engine.clone(), claimed, self.worker.clone(), Instant::now());
         let ended = Lease::of_claim(handle.asked, 0, 1);

@@ -1,8 +1,12 @@
-//! A job that does not fit its worker's code waits for another worker (WORK-27).
+//! A job that does not fit its worker's code waits for another worker (WORK-27), for example during a deploy.
 //!
-//! The end of the wait is part of the job's last error. Operators and all workers read it there, and it
-//! costs no statement of its own. The error's second line has the times of the first and the latest refusal,
-//! from which the dashboard, `doctor` and the metrics see the wait (CI-21).
+//! The worker *declines*, or *refuses*, the job: it gives the job back with a delay, without using an attempt. The job
+//! is then *offered* to the workers again, until one can run it or the wait ends.
+//!
+//! The state of the wait is part of the job's last error, so it needs no write of its own. The error has two lines:
+//!
+//! - `may wait for another worker until END: REASON`, from which operators and all workers read the end of the wait.
+//! - `refused from FIRST to LATEST`, from which the dashboard, `esker doctor` and the metrics see its length (CI-21).
 
 use std::collections::BTreeMap;
 
@@ -32,11 +36,13 @@ pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
     let reason = first_line(error);
     let previous = first_line(job.last_error.as_deref().unwrap_or_default());
 
-    // The retries that follow a wait do not wait again. A redrive does, because it resets the attempts.
+    // If the last error is the bare reason, an earlier wait has ended in a failed attempt, and its retries do not wait
+    // again. A dead job that is revived (a redrive) does wait, because that resets the attempts.
     if job.attempts > 1 && previous == reason {
         return None;
     }
 
+    // Continue the wait that the last error records, or else begin one.
     let stored_end = parse_end(previous).filter(|end| job.run_at <= end + STALE_AFTER_S);
     let end = stored_end.unwrap_or(now.saturating_add(limit_s).min(Timestamp::MAX.as_second()));
     if now >= end {
@@ -56,6 +62,7 @@ pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
     }
 
     let left = end - now;
+    // The delay is a quarter of the time waited so far, so offers become rarer as the wait goes on.
     let delay = (limit_s.saturating_sub(left) / 4).clamp(MIN_DELAY_S, MAX_DECLINE_DELAY_S);
     refusal(job, reason, end, delay.min(left))
 }
@@ -63,6 +70,7 @@ pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
 /// Returns the error that offers a claimed job to the workers again after `delay` seconds, and shows its wait until `end`.
 pub(crate) fn refusal(job: &Job, reason: &str, end: i64, delay: i64) -> Option<JobError> {
     let now = job.claimed_at?;
+    // Keep the time of the first refusal if this one continues the same wait.
     let first = job
         .last_error
         .as_deref()
@@ -123,6 +131,7 @@ pub async fn worker_waits(store: &Store, queues: Vec<Name>) -> Result<BTreeMap<S
 }
 
 impl DeclinedJob {
+    /// Returns the job's current wait, or `None` if its last error is left over from an earlier one.
     fn wait(&self) -> Option<WorkerWait> {
         let (first, latest) = parse_refusals(&self.last_error)?;
         let (_, reason) = first_line(&self.last_error).split_once(": ")?;
@@ -134,8 +143,8 @@ impl DeclinedJob {
     }
 }
 
-/// True if a job's start follows from its latest refusal. A job that has run and slept since keeps its error.
-/// The margin covers the time from the claim to the stored refusal.
+/// True if `run_at` is close enough to the latest refusal to have been set by it. Otherwise the job has run and slept
+/// since, and has only kept its error. The factor 2 is a margin for the time from the claim to the stored refusal.
 fn is_next_offer(run_at: i64, refused_at: i64) -> bool {
     run_at <= refused_at.saturating_add(2 * MAX_DECLINE_DELAY_S)
 }
@@ -155,6 +164,7 @@ fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
+/// Returns the end of the wait that a declined job's last error records.
 fn parse_end(last_error: &str) -> Option<i64> {
     let (time, _) = last_error.strip_prefix(DECLINED_PREFIX)?.split_once(": ")?;
     parse_time(time)

@@ -1,5 +1,12 @@
 //! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18). Every worker is one,
 //! in any language: it alone owns the slots, the isolation after crashes, and the queues' current settings.
+//!
+//! A *slot* is the capacity for one job, and a *claim* is a worker's temporary hold on a job. Three parts run
+//! concurrently: the claim loop (`claim_loop.rs`) claims jobs and sends them through a channel, `run_jobs` runs their
+//! handlers, and `background` does the maintenance. After the *stop*, nothing more is claimed, and running handlers
+//! have a *grace period* to finish.
+//!
+//! *Isolation* means that a *suspect*, a job that may have crashed a worker, has its last attempt alone (CJ-21).
 
 use std::{pin::pin, sync::Arc};
 
@@ -68,6 +75,7 @@ impl Placement {
 pub struct Execution {
     pub(super) placement: Placement,
     pub(super) slots: Slots,
+    /// The state that all dispatchers of the same worker share.
     pub(super) group: Arc<DispatcherGroup>,
     /// Cancelling this ends the grace period early.
     pub(super) grace_expired: CancellationToken,
@@ -99,15 +107,17 @@ impl Execution {
 /// A job on its way from the claim loop to its handler.
 pub(super) struct ClaimedJob {
     pub(super) handle: JobHandle,
+    /// For a job on its last attempt: a permit that keeps suspects from running in this process until the job ends.
     pub(super) last_attempt: Option<Permits>,
     pub(super) assignment: Assignment,
 }
 
-/// The ties between a claimed job and its dispatcher. The receivers are older than the claim.
+/// The ties between a claimed job and its dispatcher. The receivers were subscribed before the claim, so they miss no
+/// change after it.
 pub(super) struct Assignment {
     pub(super) queue: Arc<ServedQueue>,
     pub(super) slot: Slot,
-    /// The timers that the job shares with those that were claimed together with it.
+    /// The timers for the first renewal of the claim, shared by the jobs that were claimed together.
     pub(super) first_renewals: Arc<FirstRenewals>,
     /// Changes when the job may have been cancelled, so that its claim is checked at once.
     pub(super) taken: ChangeReceiver,
@@ -130,13 +140,20 @@ pub(super) struct Dispatcher {
     /// Cancelled after the grace period: handlers are dropped.
     pub(super) grace_expired: CancellationToken,
     pub(super) maintenance: Maintenance,
+    /// The claims whose replies were lost, and whose jobs must be released.
     pub(super) lost_claims: LostClaims,
+    /// The handlers that wait for other jobs' results, tracked to warn of a deadlock.
     pub(super) result_waits: Arc<ResultWaits>,
+    /// The jobs that claims have marked as dead, until they are reported.
     pub(super) deaths: Deaths,
+    /// The metrics and error hooks that get each job's outcome.
     observers: Observers,
+    /// This worker's entry in the registry of live workers.
     presence: Presence,
     pub(super) placement: Placement,
+    /// The processes that run the handlers. Their capacities add up to the number of slots.
     pub(super) executors: Arc<Executors>,
+    /// The state that all dispatchers of the same worker share.
     pub(super) group: Arc<DispatcherGroup>,
 }
 
@@ -149,6 +166,7 @@ pub async fn dispatch(
     stop: CancellationToken,
 ) -> Result<WorkReport> {
     let dispatcher = Dispatcher::new(queues, options, &execution, &stop)?;
+    // If the handlers run in this process, it is the only executor. It stays registered until this function returns.
     let _this_process = matches!(execution.placement, Placement::Inline | Placement::Tasks)
         .then(|| dispatcher.executors.add(dispatcher.options.concurrency));
 
@@ -176,7 +194,9 @@ pub async fn dispatch(
 /// The jobs that a dispatcher has received.
 #[derive(Default)]
 struct JobTally {
+    /// The outcomes of the jobs that have ended. Its `claimed` is their total.
     ended: WorkReport,
+    /// The number of jobs that the claim loop has sent, including those that have not ended.
     received: u64,
 }
 
@@ -204,6 +224,7 @@ impl Dispatcher {
         let engine = first.engine.clone();
         let isolates = first.isolates;
 
+        // All queues share one record of whether this worker's code can replay their workflows (CP-22).
         let probes = Arc::default();
         let mut served: Vec<Arc<ServedQueue>> = Vec::new();
         for (queue, prefetch) in queues {
@@ -267,7 +288,7 @@ impl Dispatcher {
 
     /// Logs the grace period, once for all dispatchers of a worker (CJ-36).
     fn log_stop(&self) {
-        // A program may have many inline workers, one for each queue.
+        // A program may have many inline workers, one for each queue, so the idle ones log nothing.
         if self.placement == Placement::Inline && self.group.is_idle() {
             return;
         }
@@ -281,6 +302,7 @@ impl Dispatcher {
         });
     }
 
+    /// Stores the last statistics, and removes the worker from the registry.
     fn leave(&self) -> BoxFuture<'_, ()> {
         join(maintenance::finish(self), self.presence.leave())
             .map(drop)
@@ -322,6 +344,7 @@ impl Dispatcher {
         }
     }
 
+    /// Runs one job until its outcome is stored, and counts it in the queue's statistics.
     async fn run_job(
         &self,
         job: ClaimedJob,

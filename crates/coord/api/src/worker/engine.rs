@@ -1,10 +1,14 @@
 //! The internal calls of an engine for a worker's registration and maintenance.
+//!
+//! An *engine* implements the store on one kind of database. The *registry* lists the live workers for operators. An
+//! entry is *stale* if its worker has not renewed it in time.
 
 use crate::{BoxFuture, Name, NextTime, Result, admin::details::Activity};
 
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for a worker's registration and maintenance.
 pub trait WorkerEngine: Send + Sync {
-    /// Adds a worker to the registry or renews its entry, and deletes the entries that are stale (CI-12).
+    /// Adds a worker to the registry or renews its entry, and deletes the entries that are stale (CI-12). `description`
+    /// is a `LiveWorker` as JSON.
     fn register_worker(&self, id: i64, description: String) -> BoxFuture<'_, Result<()>>;
 
     /// Deletes a worker's entry.
@@ -13,10 +17,10 @@ pub trait WorkerEngine: Send + Sync {
     /// Returns the description and the start time of each worker whose entry is not stale.
     fn registered_workers(&self) -> BoxFuture<'_, Result<Vec<(String, i64)>>>;
 
-    /// Adds to the queue's activity in this minute.
+    /// Adds to the queue's statistics for the current minute, which the dashboard's charts show.
     fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>>;
 
-    /// Deletes some of what each queue's settings no longer keep, and returns when to call this again for it (CQ-17).
-    /// It writes nothing if there is nothing to delete.
+    /// Deletes a limited number of the done jobs, dead jobs and journal entries that are past each queue's retention
+    /// (CQ-17). Returns, for each queue, when to call this again. It writes nothing if there is nothing to delete.
     fn prune_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<NextTime>>>;
 }

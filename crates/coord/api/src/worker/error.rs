@@ -1,4 +1,7 @@
-//! The error of a handler, which decides about its job, and the report of a failed run.
+//! The error of a handler, which decides what happens to its job, and the report of a failed run.
+//!
+//! A *run* is one call of a job's handler. A *step* is a named part of a job whose result is saved, so that a later
+//! run, a *replay*, skips it.
 
 use std::{
     error::Error as StdError,
@@ -15,11 +18,13 @@ use crate::{Error, Name, error::with_sources, workflows::step_attempts::SavedErr
 /// retry would fail too.
 #[derive(Debug)]
 pub struct JobError {
+    /// The message that becomes the job's last error.
     pub(super) text: Option<String>,
     pub(crate) action: FailureAction,
     /// The step that has failed, or whose value could not be decoded.
     pub(crate) step: Option<Name>,
-    /// True while this error is returned by a step that has waited for its permit already.
+    /// Concurrent steps return one at a time, each after a *permit*, so that a replay sees the same order. This is true
+    /// if the failing step already has its permit, and must not wait for a second one.
     pub(crate) has_had_permit: bool,
 }
 
@@ -28,15 +33,15 @@ pub struct JobError {
 pub(crate) enum FailureAction {
     /// Pending again after this many seconds, or after the usual back-off.
     Retry(Option<i64>),
-    /// The same after the death of the handler's process, which the store remembers (CJ-21).
+    /// Like `Retry`, after the death of the handler's process. The store remembers the crash (CJ-21).
     Crash,
     /// Dead.
     Fail,
     /// Pending at once, without counting the attempt.
     Release,
-    /// The same after this many seconds.
+    /// Pending after this many seconds, without counting the attempt.
     Snooze(i64),
-    /// The same, and the text becomes the job's last error (WORK-27).
+    /// Like `Snooze`, for a job that this worker cannot run. The text becomes the job's last error (WORK-27).
     Decline(i64),
     /// Pending at once, because a workflow's next replay gets further (CP-15).
     Replay,
@@ -113,6 +118,7 @@ impl JobError {
         }
     }
 
+    /// Records the step that this error is about.
     pub(crate) fn about(self, step: Name) -> Self {
         Self {
             step: Some(step),
@@ -120,6 +126,7 @@ impl JobError {
         }
     }
 
+    /// Sets `has_had_permit`.
     pub(crate) fn after_permit(self) -> Self {
         Self {
             has_had_permit: true,
@@ -143,6 +150,7 @@ impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for JobError {
     fn from(error: E) -> Self {
         let error = error.into();
 
+        // A step's error that was saved would be returned again by each replay, so the job fails permanently.
         let mut chain = successors(Some(&*error as &(dyn StdError + 'static)), |&error| {
             error.source()
         });

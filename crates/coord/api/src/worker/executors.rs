@@ -1,5 +1,11 @@
 //! The places in which a dispatcher's handlers run. An executor is one process: the dispatcher's own, or
 //! one that a supervisor has started. Each job goes to the least busy executor (WORK-11).
+//!
+//! A *dispatcher* claims jobs and runs their handlers. A *slot* is an executor's capacity for one handler. The
+//! dispatcher's *claim loop* claims jobs according to the total capacity, so it is told of each change.
+//!
+//! A handler may keep running after the dispatcher has given up its job. Its slot is then *abandoned*, and does not
+//! count towards the capacity until the handler ends.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -34,12 +40,14 @@ struct ExecutorPool {
 
 struct ExecutorLoad {
     capacity: usize,
+    /// The occupied slots, including the abandoned ones.
     running: usize,
     /// The running handlers whose jobs the dispatcher has given up, for example after a timeout.
     abandoned: usize,
 }
 
 impl ExecutorPool {
+    /// Occupies a slot of the executor with the fewest running handlers. Returns `None` if all executors are full.
     fn occupy_least_busy(&mut self) -> Option<ExecutorId> {
         let with_free_slots = self
             .loads
@@ -101,6 +109,7 @@ impl Executors {
         Err(receiver)
     }
 
+    /// Gives the free slots to the waiting jobs, in order, and releases the lock.
     fn start_waiting_jobs(self: &Arc<Self>, mut state: MutexGuard<'_, ExecutorPool>) {
         let mut starting = Vec::new();
         while let Some(job) = state.waiting.pop_front() {
@@ -121,6 +130,7 @@ impl Executors {
         }
     }
 
+    /// Creates the handle of a slot that `occupy_least_busy` has already counted.
     fn slot(self: &Arc<Self>, executor: ExecutorId) -> ExecutorSlot {
         ExecutorSlot {
             executors: Arc::clone(self),
@@ -189,7 +199,8 @@ impl Drop for ExecutorSlot {
     }
 }
 
-/// The dispatcher's own reference to a slot. If the handler outlives it, nothing is claimed for that slot.
+/// The dispatcher's own reference to a slot. Dropping it while the handler still holds the slot marks the slot as
+/// abandoned.
 pub(super) struct SlotGuard(Arc<ExecutorSlot>);
 
 impl SlotGuard {
@@ -205,6 +216,7 @@ impl SlotGuard {
 impl Drop for SlotGuard {
     fn drop(&mut self) {
         let slot = &self.0;
+        // No handler holds the slot, so dropping this last reference frees it.
         if Arc::strong_count(slot) == 1 {
             return;
         }

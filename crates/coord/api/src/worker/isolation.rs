@@ -6,6 +6,9 @@
 //!   claim loop waits for its own jobs, a [`DispatcherGroup`] for those of the worker's other dispatchers,
 //!   and the permits of this module for the last attempts of other workers in the process.
 //! - If only one of the worker's processes has died, the job gets a process of its own.
+//!
+//! A *dispatcher* runs the jobs of some queues, and its *claim loop* claims them. The semaphores in this module act as
+//! read-write locks: an ordinary job takes one permit, and a suspect takes all.
 
 use std::{cell::Cell, pin::pin, sync::Once, time::Duration};
 
@@ -16,6 +19,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// The most processes that a worker runs for isolated jobs, in addition to its usual ones.
 const MAX_EXTRA_PROCESSES: usize = 2;
 
+/// The number of permits in such a semaphore. It only needs to exceed any possible number of concurrent jobs.
 const ALL: u32 = 1 << 28;
 
 /// A last attempt takes one permit, and a suspect takes all. They are taken before the claim, because a
@@ -23,6 +27,7 @@ const ALL: u32 = 1 << 28;
 static LAST_ATTEMPTS: Semaphore = Semaphore::const_new(ALL as usize);
 
 thread_local! {
+    // The semaphore for last attempts. It is `LAST_ATTEMPTS`, except inside `SimulatedProcess::run`.
     static PROCESS: Cell<&'static Semaphore> = const { Cell::new(&LAST_ATTEMPTS) };
 }
 
@@ -44,6 +49,7 @@ impl SimulatedProcess {
     }
 }
 
+/// Permits of the process's semaphore for last attempts.
 pub(super) type Permits = SemaphorePermit<'static>;
 
 /// Returns the permits for so many last attempts, unless a suspect runs or waits.
@@ -51,7 +57,7 @@ pub(super) fn try_reserve(jobs: usize) -> Option<Permits> {
     PROCESS.get().try_acquire_many(u32::try_from(jobs).ok()?).ok()
 }
 
-/// Waits until a suspect may be claimed, but no longer than this.
+/// Takes all permits for last attempts, so that a suspect may be claimed. Returns `None` after `longest`.
 pub(super) async fn reserve_all(longest: Duration) -> Option<Permits> {
     acquire_within(PROCESS.get(), ALL, longest).await
 }
@@ -60,7 +66,9 @@ pub(super) async fn reserve_all(longest: Duration) -> Option<Permits> {
 pub struct DispatcherGroup {
     /// A running job takes one permit, and a suspect takes all.
     running: Semaphore,
+    /// One permit for each process that may be started for an isolated job.
     extra_processes: Semaphore,
+    /// Makes only the first dispatcher log that the worker stops.
     pub(super) stop_logged: Once,
 }
 
@@ -84,7 +92,8 @@ impl DispatcherGroup {
         self.running.try_acquire().ok()
     }
 
-    /// Waits until no suspect runs. A suspect waits until nothing runs.
+    /// Waits until a job may start: an ordinary job until no suspect runs, and a suspect until nothing runs. Returns
+    /// `None` after `longest`.
     pub(super) async fn enter(&self, is_suspect: bool, longest: Duration) -> Option<SemaphorePermit<'_>> {
         let permits = if is_suspect { ALL } else { 1 };
         acquire_within(&self.running, permits, longest).await

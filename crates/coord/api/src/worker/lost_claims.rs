@@ -7,6 +7,9 @@
 //! Finding nothing proves nothing, because the call may still be on its way. So the worker keeps looking for a while.
 //!
 //! A silent connection may take longer to fail than a claim lasts. So the worker renews the claims of an overdue call.
+//!
+//! A *claim* is a call to the store that gives a worker a temporary hold on some jobs, until their *visibility timeout*
+//! passes. Its *answer* is the store's reply, which lists those jobs.
 
 use std::{
     pin::pin,
@@ -36,16 +39,20 @@ const OVERDUE: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq)]
 pub(super) struct UnansweredClaim {
     pub(super) queue: Name,
+    /// The random number that the call stores with each job that it claims.
     pub(super) token: i64,
-    /// True if it may have taken a suspect, which must stay one (CJ-21).
+    /// True if the claim may have taken a *suspect*: a job that may have crashed a worker, and must run alone. Its
+    /// release must store that crash, so that the job stays a suspect (CJ-21).
     pub(super) admits_suspect: bool,
     pub(super) failed_at: Instant,
 }
 
+/// The unanswered claims of one worker.
 pub(super) struct LostClaims {
     engine: Arc<dyn FullEngine>,
     worker: LocalName,
     unanswered: Mutex<Vec<UnansweredClaim>>,
+    /// Signals a new entry in `unanswered`.
     added: Notify,
 }
 
@@ -71,7 +78,7 @@ impl LostClaims {
 
             let mut backoff = Backoff::default();
             while !self.unanswered().is_empty() {
-                // The claim loop logs that the database fails.
+                // An error is ignored, because the next round retries, and the claim loop logs that the database fails.
                 let _repeated = self.release_all().await;
 
                 // The pauses for an old claim may be longer than the visibility timeout of a new one.
@@ -88,12 +95,13 @@ impl LostClaims {
         loop {
             sleep(OVERDUE).await;
             for queue in queues.clone() {
-                // The call itself tells whether the database fails.
+                // An error is ignored, because the overdue call itself fails if the database does.
                 let _repeated = self.renew(queue, token).await;
             }
         }
     }
 
+    /// Extends the claims that have this token in one queue.
     async fn renew(&self, queue: &Name, token: i64) -> Result<()> {
         let found = self
             .engine
@@ -103,7 +111,8 @@ impl LostClaims {
             let Some(job) = self.engine.get_job(queue.clone(), id).await? else {
                 return Ok(false);
             };
-            // With any other time, the deadline could come before the end of the lease that a late answer begins.
+            // Extend by the full visibility timeout. If the answer still arrives, the worker assumes that the claim
+            // lasts that long, so the stored deadline must not be earlier.
             let timeout_s = job.options.visibility_timeout_s;
             self.engine
                 .heartbeat(queue.clone(), self.claim(id, token), timeout_s)
@@ -128,6 +137,8 @@ impl LostClaims {
         }
     }
 
+    /// Releases the jobs of each unanswered claim. A claim is forgotten once its jobs were found, or after
+    /// `LATE_COMMIT_WINDOW`.
     async fn release_all(&self) -> Result<()> {
         let unanswered = self.unanswered().clone();
         for claim in unanswered {
@@ -139,7 +150,7 @@ impl LostClaims {
         Ok(())
     }
 
-    /// Returns the number of jobs that the claim still had.
+    /// Releases the jobs that the claim still holds, and returns their number.
     async fn release(&self, unanswered: &UnansweredClaim) -> Result<usize> {
         let UnansweredClaim { queue, token, .. } = unanswered;
         let found = self

@@ -1,4 +1,11 @@
-//! What a worker does besides its jobs: it follows its queues' settings, applies their retention, and notes its activity (CQ-17).
+//! The background work of a worker's dispatcher, which is the part that claims and runs jobs (CQ-17).
+//!
+//! - It keeps its copy of the queues' settings current, and tells running jobs when they may have been cancelled.
+//! - It *prunes*: it deletes done jobs, dead jobs and journal entries that are past their queue's *retention*.
+//! - It shortens the claims that seem to have begun in the future, because the clock was set back (CX-14).
+//! - It stores each queue's *activity*: the counts and waiting times that the dashboard's charts show.
+//!
+//! A *wake* is a hint from the store that something has changed. It may be lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,22 +53,24 @@ const ACTIVITY_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which a worker that stops waits for its last write of activity.
 const LAST_WRITE: Duration = Duration::from_secs(1);
 
-/// When to apply the retention again, after a call that has deleted at most `pruned` things of one kind.
+/// Returns when to prune again. `pruned` is the largest number of items of one kind that the last call has deleted. If
+/// that call has reached its limit, more may be left, so the next one is due at once.
 pub fn next_pruning(pruned: usize, now: i64) -> NextTime {
     let pause = if pruned < MAX_PRUNED { PRUNE_INTERVAL_S } else { 0 };
     NextTime::new(now.saturating_add(pause), now)
 }
 
-/// The maintenance that is due.
+/// The maintenance that is due. Each `Notify` wakes the loop that does that work.
 #[derive(Default)]
 pub(super) struct Maintenance {
     settings_are_stale: Notify,
     /// The queues to prune at once, whether or not they have a retention.
     to_prune: Mutex<BTreeSet<Name>>,
     has_queues_to_prune: Notify,
-    /// The queues that may have claims from the future.
+    /// The queues whose next job is far in the future, possibly because the clock was set back.
     distant: Mutex<BTreeSet<Name>>,
     has_distant: Notify,
+    /// The activity that is not stored yet.
     activity: Mutex<BTreeMap<Name, Activity>>,
     has_activity: Notify,
 }
@@ -82,7 +91,7 @@ impl Maintenance {
         self.has_queues_to_prune.notify_one();
     }
 
-    /// Has the queue woken if its long wait is only due to a clock that has been set back (CX-14).
+    /// Asks `cut_leases` to check whether the queue's long wait is only due to a clock that was set back (CX-14).
     pub(super) fn check_clock(&self, queue: Name) {
         lock(&self.distant).insert(queue);
         self.has_distant.notify_one();
@@ -144,7 +153,9 @@ pub(super) async fn read_settings(
             maintenance.request_pruning([queue.name.clone()]);
         }
 
+        // Mark the settings as current, unless another wake has arrived during the read.
         let _changed_again = queue.unread_changes.compare_exchange(changes, 0, SeqCst, SeqCst);
+        // The new settings allow claiming more jobs in advance, so wake this worker's claim loop.
         if queue.prefetch() > prefetch {
             engine.wake_here(&channels::queue(&queue.name));
         }
@@ -153,6 +164,8 @@ pub(super) async fn read_settings(
 }
 
 /// Lets a queue's handlers check their claims when jobs were taken from their workers (CJ-14).
+///
+/// A change of the queue's settings wakes the same channel, so each wake also marks the settings as stale.
 async fn watch_taken(
     Dispatcher {
         engine,
@@ -188,6 +201,7 @@ async fn watch_taken(
     }
 }
 
+/// Reads the settings again whenever they are marked as stale, and periodically.
 async fn follow_settings(dispatcher: &Dispatcher) {
     let mut pause = PAUSE;
     loop {
@@ -202,7 +216,8 @@ async fn follow_settings(dispatcher: &Dispatcher) {
     }
 }
 
-/// Deletes what the settings no longer keep. Done jobs may be left from an earlier setting, so a change is followed by a call in any case.
+/// Prunes the queues that have a retention periodically, and any queue on request. A change of settings is such a
+/// request, because done jobs may be left from an earlier setting.
 async fn prune(
     Dispatcher {
         engine,
@@ -253,6 +268,8 @@ async fn prune_queues(engine: &dyn FullEngine, mut due: Vec<Name>) -> Result<Opt
     Ok(next)
 }
 
+/// In the queues that `check_clock` has named, shortens each claim that began in the future, so that it lasts only its
+/// own length from now (CX-14).
 async fn cut_leases(
     Dispatcher {
         engine, maintenance, ..
@@ -273,7 +290,8 @@ async fn cut_leases(
     }
 }
 
-/// Takes one queue's activity at a time, so that a stop finds that of the others.
+/// Stores the collected activity. It removes one queue's activity at a time, so that `finish` can store the rest if a
+/// stop drops this future.
 async fn store_activity(
     Dispatcher {
         engine,
@@ -300,7 +318,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The seconds for which a claimed job was ready.
+/// The seconds for which a job was ready before it was claimed.
 pub(super) fn waited(job: &Job) -> i64 {
     job.claimed_at.map_or(0, |claimed| {
         claimed.saturating_sub(job.run_at.max(job.created_at))

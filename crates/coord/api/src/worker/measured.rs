@@ -4,6 +4,7 @@ use metrics::{counter, histogram};
 
 use super::outcomes::Measurement;
 
+/// Counts one outcome of a job, and records how long the job has waited and how long its handler has run.
 pub(super) fn record(measurement: &Measurement<'_>) {
     let queue = || measurement.queue.to_owned();
 

@@ -1,6 +1,7 @@
 //! The one route by which an outcome reaches the metrics, the log and the error hooks (CJ-45).
 //!
-//! It begins after the store has answered, so each outcome has the name of what was stored.
+//! An *outcome* is the way in which a claimed job has ended: done, retried, dead, released or lost. It is reported
+//! after the store has replied, so it describes what was stored, which may differ from what the handler returned.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -81,18 +82,21 @@ impl Observers {
 pub(super) struct OutcomeFacts {
     /// Set once the store has the failure.
     pub(super) failure: OnceLock<JobFailure>,
+    /// The time from the job's due time to the start of its handler.
     wait: OnceLock<Duration>,
+    /// The time for which the handler has run.
     duration: OnceLock<Duration>,
 }
 
-/// Notes the duration of a handler when it is dropped.
+/// Measures a handler. Dropping the timer records the handler's duration in the job's `facts`.
 pub(super) struct HandlerTimer<'a> {
     job: &'a Attempt,
     begun: Instant,
 }
 
 impl<'a> HandlerTimer<'a> {
-    /// Ends the job's wait.
+    /// Starts the timer, and records how long the job has waited: in its queue until the claim, and in this worker
+    /// since the claim was requested.
     pub(super) fn start(job: &'a Attempt) -> Self {
         let until_claim = Duration::from_secs(maintenance::waited(job).try_into().unwrap_or(0));
         let wait = until_claim.saturating_add(job.handle.asked.elapsed());

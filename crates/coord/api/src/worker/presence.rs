@@ -52,25 +52,29 @@ pub async fn live_workers(store: &Store) -> Result<Vec<LiveWorker>> {
     Ok(workers)
 }
 
-/// Returns `true` if a worker of this queue would be among these, and none is.
+/// Returns `true` if the registry tracks this queue, and none of `workers` serves it.
 pub fn is_unserved(queue: &str, workers: &[LiveWorker]) -> bool {
     let mut served = workers.iter().flat_map(|worker| &worker.queues);
     is_tracked(queue) && !served.any(|name| name == queue)
 }
 
-/// The store's own queues and those of a relay's hooks are left out, so that an idle relay writes nothing.
+/// Returns whether the registry lists the workers of this queue. The store's own queues and those of a relay's hooks
+/// are left out, so that an idle relay writes nothing.
 fn is_tracked(queue: &str) -> bool {
     !queue.starts_with(RESERVED) && !queue.starts_with("hook.")
 }
 
+/// One write of the entry. It is shared, so that `leave` can await a write that `keep` has begun.
 type Renewal = Shared<BoxFuture<'static, ()>>;
 
 /// One worker's entry in the registry.
 pub(crate) struct Presence {
     engine: Arc<dyn FullEngine>,
+    /// The entry's key. It is random, because names need not be unique.
     id: i64,
     worker: LiveWorker,
-    /// A renewal goes on when its future is dropped (CX-10), so the removal has to wait for it.
+    /// The latest write of the entry. A write may still commit after its future is dropped (CX-10), so the removal has
+    /// to wait for it.
     last_renewal: Mutex<Option<Renewal>>,
 }
 

@@ -1,4 +1,12 @@
 //! Support for handlers that forward their jobs to another process (WORK-03).
+//!
+//! The real handler, in any language, runs in that process. A handler in Rust relays its requests, and uses `Remote` to
+//! reach the internals of the job's `Attempt`.
+//!
+//! A *run* is one execution of the handler. A *step* is a part of it whose result is saved, so that a later run, a
+//! *replay*, skips it. Each step or wait in progress is a *call*. The attempt's *sequencer* gives the calls their
+//! results in a repeatable order. When the handler only waits, the job *falls asleep*: its run ends, and is replayed
+//! later.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -11,16 +19,17 @@ use crate::workflows::{
     replay::{catch_up::OnChange, sequencer::Call},
 };
 
-/// Stands for the other process among the calls of a run.
+/// Represents the other process to the sequencer, which cannot see that process's work by itself.
 pub struct Remote<'a> {
     attempt: &'a Attempt,
+    /// A placeholder call that stays open while the process is busy.
     busy: Option<Call<'a>>,
 }
 
 impl<'a> Remote<'a> {
     /// The process is idle at first.
     pub fn new(attempt: &'a Attempt) -> Self {
-        // The protocol has no nested steps.
+        // The protocol has no nested steps, so a replay has no reason to skip a saved result.
         attempt
             .sequencer
             .catch_up(|state| state.unreached.needs_all_results = true);
@@ -60,13 +69,14 @@ impl<'a> Remote<'a> {
         attempt.sequencer.keep_awake(stays_awake);
     }
 
-    /// Says whether the process may be doing I/O on its way to a call that an earlier run had first. A replay
-    /// then waits for that call.
+    /// Says whether the process may be doing I/O outside of steps. If so, a replay waits for the call that came next in
+    /// the earlier run, because the process may still be on its way to it.
     pub fn expect_hidden_work(attempt: &Attempt, is_possible: bool) {
         attempt.sequencer.expect_hidden_work(is_possible);
     }
 
-    /// Makes the run of a workflow check its replay (CP-17, CP-18).
+    /// Makes a workflow's run check that its replay matches the saved steps (CP-17, CP-18). A mismatch fails the run if
+    /// `is_strict`, and is otherwise a warning.
     pub fn detect_changes(attempt: &Attempt, is_strict: bool) {
         attempt.detect_changes(if is_strict { OnChange::Fail } else { OnChange::Warn });
     }
@@ -109,7 +119,8 @@ impl<'a> Remote<'a> {
         attempt.leave_ack_to_sql();
     }
 
-    /// An error about a step that has failed, or whose value a signal may then correct (CP-10).
+    /// Attaches the name of the step that has failed, or whose value a signal may then correct (CP-10). If that name is
+    /// invalid, returns the error about the name instead.
     pub fn about(error: JobError, step: &str) -> JobError {
         step_name(step).map_or_else(|invalid| invalid, |step| error.about(step))
     }
@@ -122,7 +133,7 @@ impl<'a> Remote<'a> {
                 .engine
                 .report(handle.queue(), handle.claim.clone(), progress.to_owned())
         };
-        // As a call, it does not look like work of the handler.
+        // Register the write as a call, so that the sequencer does not take it for work outside of steps.
         Ok(attempt.sequencer.enter().run(attempt.retrying(report)).await?)
     }
 }

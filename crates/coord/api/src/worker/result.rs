@@ -1,4 +1,7 @@
 //! The value that a handler returns. It goes to the job's parent, its journal, and a done job that is kept.
+//!
+//! A *parent* is a job that has spawned this one. A *journal* is an optional stream of a queue's changes. A done job is
+//! *kept* if its queue has `keep_done_s`, and its result is then saved as a *step*: a named value stored with the job.
 
 use std::sync::{PoisonError, atomic::Ordering::Relaxed};
 
@@ -11,9 +14,9 @@ use crate::{
     workflows::{calls::lasting, replay_notes::RESULT_STEP, steps::encode},
 };
 
-/// Stores a job's result, even if the worker is stopping. The kept result of an earlier attempt stays.
+/// Stores a job's result, even if the worker is stopping. If an earlier attempt has saved a result, that one stays.
 ///
-/// A result that could not be encoded fails the job only if it has a reader (WORK-16).
+/// A result that could not be encoded fails the job only if the job is kept or has a parent (WORK-16).
 pub async fn store_result(job: &Attempt, result: EncodedResult) -> Result<(), JobError> {
     let handle = &job.handle;
     let is_kept = job.queue_settings().await?.keep_done_s.is_some();
@@ -23,12 +26,14 @@ pub async fn store_result(job: &Attempt, result: EncodedResult) -> Result<(), Jo
         Err(_) => return Ok(()),
     };
 
-    // A job that its own transaction has acknowledged takes no further step.
+    // A job that the handler's own transaction has acknowledged cannot save another step.
     if is_kept && !job.in_transaction.load(Relaxed) {
+        // `lasting` makes an encoding error permanent, because a retry would fail too.
         let save = StepAction::Save(handle.claim.clone(), encode(&result).map_err(lasting)?);
         job.act(job.step_call(&Name::trusted(RESULT_STEP), save)).await?;
     }
 
+    // Pass the result to the journal and the parent, if the job has them.
     let report = || {
         handle
             .engine
@@ -38,7 +43,8 @@ pub async fn store_result(job: &Attempt, result: EncodedResult) -> Result<(), Jo
 }
 
 impl Attempt {
-    /// Holds the value of a typed handler. `()` and other values that are `null` cost no further call.
+    /// Keeps a typed handler's value in memory until its middleware has succeeded too. `()` and other values that
+    /// encode as `null` are dropped, which saves a write.
     pub(super) fn hold_result(&self, result: &impl Serialize) {
         let encoded = match to_raw_value(result) {
             Ok(json) if json.get() == "null" => return,
@@ -47,7 +53,7 @@ impl Attempt {
         *self.result.lock().unwrap_or_else(PoisonError::into_inner) = Some(encoded);
     }
 
-    /// Stores that value, once the whole run has succeeded.
+    /// Stores the value from `hold_result`, unless the run has timed out. Call this once the whole run has succeeded.
     pub(super) async fn store_held_result(&self) -> Result<(), JobError> {
         let result = self.result.lock().unwrap_or_else(PoisonError::into_inner).take();
         match result {

@@ -1,4 +1,8 @@
 //! Warns if all handlers of a worker wait for the results of jobs that need their slots (CJ-44).
+//!
+//! A *slot* is the capacity for one running handler, and a worker's *dispatcher* shares its slots among its queues. A
+//! handler that waits for another job's result keeps its slot. If all handlers do so, and no other worker takes the
+//! awaited jobs, none of them can finish. This is a *stall*.
 
 use std::{
     collections::BTreeMap,
@@ -27,13 +31,16 @@ tokio::task_local! {
 
 /// The open waits of a dispatcher's handlers for jobs in its own queues.
 pub(super) struct ResultWaits {
+    /// The queues that the dispatcher serves.
     queues: Vec<Name>,
     open: Mutex<OpenWaits>,
+    /// Signals a new wait.
     has_begun: Notify,
 }
 
 #[derive(Default)]
 struct OpenWaits {
+    /// Numbers the waits, because one handler may have several at a time.
     last_number: u64,
     /// The queue and the id of each awaited job, by the waiting job and the number of the wait.
     awaited: BTreeMap<(i64, u64), (Name, i64)>,
@@ -42,6 +49,7 @@ struct OpenWaits {
 /// A handler's wait for the result of another job. Dropping it ends the wait.
 pub struct ResultWait {
     waits: Arc<ResultWaits>,
+    /// The wait's key in `OpenWaits::awaited`.
     key: (i64, u64),
 }
 
@@ -78,7 +86,7 @@ impl Drop for ResultWait {
 }
 
 impl Attempt {
-    /// Lets the calls of a handler find their job.
+    /// Sets `CURRENT_JOB` while `handler` is polled, so that `ResultWait::begin_here` finds the waiting job.
     pub(super) fn as_current<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
         CURRENT_JOB.scope(self.shared(), handler)
     }
@@ -119,11 +127,13 @@ impl Dispatcher {
                 continue;
             }
             if before.len() < slots {
-                // The worker may also lose a slot.
+                // Some slot is not waiting. Check again after a new wait, or after a timeout, because the number of
+                // slots may shrink.
                 select(pin!(waits.has_begun.notified()), pin!(sleep(STALL_TIMEOUT))).await;
                 continue;
             }
 
+            // All slots wait. Warn if nothing changes for a while, and the first awaited job has yet to start.
             sleep(STALL_TIMEOUT).await;
             if self.executors.capacity() == slots
                 && waits.by_job() == before

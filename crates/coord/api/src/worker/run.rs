@@ -1,4 +1,9 @@
 //! One run of a claimed job: its handler, and the renewal of its claim meanwhile.
+//!
+//! A *claim* is the worker's exclusive hold on a job, and expires unless it is renewed. The *lease* tracks that
+//! deadline by this process's clock, so that the handler stops before another worker can claim the job. The *verdict*
+//! is the next state that the run asks for, and `Verdict::conclude` stores it. The *grace period* is the time that
+//! handlers get to finish after the worker is told to stop, or after their timeout.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -23,7 +28,7 @@ use crate::{Error, JobHandle, Result, locks::lease::Lease, log_targets};
 /// The time that an aborted task gets to end, even after the grace period.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The worker of a run.
+/// The parts of its worker that a run needs.
 #[derive(Clone, Copy)]
 pub(super) struct RunContext<'w> {
     pub(super) options: &'w WorkOptions,
@@ -32,7 +37,8 @@ pub(super) struct RunContext<'w> {
     pub(super) stopping: &'w CancellationToken,
     /// Cancelled when handlers are dropped and failed calls are not repeated.
     pub(super) grace_expired: &'w CancellationToken,
-    /// `None` if the job was claimed directly, as in a test.
+    /// The dispatcher that has claimed the job, and the job's slot and queue in it. `None` if the job was claimed
+    /// directly, as in a test.
     pub(super) dispatched: Option<(&'w Dispatcher, &'w Assignment)>,
 }
 
@@ -58,9 +64,9 @@ pub(crate) enum RunOutcome {
     Failed { panicked: bool },
     /// The job was given back without counting the attempt.
     Released,
-    /// The same, to continue later.
+    /// Like `Released`, but the job continues at a later time.
     Snoozed,
-    /// The claim had ended before.
+    /// The claim had ended before the result could be stored.
     Lost,
 }
 
@@ -73,6 +79,8 @@ pub(super) async fn run(
 ) -> Result<RunOutcome> {
     let assignment = context.assignment();
     let queue = assignment.map(|assignment| Arc::clone(&assignment.queue));
+    // The claim is renewed early when the job may have been cancelled (`taken`), which reveals a cancellation at once.
+    // Jobs that were claimed together share the timers of their first renewal.
     let lease = Lease::of_claim(
         handle.asked,
         handle.job().options.visibility_timeout_s,
@@ -89,6 +97,8 @@ pub(super) async fn run(
     outcome
 }
 
+/// Runs the handler until it returns, loses its claim or is interrupted. Then lets it clean up, drops it, and stores
+/// the verdict.
 async fn supervise(
     job: Arc<Attempt>,
     handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
@@ -96,12 +106,13 @@ async fn supervise(
 ) -> Result<RunOutcome> {
     let lease = &job.lease;
 
-    // The store may have made a slow claim much later than it was asked for. A release then saves the attempt.
+    // The lease counts from the claim's request, so it may be over when a slow claim returns. The store's own deadline
+    // may be later, and a release then gives the attempt back.
     if lease.has_ended() {
         return Box::pin(Verdict::release().conclude(&job, context)).await;
     }
 
-    // An `Err` means that the claim is lost, and has the database's error if that is the reason.
+    // `verdict` is an `Err` if the claim is lost. It holds the database's error if that is the reason.
     let mut work = Box::pin(AssertUnwindSafe(call_handler(&job, handler, context)).catch_unwind());
     let mut grace_expired = pin!(context.grace_expired.cancelled().fuse());
     let mut renewing = pin!(keep(&job).fuse());
@@ -112,7 +123,8 @@ async fn supervise(
         why = pin!(job.interrupted().fuse()) => Ok(Verdict::after(why)),
     };
 
-    // A handler that knows of the cancellation may clean up. After a timeout, its claim is still renewed.
+    // `job.cancel()` is true if the handler has asked for its cancellation token. Such a handler may clean up: after a
+    // timeout for the grace period, with its claim still renewed, and after a lost claim until the lease ends.
     let has_timed_out = job.has_timed_out.load(Relaxed);
     let may_clean_up = job.cancel() && (has_timed_out || matches!(verdict, Err(None)));
     if may_clean_up {
@@ -141,6 +153,8 @@ async fn supervise(
         );
     }
 
+    // A handler in its own tokio task was only aborted by that drop, and runs until its next await. Wait a limited time
+    // for it, so that it does not overlap with the job's next attempt.
     if let Some(task) = job.take_aborted_task() {
         let time_is_over = async {
             if !may_clean_up {
@@ -211,14 +225,15 @@ async fn call_handler(
 
     let handler = pin!(async { handler(job).await }.instrument(span));
     match context.placement() {
-        // The task drives its steps itself.
+        // `drive` orders the job's steps, and suspends a job that only waits. A spawned task calls it itself.
         Placement::Tasks => handler.await?,
         _ => job.drive(handler).await?,
     }
     job.store_held_result().await
 }
 
-/// Renews the claim until it is lost. A job that has ended with the handler's transaction is not.
+/// Renews the claim, and returns when it is lost. A claim that the handler's own transaction may have ended, by
+/// acknowledging the job, does not count as lost.
 async fn keep(attempt: &Attempt) -> Result<()> {
     let handle = &attempt.handle;
     let job = handle.job();

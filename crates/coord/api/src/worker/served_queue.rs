@@ -1,4 +1,7 @@
 //! What a dispatcher knows about one of its queues.
+//!
+//! A *dispatcher* is the part of a worker that claims and runs jobs. It caches each queue's settings, and reads them
+//! again after a *wake*: a hint from the store that something has changed.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
@@ -10,16 +13,18 @@ use crate::{Name, QueueSettings, wakes::change_signal::ChangeSignal, workflows::
 /// A queue of a dispatcher.
 pub(super) struct ServedQueue {
     pub(super) name: Name,
+    /// The configured number of jobs that may be claimed in advance, beyond those that can run.
     prefetch: usize,
-    /// Changes when jobs were taken from their workers, or the queue was configured.
+    /// Fires when claimed jobs were taken from their workers, as by a cancellation, or the queue was configured.
     pub(super) taken: ChangeSignal,
-    /// `None` until they are read.
+    /// The cached settings, or `None` before the first read.
     settings: Mutex<Option<QueueSettings>>,
-    /// Changes when other settings are read.
+    /// Fires when a read has changed the cached settings.
     pub(super) configured: ChangeSignal,
-    /// The number of wakes that may have announced newer settings than those.
+    /// The number of wakes since the settings were read. Unless it is 0, the cached settings may be stale.
     pub(super) unread_changes: AtomicU64,
-    /// All queues of a dispatcher share these.
+    /// The record of whether this worker's code can replay the jobs that newer code has run (CP-22). All queues of a
+    /// dispatcher share it.
     pub(super) probes: Arc<Probes>,
 }
 
@@ -56,11 +61,13 @@ impl ServedQueue {
         has_changed
     }
 
+    /// Returns whether prefetching was configured, whatever the queue's settings allow.
     pub(super) fn may_prefetch(&self) -> bool {
         self.prefetch > 0
     }
 
-    /// Under a rate, prefetched jobs would gather and then start all at once (CJ-18).
+    /// Returns the number of jobs that may be claimed in advance now. It is 0 until the settings are known, and under a
+    /// rate limit, because prefetched jobs would gather and then start all at once (CJ-18).
     pub(super) fn prefetch(&self) -> usize {
         let is_allowed =
             self.may_prefetch() && self.settings().is_some_and(|settings| settings.rate.is_none());

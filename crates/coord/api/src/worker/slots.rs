@@ -1,4 +1,12 @@
-//! The count of a dispatcher's claims, and the way in which a finished job hands its slot to the next one (CQ-18, CQ-20).
+//! Counts a dispatcher's claimed jobs, and lets a finished job hand its slot to the next one (CQ-18, CQ-20).
+//!
+//! A *dispatcher* runs the jobs that its *claim loop* takes from the store. A *slot* is its capacity for one claimed
+//! job, and its *executors*, the processes that run handlers, determine how many there are. The claim loop owns
+//! `Slots`, and each claimed job owns a `Slot`.
+//!
+//! A finished job must be *acknowledged* in the store. To save a commit, the job sends its acknowledgement to the claim
+//! loop, which commits it together with the next claim. That combined call is the *exchange*. If the loop has nothing
+//! to claim, it *declines* the acknowledgement, and the job writes it itself.
 
 use std::{
     future::poll_fn,
@@ -25,10 +33,11 @@ const MAX_GATHERING: Duration = Duration::from_millis(5);
 
 /// What jobs and executors tell the claim loop.
 pub(super) enum SlotMessage {
+    /// A job has finished, and asks the claim loop to acknowledge it.
     Ack(PendingAck),
-    /// A job has ended its claim by itself.
+    /// A slot is free, because its job has ended without the claim loop's acknowledgement.
     Ended,
-    /// The executors can run another number of jobs.
+    /// The number of jobs that the executors can run has changed.
     CapacityChanged,
 }
 
@@ -39,8 +48,11 @@ pub(super) struct PendingAck {
     position: usize,
     priority: i64,
     claim: Claim,
+    /// The start of the job's `ClaimBatch`, which identifies that batch.
     began: Instant,
+    /// The time from `began` until the job finished.
     duration: Duration,
+    /// Tells the job whether its claim was still valid.
     reply: oneshot::Sender<Result<bool>>,
 }
 
@@ -94,9 +106,11 @@ impl Drop for Slot {
 
 /// The jobs of one claim.
 struct ClaimBatch {
+    /// When the claim returned.
     began: Instant,
     /// The time that the claim has taken.
     cost: Duration,
+    /// The number of its jobs that have not sent an acknowledgement.
     unfinished: usize,
 }
 
@@ -119,7 +133,9 @@ pub(super) struct Slots {
     held: usize,
     /// The capacity of the executors, as of their last message.
     capacity: usize,
+    /// The acknowledgements for the next exchange.
     acks: Vec<PendingAck>,
+    /// The jobs of the most recent claim.
     latest: ClaimBatch,
 }
 
@@ -139,11 +155,12 @@ impl Default for Slots {
 }
 
 impl Slots {
-    /// Notes the end of a claim that has taken so long. Its jobs then occupy their slots.
+    /// Starts a new batch after a claim that has taken the time `cost`. Call `occupy` for each of its jobs next.
     pub(super) fn begin_batch(&mut self, cost: Duration) {
         self.latest = ClaimBatch::new(cost);
     }
 
+    /// Returns the slot for a job of the latest batch. `position` identifies the job's queue.
     pub(super) fn occupy(&mut self, position: usize) -> Slot {
         self.held += 1;
         self.latest.unfinished += 1;
@@ -188,8 +205,8 @@ impl Slots {
         let most = self.capacity + prefetch;
         let free = most.saturating_sub(self.running());
 
-        // Unless handlers take hardly any time, a large worker claims for half of its slots at once, so that
-        // the other half keeps running during the exchange.
+        // A large worker claims for half of its slots at once, so that the other half keeps running during the
+        // exchange. That gains nothing if handlers take hardly any time: at most a third of the last claim's.
         let overlaps = self
             .acks
             .last()
@@ -216,10 +233,12 @@ impl Slots {
     /// Tells each finished job whether its claim was valid, and frees its slot.
     pub(super) fn confirm_acks(&mut self, acked: &[bool]) {
         for (ack, was_valid) in self.acks.drain(..).zip(acked) {
+            // If the job no longer waits for the reply, its `Slot` sends `Ended` instead.
             self.held -= usize::from(ack.reply.send(Ok(*was_valid)).is_ok());
         }
     }
 
+    /// Passes the error of a failed exchange to each finished job. Those jobs keep their slots.
     pub(super) fn fail_acks(&mut self, error: &Error) {
         for ack in self.acks.drain(..) {
             let _dropped = ack
@@ -266,7 +285,7 @@ impl Slots {
         .await
     }
 
-    /// Waits until at most so many claims are left.
+    /// Waits until at most `held` claims are left.
     pub(super) async fn drain_to(&mut self, held: usize) {
         poll_fn(|cx| {
             self.let_jobs_end(cx);
@@ -279,6 +298,7 @@ impl Slots {
         .await;
     }
 
+    /// Reads the messages and declines the acknowledgements, so that no job waits for a claim loop that is paused.
     fn let_jobs_end(&mut self, cx: &mut Context<'_>) {
         while self.receive(cx) {}
         self.decline_acks();

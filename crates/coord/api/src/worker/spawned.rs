@@ -1,4 +1,7 @@
 //! Runs a handler as a tokio task, so that it delays neither other handlers nor any renewal (CJ-28).
+//!
+//! The worker *renews* its claim on a job while the handler runs. The job's `lease` tracks how long that claim is
+//! valid. A *slot* is the worker's capacity for one handler, and the task holds it until the handler has really ended.
 
 use std::{
     panic::resume_unwind,
@@ -23,7 +26,8 @@ impl Attempt {
             // The handler is dropped before its slot.
             let _slot = slot;
             let mut handler = handler;
-            // After a suspension, this task may be polled before the worker has noticed that the claim has ended.
+            // `during` returns `None` instead of polling the handler once the claim has ended. After the process was
+            // suspended, this task may run before the worker has noticed that. `drive` orders the job's steps.
             let result = job.lease.during(pin!(job.drive(Pin::new(&mut handler)))).await;
             result.unwrap_or_else(|| Err(JobError::release()))
         };
@@ -51,6 +55,7 @@ impl Attempt {
     }
 }
 
+/// Aborts an unfinished task, and leaves its handle in the attempt, so that the worker can wait for its end.
 struct AbortOnDrop<'a> {
     job: &'a Attempt,
     task: Option<HandlerTask>,

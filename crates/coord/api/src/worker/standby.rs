@@ -18,6 +18,9 @@
 //! 3. A job may arrive between a poll and its announcement, which then cancels the job's wake. So the
 //!    announcer is *on duty*: it drops no wake, and repeats one that it cannot answer. If it dies in that
 //!    moment, the wake is lost as in CW-05.
+//!
+//! A *wake* is a hint that a queue has changed. To *look*, or *answer* the wake, is to poll the queue or claim from it.
+//! Wakes can be lost, so each worker also polls at a fixed *safety interval*. A *rival* is another worker of the queue.
 
 use std::{
     future::ready,
@@ -43,12 +46,14 @@ const MISSES_BEFORE_STANDBY: u32 = 2;
 /// A worker that hears nobody else stops announcing after this many announcements.
 const UNANSWERED_ANNOUNCEMENTS: u32 = 100;
 
-/// The head start of the worker that looks at once covers its claim, its poll and its announcement.
+/// The fixed part of a standby, in round trips to the database. It gives the worker that looks at once the time for its
+/// claim, its poll and its announcement.
 const HEAD_START_ROUND_TRIPS: u32 = 3;
 const MIN_HEAD_START: Duration = Duration::from_millis(10);
 const MAX_HEAD_START: Duration = Duration::from_millis(100);
 
-/// The random waits after the head start are spread widely enough for one worker to answer for most others.
+/// The range of the random part of a standby, in round trips. It is wide enough that the first worker to look can
+/// usually announce before the other waits end.
 const SPREAD_ROUND_TRIPS: u32 = 20;
 const MIN_SPREAD: Duration = Duration::from_millis(100);
 const MAX_SPREAD: Duration = Duration::from_millis(400);
@@ -92,13 +97,15 @@ pub(super) enum Deferral {
 #[derive(Clone, Default)]
 struct QueueRole {
     wake: PendingWake,
+    /// Set while the worker puts off a wake.
     deferral: Option<Deferral>,
-    /// True if it has stood by since it last found the queue idle.
+    /// True if the worker has stood by since it last found the queue idle.
     has_stood_by: bool,
-    /// True if it has got a job since it last found the queue idle.
+    /// True if the worker has got a job since it last found the queue idle.
     has_claimed: bool,
     /// True if another worker has announced the queue since this one has last answered a wake.
     has_rival: bool,
+    /// The wakes in a row for which the worker got no job.
     misses: u32,
     /// The announcements that it still makes without hearing of another worker.
     announcements_left: u32,
@@ -107,6 +114,7 @@ struct QueueRole {
 }
 
 impl QueueRole {
+    /// Notes another worker's announcement. It cancels a deferred wake, unless this worker is on duty (invariant 3).
     fn hear_announcement(&mut self) {
         self.has_rival = true;
         self.announcements_left = UNANSWERED_ANNOUNCEMENTS;
@@ -142,6 +150,7 @@ impl QueueRole {
 
         // Repeated misses suggest that there are other workers, which learn of this one by its announcement.
         let has_audience = self.announcements_left > 0 || self.misses >= MISSES_BEFORE_STANDBY;
+        // Announce only a wake that no rival has announced, and only if another worker may be listening.
         if wake != PendingWake::Unannounced || !has_audience {
             return false;
         }
@@ -160,11 +169,12 @@ impl QueueRole {
     }
 }
 
-/// The roles of a dispatcher. Queues are named by their positions in it.
+/// A worker's roles for all queues of its dispatcher. Queues are identified by their positions in `queues`.
 pub(super) struct Standby {
     engine: Arc<dyn FullEngine>,
     queues: Vec<Name>,
     roles: Vec<QueueRole>,
+    /// Yields the position of each queue that another worker announces.
     announcements: Wakes,
     /// For each kind of deferral, the timer that ends it for all queues.
     timers: [Option<BoxFuture<'static, ()>>; 2],
@@ -173,6 +183,7 @@ pub(super) struct Standby {
 }
 
 impl Standby {
+    /// Listens for the queues' announcements, if the engine supports them.
     pub(super) async fn listen(engine: Arc<dyn FullEngine>, queues: Vec<Name>) -> Result<Self> {
         let mut announcements = Wakes::new();
         if engine.shares_wakes() {
@@ -181,6 +192,7 @@ impl Standby {
                 .map(|queue| engine.listen(channels::idle(queue)))
                 .collect();
             for (queue, receiver) in try_join_all(listening).await?.into_iter().enumerate() {
+                // Every receiver gets a `RECONNECTED` wake after a lost connection. That is not an announcement.
                 let genuine = receiver.filter(|wake| ready(wake.channel != RECONNECTED));
                 announcements.push(genuine.map(move |_| queue).boxed());
             }
@@ -202,7 +214,7 @@ impl Standby {
             self.roles[queue].hear_announcement();
         }
 
-        // A later wake gets a whole wait of its own.
+        // Drop the timer once no queue stands by, so that a later wake gets a whole wait of its own.
         let stands_by = |role: &QueueRole| role.deferral == Some(Deferral::Standby);
         self.timers[Deferral::Standby as usize].take_if(|_| !self.roles.iter().any(stands_by));
     }
@@ -271,7 +283,8 @@ impl Standby {
         }
     }
 
-    /// Ends the duty for a queue that may have a job, because the worker cannot take it now.
+    /// Ends the duty for a queue that may have a job which this worker cannot take now. It repeats the wake, because
+    /// the other workers may have dropped theirs (invariant 3).
     pub(super) fn hand_over(&mut self, queue: usize) {
         if self.roles[queue].on_duty_since.take().is_some() {
             self.engine.wake_others(channels::queue(&self.queues[queue]));

@@ -1,4 +1,10 @@
 //! Decides when and where a claimed job starts: in a free slot (CJ-18), or alone after a crash (CJ-21).
+//!
+//! A *slot* is the capacity for one handler. A *prefetched* job was claimed before a slot was free, and waits for one.
+//!
+//! A last attempt that follows a crash is *isolated*, in case this job has caused the crash. If a whole worker has
+//! died, the job is a *suspect*, and waits until the worker's other jobs have ended. If only one of a worker's
+//! processes has died, the job gets a process of its own.
 
 use std::{future::pending, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -15,8 +21,12 @@ use crate::{Result, log_targets, queues::claim_end::Crash};
 /// The capacity that a job takes while its handler runs.
 #[derive(Default)]
 pub(super) struct StartPermits<'d> {
+    /// The job's slot, unless it has an extra process.
     slot: Option<SlotGuard>,
+    /// The permission to start a process for this job alone.
     extra_process: Option<SemaphorePermit<'d>>,
+    /// The job's share of a semaphore for all dispatchers of the worker: one permit, or all of them for a suspect. It
+    /// is `None` if the wait has timed out, and the job then starts anyway.
     group: Option<SemaphorePermit<'d>>,
 }
 
@@ -32,6 +42,7 @@ impl Dispatcher {
         let is_suspect = assignment.alone.is_some();
         let mut permits = StartPermits::default();
 
+        // Isolate a last attempt that follows a crash.
         if let Some(others_have_ended) = &assignment.alone {
             job.begin_isolation(Crash::Worker).await.ok()?;
             stopping
@@ -47,6 +58,7 @@ impl Dispatcher {
         let follows_crash = job.previous_crash.get().is_some();
         let mut has_waited = follows_crash;
 
+        // Wait for a slot.
         if permits.extra_process.is_none() {
             let slot = match self.executors.acquire() {
                 Ok(slot) => slot,
@@ -64,6 +76,8 @@ impl Dispatcher {
             job.result_waits.get_or_init(|| self.result_waits.clone());
         }
 
+        // An ordinary job waits while a suspect runs in any dispatcher of the worker. A suspect waits until nothing
+        // runs.
         permits.group = self.group.try_enter().filter(|_| !is_suspect);
         let timeout_s = job.options.visibility_timeout_s;
         if permits.group.is_none() {
@@ -77,6 +91,8 @@ impl Dispatcher {
             .store(follows_crash && permits.group.is_some(), Relaxed);
 
         job.count_deferred_attempt().await.ok()?;
+        // `taken` changes when some job of the queue was cancelled. The heartbeat tells whether this claim is still
+        // valid.
         let may_be_cancelled = has_waited && assignment.taken.has_changed();
         if may_be_cancelled && !job.handle.heartbeat(timeout_s).await.ok()? {
             return None;
@@ -99,7 +115,8 @@ impl Dispatcher {
 }
 
 impl Attempt {
-    /// Takes the job's last attempt back while it waits, so that another job's crash does not use it up.
+    /// Marks the attempt as isolated, and lowers the stored count of attempts while the job waits. Another job's crash
+    /// during that wait then does not use up this job's last attempt.
     async fn begin_isolation(&self, crash: Crash) -> Result<()> {
         let plan = match crash {
             Crash::Process => "it gets a process of its own",
@@ -117,7 +134,7 @@ impl Attempt {
         self.set_attempts(self.attempts - 1).await
     }
 
-    /// Counts that attempt again, before the job starts or is released.
+    /// Restores the count of attempts that `begin_isolation` has lowered, before the job starts or is released.
     pub(super) async fn count_deferred_attempt(&self) -> Result<()> {
         if self.is_deferred.load(Relaxed) {
             self.set_attempts(self.attempts).await?;
@@ -137,7 +154,8 @@ impl Attempt {
     }
 }
 
-/// Resolves when the settings under which a job was prefetched have changed.
+/// Resolves when the settings under which a job was prefetched have changed. It never resolves for a suspect, or in a
+/// queue without prefetching.
 async fn prefetch_is_outdated(assignment: &Assignment) {
     match assignment
         .configured

@@ -1,6 +1,10 @@
 //! A worker's maintenance: it deletes what a queue no longer keeps, and records the queue's activity (CQ-17).
 //!
 //! The function `prune` is in `maintenance.sql`.
+//!
+//! Activity is counted by minute, in a ring of `ACTIVITY_MINUTES` rows for each queue. A minute's *slot* is its
+//! position in that ring. `database.now()` is the time of a test's clock, or `None`, for which the SQL function
+//! `clock` reads the database's clock.
 
 use esker_coord_api::{
     Name, NextTime,
@@ -11,6 +15,7 @@ use tokio_postgres::types::Type;
 
 use crate::Error;
 
+/// Prunes each queue of `$2`. Returns a row for each, in the same order, with the count of deleted rows and the time.
 const PRUNE: &str = "SELECT pruned, now_s FROM unnest($2) WITH ORDINALITY AS q (name, rank), {schema}.prune($1, q.name, $3) ORDER BY q.rank";
 
 /// Deletes up to [`MAX_PRUNED`] old rows of each kind, and returns the time of each queue's next call.
@@ -31,6 +36,7 @@ pub(crate) async fn prune(database: &Database, queues: &[Name]) -> Result<Vec<Ne
 
 const FORGET_IDEMPOTENCY_KEYS: &str = "DELETE FROM {schema}.idempotency_keys WHERE queue = $1";
 
+/// Deletes all idempotency keys of a queue. This may wait for a transaction that has written one.
 pub(crate) async fn forget_idempotency_keys(database: &Database, queue: &Name) -> Result<(), Error> {
     database
         .write_waiting(FORGET_IDEMPOTENCY_KEYS, &[(&queue.as_str(), Type::TEXT)])
@@ -38,13 +44,18 @@ pub(crate) async fn forget_idempotency_keys(database: &Database, queue: &Name) -
     Ok(())
 }
 
-/// The statement also prunes the marks of job ids, which enqueues at a strict isolation level leave behind.
+/// Adds to the row of the current minute. The factor `(a.minute = excluded.minute)::int` is 0 if the slot still has
+/// an older minute, which resets its counters.
+///
+/// The statement also does an unrelated periodic cleanup: it deletes the obsolete records of used job ids ("marks"),
+/// which enqueues at a strict isolation level cannot delete themselves.
 const ADD_ACTIVITY: &str = "INSERT INTO {schema}.queue_activity AS a SELECT $2, c.minute % $3, c.minute, $4, $5, $6 \
     FROM (SELECT {schema}.clock($1) / 60 AS minute, {schema}.prune_job_id_marks()) c \
     ON CONFLICT (queue, slot) DO UPDATE SET minute = excluded.minute, \
     done = (a.minute = excluded.minute)::int * a.done + $4, failed = (a.minute = excluded.minute)::int * a.failed + $5, \
     longest_wait_s = greatest((a.minute = excluded.minute)::int * a.longest_wait_s, $6)";
 
+/// Adds to the queue's counters of the current minute.
 pub(crate) async fn add_activity(database: &Database, queue: &Name, activity: Activity) -> Result<(), Error> {
     let parameters = [
         (&database.now() as _, Type::INT8),
@@ -65,6 +76,7 @@ const RECENT_ACTIVITY: &str = "WITH c AS (SELECT {schema}.clock($1) / 60 AS minu
     AND a.slot = ANY(ARRAY(SELECT (minute - ago) % $3 FROM c, generate_series(0, $4 - 1) ago)) \
     AND a.minute <= c.minute AND a.minute > c.minute - $4 ORDER BY a.minute";
 
+/// Returns each queue's activity in the last `minutes` minutes, oldest first. Each entry has its age in minutes.
 pub(crate) async fn recent_activity(
     database: &Database,
     queues: &[Name],

@@ -1,4 +1,10 @@
 //! The registry of live workers (CI-12).
+//!
+//! A worker registers again periodically, which updates its `seen_at`. An entry is stale once that time is more than
+//! `WORKER_TTL_S` away from the present, in either direction, because the clock may be set back.
+//!
+//! `database.now()` is the time of a test's clock, or `None`, for which the SQL function `clock` reads the database's
+//! clock.
 
 use esker_coord_api::internal::WORKER_TTL_S;
 use esker_db_postgres::Database;
@@ -15,6 +21,7 @@ const UNREGISTER: &str = "DELETE FROM {schema}.workers WHERE id = $1";
 const LIST: &str =
     "SELECT description, started_at FROM {schema}.workers WHERE abs(seen_at - {schema}.clock($1)) <= $2";
 
+/// Adds or refreshes a worker's entry, and deletes the stale entries of other workers.
 pub(crate) async fn register(database: &Database, id: i64, description: &str) -> Result<(), Error> {
     let parameters = [
         (&database.now() as _, Type::INT8),
@@ -31,6 +38,7 @@ pub(crate) async fn unregister(database: &Database, id: i64) -> Result<(), Error
     Ok(())
 }
 
+/// Returns the description (JSON) and the start time of each live worker.
 pub(crate) async fn list(database: &Database) -> Result<Vec<(String, i64)>, Error> {
     let parameters = [
         (&database.now() as _, Type::INT8),

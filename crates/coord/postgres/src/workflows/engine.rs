@@ -1,4 +1,7 @@
 //! The engine's internal calls for workflows.
+//!
+//! A workflow is a job with *steps*: named parts whose results are saved, so that later attempts skip them. A step
+//! may spawn child jobs. `PostgresEngine::run` lets an operation continue if its future is dropped.
 
 use esker_coord_api::{
     BoxFuture, Child, Name, Result, Step,
@@ -18,6 +21,7 @@ impl WorkflowEngine for PostgresEngine {
         job: i64,
         after: String,
     ) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
+        // `self.loads` batches the concurrent loads of many jobs into one statement.
         share(&self.loads, LoadSteps { queue, job, after })
     }
 

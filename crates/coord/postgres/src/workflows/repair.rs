@@ -1,4 +1,7 @@
 //! What an operator does about a job that is stuck (CP-10, CP-12, CI-05). The functions are in `worker/maintenance.sql`.
+//!
+//! Each Rust function calls the SQL function of the same name. `write_waiting` runs a statement that may wait for
+//! another transaction, and `one` reads its single value. `database.now()` is `None` unless a test sets the clock.
 
 use esker_coord_api::{Name, internal::StepReset};
 use esker_db_postgres::Database;
@@ -9,6 +12,9 @@ use crate::{Error, queues::job::one};
 const REDRIVE_FROM: &str = "SELECT {schema}.redrive_from($1, $2, $3, $4, $5)";
 
 /// Makes a dead job pending again, and resets some of its steps. Returns whether it did.
+///
+/// A step is a saved partial result of the job. The steps in `reset.forget` are deleted. Those in `reset.reopen`
+/// count as not yet seen by the handler.
 pub(crate) async fn redrive_from(
     database: &Database,
     queue: &Name,
@@ -45,6 +51,7 @@ pub(crate) async fn cancel_with_children(database: &Database, queue: &Name, id: 
     let rows = database.write_waiting(CANCEL_WITH_CHILDREN, &parameters).await?;
 
     let cancelled = one::<i64>(&rows)?.unsigned_abs();
+    // The handle vacuums the table after many deletions.
     database.note_dead_rows("jobs", cancelled);
     Ok(cancelled)
 }

@@ -2,6 +2,10 @@
 //!
 //! Concurrent runs share one statement for the usual case: a new result, or a job without steps. A call that the
 //! shared statement cannot answer moves to its *lane*, a queue of its own, where it runs the general statement.
+//!
+//! A step is a named part of a job whose result is saved, and a run is one attempt of a job. Both types implement the
+//! database handle's `Call` trait. Its `run_unless_held` is the shared statement, which returns `None` for a call
+//! that must move to its lane. Its `run` is the general statement.
 
 use std::borrow::Cow;
 
@@ -17,18 +21,23 @@ use crate::{
 
 /// A call that saves the result of a step, which its handler then gets.
 pub(crate) struct SaveStep {
+    /// The time of a test's clock, or `None` for the database's clock.
     now: Option<i64>,
     queue: Name,
+    /// The worker's hold on the job. The step is saved only while it is valid.
     claim: Claim,
     name: Name,
     result: Payload,
+    /// The position of this result among those that the handler gets. A replay returns them in the same order.
     order: i64,
 }
 
+/// Saves many steps, and returns the positions (from 1) of those that it has stored.
 const SAVE: &str = "SELECT {schema}.save_steps($1, $2, $3, $4, $5, $6, $7, $8)";
 
 impl SaveStep {
-    /// Returns `None` unless the call saves such a result for its own job.
+    /// Converts a call that saves a step of the claimed job, has an order, and returns the result to the handler
+    /// (`is_answer`). Returns `None` for any other call, which cannot be batched.
     pub(crate) fn of(now: Option<i64>, call: &StepCall) -> Option<Self> {
         let StepAction::Save(claim, result) = &call.action else {
             return None;
@@ -58,7 +67,7 @@ impl Call for SaveStep {
     /// The text of a [`StepReply`](esker_coord_api::StepReply).
     type Answer = Option<String>;
 
-    /// A statement costs as much as ten steps, so larger batches are worth their wait.
+    /// One batch runs at a time, so batches grow large. That pays, because a statement costs as much as ten steps.
     const IN_FLIGHT: usize = 1;
 
     fn weight(&self) -> usize {
@@ -110,6 +119,7 @@ impl Call for SaveStep {
 pub(crate) struct LoadSteps {
     pub(crate) queue: Name,
     pub(crate) job: i64,
+    /// The page begins after the step with this name.
     pub(crate) after: String,
 }
 
@@ -139,6 +149,7 @@ impl Call for LoadSteps {
         database: &Database,
         calls: &[&Self],
     ) -> Result<Vec<Option<Self::Answer>>, Error> {
+        // For a single job, asking first whether it has steps would save no statement.
         if calls.len() == 1 {
             return Ok(Self::run(database, calls).await?.into_iter().map(Some).collect());
         }
@@ -146,6 +157,7 @@ impl Call for LoadSteps {
         let jobs: Vec<_> = calls.iter().map(|call| call.job).collect();
         let rows = database.read(WITH_STEPS, &[(&jobs, Type::INT8_ARRAY)]).await?;
         let with_steps: Vec<i64> = one(&rows)?;
+        // A job without steps gets an empty page at once. The others get the outer `None`, and move to their lanes.
         Ok(jobs
             .iter()
             .map(|job| (!with_steps.contains(job)).then(|| Some(Vec::new())))

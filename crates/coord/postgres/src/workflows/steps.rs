@@ -1,4 +1,8 @@
 //! The steps of jobs (CP-*). The function `step` of `steps.sql` does the work.
+//!
+//! A step is a named part of a job whose result is saved, so that later attempts skip it. A step can also wait for a
+//! signal, a deadline or child jobs. This file encodes the actions on a step for SQL, and reads steps and children in
+//! pages.
 
 use esker_coord_api::{Child, Joined, Name, Payload, Step, StepAction, StepCall, internal::Timer};
 use esker_db_postgres::{Database, Parameter};
@@ -6,12 +10,15 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{Error, queues::job::one, streams::MAX_BYTES, text::escape};
 
-/// A call as the parameters of its statement. They are text, so that they suit joined transactions too.
+/// An action on a step, as the parameters of the SQL function `step`. They are all text, so that the statement can
+/// also run in a transaction that an application has opened with its own driver.
 pub(crate) struct StepStatement(pub(crate) [Option<String>; 11]);
 
 impl StepStatement {
     pub(crate) const SQL: &'static str = "SELECT {schema}.step($1::bigint, $2, $3, $4::bigint, $5, $6::bigint, $7, $8, $9::bigint, $10::boolean, $11)";
 
+    /// Encodes a call. `now` is the time of a test's clock, or `None` for the database's clock. Fails for an action
+    /// that this version does not know.
     pub(crate) fn new(now: Option<i64>, call: &StepCall) -> esker_coord_api::Result<Self> {
         let (verb, argument) = match &call.action {
             StepAction::Read => ("read", None),
@@ -50,7 +57,8 @@ impl StepStatement {
         self.0.each_ref().map(|text| (text as _, Type::TEXT))
     }
 
-    /// Runs the call by itself. A write may wait for a transaction that has written the step.
+    /// Runs the call without batching, and returns the text of a `StepReply`. `reads` is `true` if the action changes
+    /// nothing. A write may wait for a transaction that has written the step.
     pub(crate) async fn run(self, database: Database, reads: bool) -> Result<Option<String>, Error> {
         let rows = if reads {
             database.read(Self::SQL, &self.parameters()).await?
@@ -64,6 +72,8 @@ impl StepStatement {
 /// Reads a job's steps after the name `$3`, up to `$4` bytes of values.
 ///
 /// A job without further steps has one row of nulls, and a job that is gone has no row.
+///
+/// `before` is the size of the values of all earlier rows, so a page has at least one step, however large.
 const PAGE: &str = "SELECT page.* FROM (SELECT WHERE {schema}.is_in_queue($2, $1)) job LEFT JOIN ( \
     SELECT s.name, s.created_at, s.value, s.deadline, s.has_children, c.*, s.answered_at, \
     s.begin_order, s.answer_order, s.signal_order, s.timer, s.is_unreadable FROM (SELECT *, \
@@ -88,7 +98,7 @@ pub(crate) async fn page(
     Ok((!rows.is_empty()).then(|| rows.iter().filter_map(read).collect()))
 }
 
-/// Reads a row of [`PAGE`].
+/// Reads a row of `PAGE`. Returns `None` for the row of nulls that stands for an empty page.
 fn read(row: &Row) -> Option<Step> {
     let mut step = Step::default();
     step.name = row.get::<_, Option<String>>(0)?;
@@ -98,6 +108,7 @@ fn read(row: &Row) -> Option<Step> {
 
     let has_children: bool = row.get(4);
     let count = |column| row.get::<_, i64>(column).unsigned_abs();
+    // Columns 5 to 8 count the children that are done, dead, cancelled and still live.
     step.children = has_children.then(|| (Joined::new(count(5), count(6), count(7)), count(8)));
 
     step.answered_at = row.get(9);
@@ -109,12 +120,14 @@ fn read(row: &Row) -> Option<Step> {
     Some(step)
 }
 
+/// Reads up to `$5` children after the id `$4`, and up to `$6` bytes of results. The `+ 0` keeps the planner from
+/// scanning the children of all jobs in the order of their ids.
 const CHILDREN: &str = "SELECT c.child_id, {schema}.queue_of(c.child_id), c.ended, c.result FROM (SELECT *, \
         sum(coalesce(octet_length(result), 0)) OVER (ORDER BY child_id ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before \
         FROM (SELECT * FROM {schema}.job_children WHERE job_id = $2 AND name = $3 AND child_id > $4 AND {schema}.is_in_queue($2, $1) \
             ORDER BY child_id + 0 LIMIT $5) page) c WHERE coalesce(c.before, 0) < $6 ORDER BY c.child_id";
 
-/// [`WorkflowEngine::children`](esker_coord_api::internal::WorkflowEngine::children).
+/// Returns up to `limit` of the child jobs that a step has spawned, with ids greater than `after`, in order.
 pub(crate) async fn children(
     database: &Database,
     queue: &Name,

@@ -1,10 +1,16 @@
 //! Finds and repairs counters that are below a number in use (DB-33).
+//!
+//! The store has one counter for job ids, and one for the offsets of each stream. A counter that lags would assign a
+//! number a second time.
 
 use esker_coord_api::internal::LaggingCounter;
 use rusqlite::Connection;
 
 use crate::{Error, streams::MAX_OFFSET};
 
+/// Selects the kind, the stream, the value and the greatest used number of each lagging counter.
+///
+/// An event's key has its stream's id above the low 40 bits, which have its offset. `?1` is the mask for those bits.
 const LAGGING: &str = "SELECT * FROM (\
     SELECT 'job ids', NULL, last_id AS value, (SELECT max(id) FROM (\
         SELECT max(id) AS id FROM esker_jobs UNION ALL SELECT max(id) FROM esker_dead_jobs \

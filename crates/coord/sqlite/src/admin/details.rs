@@ -1,4 +1,8 @@
 //! What the dashboard and `esker queue show` read (CI-04, CI-06). Only a thorough search costs more as the store grows.
+//!
+//! A job is in one of three tables: live, dead (failed for good) or done. A live job may wait for a *slot*, because
+//! only so many jobs with the same serial key or tenant may run at a time. A `JobList` is one of the lists that the
+//! dashboard shows for a queue.
 
 use esker_coord_api::{
     Name, Phase,
@@ -18,6 +22,7 @@ use crate::{
     },
 };
 
+/// Selects a done job in the columns of a dead one, so that `read_dead` can read it.
 const DONE: &str = "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, NULL, created_at, \
      NULL, NULL, last_error, payload, NULL FROM esker_done_jobs WHERE id = ?1 AND queue_id = ?2";
 
@@ -38,6 +43,8 @@ macro_rules! facts {
         )
     };
 }
+/// For a waiting job, the "holders" are up to ten jobs that have the slots which it needs. `former_key` is a unique
+/// key that the job gave up when it started. The unary `+` keeps SQLite from choosing an index for the order.
 const LIVE_FACTS: &str = facts!(
     "'unique_key', ifnull(unique_key, former_key), 'in_journal', json(iif(in_journal, 'true', 'false')), 'sleeps_on', sleeps_on, \
      'crash', crash, \
@@ -53,7 +60,7 @@ const DEAD_FACTS: &str = facts!(
 );
 const DONE_FACTS: &str = facts!("'unique_key', unique_key, 'done_at', done_at", "esker_done_jobs");
 
-// These select ids and starts.
+// These select the id and the start time of the jobs in a list. Dead and done jobs have 0 as their start time.
 pub(crate) const DUE: &str = concat!(
     "SELECT id, run_at FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
@@ -72,7 +79,7 @@ pub(crate) const ALL_DEAD: &str = "SELECT id, 0 FROM esker_dead_jobs WHERE queue
 pub(crate) const ALL_DONE: &str =
     "SELECT id, 0 FROM esker_done_jobs WHERE queue_id = ?1 ORDER BY done_at DESC, id DESC";
 
-/// The tables that a search reads, each with its payload and what else it has.
+/// The tables that a search reads, each with the expression for its payload and the join that adds its keys.
 const SEARCHED: [(&str, &str, &str); 3] = [
     (
         "esker_jobs",
@@ -87,6 +94,7 @@ const QUEUE_OF: &str = concat!(
     queue_id_of!("?1")
 );
 
+/// Returns a live, dead or done job of the queue, with the further facts that the dashboard shows.
 pub(crate) fn details(
     conn: &Connection,
     queue: &Name,
@@ -118,6 +126,7 @@ pub(crate) fn details(
     Ok(Some(JobDetails::new(job, facts)))
 }
 
+/// Reads the jobs of a list. It reads at most one more than `MAX_SCANNED`, which shows that the list is longer.
 pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> Result<JobScan, Error> {
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(JobScan::default());
@@ -145,6 +154,8 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
             {
                 next = claims::next_priority(conn, id, priority)?;
             }
+            // Jobs that wait for a slot may be ready or scheduled. `JobScan::of` tells them apart by their start
+            // times.
             read(BEHIND_KEY, &[id])? && read(BEHIND_TENANT, &[id])?
         }
         JobList::In(Phase::Running) => read(RUNNING, &[id])?,
@@ -154,6 +165,7 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
     Ok(JobScan::of(list, entries, now))
 }
 
+/// Returns the size of each list of each queue, as far as `scan` reads it.
 pub(crate) fn count(conn: &Connection, queues: &[Name], now: i64) -> Result<Vec<JobCount>, Error> {
     let mut counts = Vec::new();
     for queue in queues {
@@ -167,6 +179,8 @@ pub(crate) fn count(conn: &Connection, queues: &[Name], now: i64) -> Result<Vec<
 const DECLINED: &str =
     "SELECT run_at, last_error FROM esker_jobs WHERE id = ?1 AND run_at <= ?2 AND instr(last_error, ?3) = 1";
 
+/// Returns the scheduled jobs that a worker has left to other workers, for example because it lacks their task. Their
+/// last error begins with `DECLINED_PREFIX`.
 pub(crate) fn declined(conn: &Connection, queues: &[Name], now: i64) -> Result<Vec<DeclinedJob>, Error> {
     let list = JobList::In(Phase::Scheduled);
     let latest = now.saturating_add(MAX_DECLINE_DELAY_S);
@@ -194,6 +208,8 @@ pub(crate) fn declined(conn: &Connection, queues: &[Name], now: i64) -> Result<V
     Ok(jobs)
 }
 
+/// Finds the jobs that have `text` as their id, key or tenant, or within their payload or error. Unless it
+/// `is_thorough`, the search covers only the newest `MAX_SCANNED` jobs of each table.
 pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {
     let mut found = FoundJobs::default();
     let id = text.parse::<i64>().ok();
@@ -202,6 +218,7 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
         .extend(conn.query_one(QUEUE_OF, [id], |row| row.try_into()).optional()?);
 
     for (table, payload, join) in SEARCHED {
+        // `cut` is the id of the newest job that the search leaves out.
         let cut = format!("SELECT id FROM {table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
         let cut: Option<i64> = conn
             .query_one(&cut, [], |row| row.get(0))
@@ -209,6 +226,7 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
             .filter(|_| !is_thorough);
         found.is_cut |= cut.is_some();
 
+        // Only live jobs, whose table has the join, have a former key.
         let former = if join.is_empty() { "NULL" } else { "former_key" };
         let mut select = conn.prepare(&format!(
             "SELECT (SELECT name FROM esker_queues WHERE id = {table}.queue_id), id FROM {table} {join} WHERE id > ?2 AND id IS NOT ?3 \

@@ -1,4 +1,6 @@
 //! The engine's internal calls for the dashboard and the commands.
+//!
+//! `read_at` runs a closure on a snapshot, and passes it the current time. The traits document each method.
 
 use esker_coord_api::{
     BoxFuture, Inspection, Name, Result,
@@ -51,14 +53,18 @@ impl AdminEngine for SqliteEngine {
     }
 
     fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
+        // This asks for a snapshot that keeps deleted rows from being vacuumed, which the SQLite engine does not
+        // report.
         Box::pin(async { Ok(None) })
     }
 
     fn slices(&self) -> Option<&dyn SliceEngine> {
+        // Bulk operations in bounded parts: see `slices.rs`.
         Some(self)
     }
 
     fn tables(&self) -> Option<&dyn Tables> {
+        // Raw rows, for copying a store: see `tables.rs`.
         Some(self)
     }
 }

@@ -1,4 +1,8 @@
 //! The inspection of the store (CI-01). It reads indexes only, so it stays fast beside many jobs.
+//!
+//! A *claim* is a worker's temporary hold on a job. A job is *due* once its start time (`run_at`) has come. Jobs with
+//! the same serial key or tenant share a limited number of *slots*, and wait while none is free. The index of
+//! claimable jobs is ordered by priority and then by start time, so the counts take one range for each priority.
 
 use esker_coord_api::{
     ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
@@ -32,7 +36,8 @@ pub(crate) const OLDEST: &str = concat!(
     claimable!(),
     " AND priority = ?2 AND run_at <= ?3 AND claim_expires_at IS NULL ORDER BY run_at LIMIT 1"
 );
-/// The due jobs that wait for others with their serial key, those that are not due, and the start of the first.
+/// Of the jobs that wait for a slot of their serial key: the number that are due, the number that are not, and the
+/// earliest start time.
 pub(crate) const WAITING: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
      min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_serial \
      WHERE queue_id = ?1 AND serial_key IS NOT NULL AND waits = 1";
@@ -50,12 +55,15 @@ pub(crate) const EXPIRED_CLAIMS: &str = concat!(
     " AND claim_expires_at IS NOT NULL"
 );
 pub(crate) const DEAD: &str = "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1";
+/// A page of the streams that have ever had an event. A deleted stream keeps its row, and is listed only if it has
+/// consumers or events again. An event's key is its stream's id shifted left by 40 bits, plus its offset.
 pub(crate) const STREAMS: &str = "SELECT id, name, last_offset, resumed_at FROM esker_streams \
      WHERE name >= ?1 AND last_offset > 0 AND (NOT EXISTS (SELECT 1 FROM esker_deleted_streams WHERE stream_id = id) \
         OR EXISTS (SELECT 1 FROM esker_consumers WHERE stream_id = id) \
         OR EXISTS (SELECT 1 FROM esker_stream_events \
             WHERE stream_and_offset BETWEEN id << 40 AND (id << 40 | last_offset))) \
      ORDER BY name LIMIT ?2";
+/// The key of the oldest event in a range of keys.
 pub(crate) const FIRST: &str = "SELECT stream_and_offset FROM esker_stream_events \
      WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2 ORDER BY stream_and_offset LIMIT 1";
 pub(crate) const CONSUMERS: &str =
@@ -72,7 +80,7 @@ pub(crate) fn inspect(conn: &Connection, now: i64) -> Result<Inspection, Error> 
     })
 }
 
-/// Like [`inspect`], without the streams. Unless it `counts_jobs`, their numbers are 0.
+/// Like `inspect`, without the streams. If `counts_jobs` is `false`, the queues have only their names.
 pub(crate) fn outline(conn: &Connection, counts_jobs: bool, now: i64) -> Result<Inspection, Error> {
     Ok(Inspection {
         queues: if counts_jobs {
@@ -97,6 +105,7 @@ fn queue_names(conn: &Connection) -> Result<Vec<QueueInspection>, Error> {
     Ok(queues.collect::<Result<_, _>>()?)
 }
 
+/// Returns each queue with its numbers of jobs, and the age of its oldest ready job.
 fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
     let mut all = conn.prepare_cached(QUEUES)?;
     let mut rows = all.query([])?;
@@ -129,6 +138,7 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
         queue.ready -= ready;
         queue.scheduled -= scheduled;
 
+        // Jobs that wait for a slot are not in the index of claimable jobs, so add them.
         for waiting in [WAITING, BEHIND_TENANT] {
             let (ready, scheduled, since): (u64, u64, Option<i64>) = conn
                 .prepare_cached(waiting)?

@@ -1,4 +1,8 @@
 //! Cuts the claims, rates and schedules that lie in the future because the clock was set back (CX-14).
+//!
+//! A *claim*, or lease, is a worker's hold on a job until a deadline. A queue's *gate* is its settings with the state
+//! of its rate limit. A fair queue hands out jobs in numbered *rounds*, and sets a job's start time to the moment at
+//! which it gets its round. All these times would otherwise block jobs until the clock has caught up.
 
 use esker_coord_api::{
     Gate, Name, channels,
@@ -11,6 +15,7 @@ use crate::{
     queues::{jobs::find_queue, settings, state::claimable},
 };
 
+// The condition for claims that were made more than the tolerance `?3` after the present time `?2`.
 macro_rules! future_claims {
     () => {
         "queue_id = ?1 AND claim_expires_at IS NOT NULL AND claimed_at > ?2 + ?3"
@@ -26,7 +31,8 @@ const CUT_CLAIMS: &str = concat!(
      SET claimed_at = ?2, claim_expires_at = min(claim_expires_at, ?2 + visibility_timeout_s) WHERE ",
     future_claims!()
 );
-/// Any other job with a round (`turn`) may have got its start from a retry or a sleep since.
+/// Makes the jobs due now whose start time was set when they got their round (`turn`). That holds for jobs that have
+/// never run, and for those with a tenant. Any other job may have got its start time from a retry or a sleep since.
 const REWIND_ROUNDS: &str = concat!(
     "UPDATE esker_jobs SET run_at = ?2 WHERE queue_id = ?1 AND ",
     claimable!(),
@@ -57,12 +63,14 @@ pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Resu
 
 /// Undoes what a claim in the future has done to the rate limit and to the rounds of a fair queue.
 pub(crate) fn rewind_gate(conn: &Connection, queue: i64, gate: &mut Gate, now: i64) -> rusqlite::Result<()> {
+    // These two fields say when the rate limit allows the next claim. Zero allows it at once.
     gate.slot_second = 0;
     gate.slot_part = 0;
     conn.execute(REWIND_ROUNDS, [queue, now])?;
     settings::store(conn, queue, gate)
 }
 
+/// Moves back each schedule whose next time is too far ahead. It skips specifications that it cannot parse.
 pub(crate) fn rewind_schedules(conn: &Connection, now: i64) -> Result<(), Error> {
     let schedules: Vec<(i64, String, i64)> = conn
         .prepare(SCHEDULES)?

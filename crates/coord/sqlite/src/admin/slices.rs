@@ -1,4 +1,10 @@
 //! Bulk operations in slices (CX-16). Selecting and measuring are reads, which take no write lock.
+//!
+//! A *slice* is the part of a bulk operation that one write handles, so that other writes can run in between. The
+//! caller selects the jobs or events, measures the rows and bytes of each, and then changes them slice by slice.
+//!
+//! A *redrive* makes dead jobs pending, and a *purge* deletes them. A *sweep* marks expired jobs as dead, and deletes
+//! dead jobs after their retention. A *trim* deletes a stream's events up to an offset, the `horizon`.
 
 use std::ops::RangeInclusive;
 
@@ -29,7 +35,7 @@ pub(crate) const OUT_OF_ATTEMPTS: &str = concat!(
     " AND claim_expires_at < ?2"
 );
 
-/// `length` does not load a blob.
+/// Selects a job's id, its number of steps and children, and its size in bytes. `length` does not load a blob.
 const JOB_SIZE: &str = "SELECT ?1, ifnull(sum(is_part), 0), ifnull(sum(bytes), 0) FROM ( \
      SELECT 1 AS is_part, length(value) AS bytes FROM esker_job_steps WHERE job_id = ?1 \
      UNION ALL SELECT 1, length(result) FROM esker_job_children WHERE job_id = ?1 \
@@ -43,9 +49,9 @@ const KEY_LIMIT: &str = "SELECT max(ifnull(serial_limit, 0), ifnull(tenant_limit
      FROM esker_job_keys WHERE job_id = ?1 \
      UNION ALL SELECT max(ifnull(serial_limit, 0), ifnull(options ->> 'tenant_limit', 0)) \
      FROM esker_dead_jobs WHERE id = ?1 AND coalesce(unique_key, serial_key, options ->> 'tenant') NOT NULL";
-/// The triggers for keys make a job several times as costly, whatever its limit is.
+/// The least cost, in rows, of a job with a key. The triggers for keys make it costly, whatever its limit is.
 const MIN_ROWS_FOR_KEYS: u64 = 100;
-/// A higher limit is seldom reached, and would give each job a commit of its own.
+/// The greatest such cost. A higher limit is seldom reached, and would give each job a commit of its own.
 const MAX_ROWS_FOR_KEYS: u64 = 500;
 
 pub(crate) const LIVE: &str = live_jobs_without_payload!("WHERE id = ?1 AND queue_id = ?2");
@@ -54,6 +60,7 @@ pub(crate) const DELETE_IF_OLD: &str =
 pub(crate) const COUNT_DEAD: &str =
     "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3";
 
+/// Selects the offset, the number of rows and the bytes of each event. `?1` is the key of the stream's offset 0.
 pub(crate) const EVENT_SIZES: &str = "SELECT stream_and_offset - ?1, 1, length(payload) \
      FROM esker_stream_events WHERE stream_and_offset > ?2 AND stream_and_offset <= ?3 \
      ORDER BY stream_and_offset LIMIT ?4";
@@ -112,6 +119,7 @@ impl SliceEngine for SqliteEngine {
         stream: Name,
         offsets: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<(u64, i64)>> {
+        // Never trim beyond the slowest consumer. Its offset is returned with the number of deleted events.
         self.write_at(move |tx, _| {
             let consumed = streams::consumers::lowest_offset(tx.connection(), &stream)?;
             let deleted = streams::trim_to(tx.connection(), &stream, consumed.min(*offsets.end()))?;
@@ -120,6 +128,7 @@ impl SliceEngine for SqliteEngine {
     }
 }
 
+/// Returns the ids of the jobs to which an action applies.
 fn select(conn: &Connection, queue: &Name, action: BulkAction, now: i64) -> Result<Vec<i64>, Error> {
     let Some(queue) = find_queue(conn, queue)? else {
         return Ok(Vec::new());
@@ -142,6 +151,7 @@ fn read_ids(conn: &Connection, sql: &str, values: impl Params) -> rusqlite::Resu
         .collect()
 }
 
+/// Estimates the cost of applying an action to one job.
 fn job_size(conn: &Connection, action: BulkAction, id: i64) -> Result<ItemSize, Error> {
     let mut size = conn.prepare_cached(JOB_SIZE)?.query_one([id], read_size)?;
 
@@ -161,13 +171,16 @@ fn read_size(row: &Row<'_>) -> rusqlite::Result<ItemSize> {
     })
 }
 
+/// Applies the action to one slice. A redriven job counts as `blocked` if it stays dead, because another job has its
+/// unique key.
 fn change(tx: &mut Savepoint<'_>, slice: &JobSlice, now: i64) -> Result<SliceCounts, Error> {
     let mut counts = SliceCounts::default();
     let Some(queue) = find_queue(tx.connection(), &slice.queue)? else {
         return Ok(counts);
     };
 
-    // A range must have no gap, because a job in the gap may have died since the selection.
+    // Handle consecutive ids as one range. A range must have no gap, because a job in the gap may have died since the
+    // selection.
     let runs = slice.ids.chunk_by(|id, next| id + 1 == *next);
     for ids in runs.map(|run| run[0]..=run[run.len() - 1]) {
         match slice.action {
@@ -187,6 +200,7 @@ fn change(tx: &mut Savepoint<'_>, slice: &JobSlice, now: i64) -> Result<SliceCou
     }
 
     if slice.action == BulkAction::Sweep && counts.changed > 0 {
+        // Workers must check whether they still hold their jobs, and whether other jobs can start.
         tx.wake(&channels::taken(&slice.queue));
         tx.wake(&channels::queue(&slice.queue));
     }
@@ -199,6 +213,7 @@ fn sweep(conn: &Connection, queue: i64, name: &Name, id: i64, now: i64) -> rusql
         .prepare_cached(LIVE)?
         .query_one([id, queue], |row| read_live(row, name));
     let has_died = match live.optional()? {
+        // `true` also takes an expired job away from its worker.
         Some(job) => move_if_dead(conn, queue, &job, now, true)?.is_some(),
         None => false,
     };

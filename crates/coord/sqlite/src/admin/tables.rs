@@ -1,6 +1,15 @@
 //! The rows of the store in the form that all engines share (CX-15).
 //!
 //! A statement names the columns of its table as `:column`, and the queue, stream or schedule as `:object`.
+//!
+//! Copying a store between engines reads and writes these rows. A `Table` is a logical table with fixed columns,
+//! which may span several SQLite tables. An *object* is the queue, stream or schedule to which rows belong. The copy
+//! clears an object, writes its rows, and then *settles* a queue: it decides which waiting jobs can go on.
+//!
+//! The statements are templates, in which `expand` replaces the names in braces. An event's key is its stream's id
+//! shifted left by 40 bits, plus its offset. A unary `+` before a column keeps SQLite from using an index for it, so
+//! that the rows are read in the order of their ids. An insert into a view, such as `esker_settle_key`, calls that
+//! view's trigger like a procedure.
 
 use esker_coord_api::{
     BoxFuture, Name, Result, channels,
@@ -21,6 +30,7 @@ use crate::{
 
 const QUEUE: &str = "(SELECT id FROM esker_queues WHERE name = :object)";
 const STREAM: &str = "(SELECT id FROM esker_streams WHERE name = :object)";
+/// The condition that a row's `job_id` is a live, dead or done job of the queue.
 const IN_QUEUE: &str = "(EXISTS (SELECT 1 FROM esker_jobs WHERE id = job_id AND queue_id = {queue}) \
     OR EXISTS (SELECT 1 FROM esker_dead_jobs WHERE id = job_id AND queue_id = {queue}) \
     OR EXISTS (SELECT 1 FROM esker_done_jobs WHERE id = job_id AND queue_id = {queue}))";
@@ -32,6 +42,8 @@ const JOB: &str = "id, priority, run_at, attempts, max_attempts, visibility_time
 /// The statement that reads the rows after the cursor `:first`, `:second`, in order.
 fn select(table: Table) -> &'static str {
     match table {
+        // `gate` is JSON with the queue's settings and the state of its limits. The last column has the settings
+        // without a column of their own. `isolate` is null only for a queue without a gate.
         Table::Queue => {
             "SELECT ifnull(keeps_journal, 0), ifnull(gate ->> '$.settings.paused', 0), gate ->> '$.settings.concurrency', \
                 gate ->> '$.settings.rate.jobs', gate ->> '$.settings.rate.seconds', ifnull(gate ->> '$.settings.fair', 0), \
@@ -40,6 +52,8 @@ fn select(table: Table) -> &'static str {
                 gate -> '$.settings'), '$.paused', '$.concurrency', '$.rate', '$.fair', '$.isolate'), '{}') \
              FROM esker_queues LEFT JOIN esker_queue_settings ON queue_id = id WHERE name = :object"
         }
+        // The shared form has a state `tenant_waiting`, which SQLite stores as `waiting` with the flag
+        // `tenant_waits`.
         Table::Jobs => {
             "SELECT j.*, unique_key, key_until_done, serial_key, serial_limit, in_journal, \
                 iif(tenant_waits, 'tenant_waiting', state), token, claimed_at, \
@@ -154,6 +168,7 @@ fn deletes(kind: ObjectKind) -> &'static [&'static str] {
             "DELETE FROM esker_job_children WHERE {in_queue}",
             "DELETE FROM esker_job_reports WHERE {in_queue} OR job_id NOT IN (SELECT id FROM esker_job_progress)",
             "DELETE FROM esker_job_payloads WHERE {in_queue}",
+            // This update, and that of `in_journal`, keep the triggers from reacting to the deletions.
             "UPDATE esker_job_keys SET tenant_waits = NULL WHERE queue_id = {queue} AND tenant_waits IS NOT NULL",
             "DELETE FROM esker_job_keys WHERE queue_id = {queue}",
             "UPDATE esker_jobs SET in_journal = NULL WHERE in_journal AND queue_id = {queue}",
@@ -173,6 +188,8 @@ fn deletes(kind: ObjectKind) -> &'static [&'static str] {
     }
 }
 
+/// Gives the free slots of serial keys and tenants to waiting jobs, and wakes the sleeping jobs whose steps have
+/// values.
 const SETTLE: [&str; 3] = [
     "INSERT INTO esker_settle_key SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_job_keys \
      WHERE queue_id = {queue} AND serial_key IS NOT NULL",
@@ -182,6 +199,7 @@ const SETTLE: [&str; 3] = [
      WHERE queue_id = {queue} AND sleeps_on <> ''",
 ];
 
+/// Selects the id if a job of another queue has it.
 const TAKEN_ID: &str = "SELECT id FROM esker_jobs WHERE id = :id AND queue_id IS NOT {queue} \
     UNION ALL SELECT id FROM esker_dead_jobs WHERE id = :id AND queue_id IS NOT {queue} \
     UNION ALL SELECT id FROM esker_done_jobs WHERE id = :id AND queue_id IS NOT {queue}";
@@ -208,7 +226,8 @@ struct Prepared<'c> {
 }
 
 impl<'c> Prepared<'c> {
-    /// `names` are those of the values, which follow the object's name.
+    /// Prepares a statement whose values have these `names`. Any other parameter is `:object`. It gets the position
+    /// `usize::MAX`, for which `bind` finds no value and uses the object's name.
     fn new(conn: &'c Connection, sql: &str, names: &[&str]) -> rusqlite::Result<Self> {
         let statement = conn.prepare(sql)?;
         let position = |index| {
@@ -236,6 +255,7 @@ impl<'c> Prepared<'c> {
     }
 }
 
+/// Converts a value. No column has floating-point numbers.
 fn cell(value: ValueRef<'_>) -> Cell {
     match value {
         ValueRef::Null | ValueRef::Real(_) => Cell::Null,
@@ -245,6 +265,7 @@ fn cell(value: ValueRef<'_>) -> Cell {
     }
 }
 
+/// Reads one page of an object's rows, after the cursor.
 fn read(conn: &Connection, table: Table, object: &str, after: &[Cell; 2]) -> Result<Vec<Row>, Error> {
     let columns: Vec<_> = table.columns().collect();
     let sql = expand(select(table), &columns.join(", "));
@@ -283,6 +304,7 @@ fn write(conn: &Connection, table: Table, object: &str, rows: &[Row]) -> Result<
     Ok(())
 }
 
+/// Runs statements whose only parameters are `:object` and `:now`.
 fn run_each(conn: &Connection, templates: &[&str], object: &str, now: i64) -> Result<(), Error> {
     for template in templates {
         let mut prepared = Prepared::new(conn, &expand(template, ""), &["now"])?;
@@ -335,6 +357,7 @@ impl Tables for SqliteEngine {
     }
 
     fn jump(&self) -> BoxFuture<'_, Result<()>> {
+        // Moves all counters past the values that a restore may have lost.
         Box::pin(async { Ok(jump(self.database()).await.map_err(Error::from)?) })
     }
 

@@ -2,6 +2,13 @@
 //!
 //! Each waiter has an entry with a ticket. It is *present* until that entry expires or an overtaking waiter marks it as
 //! absent. Most requests change nothing, so they are answered by a read, without SQLite's write lock.
+//!
+//! The lowest present ticket gets a free lock, which is *reserved* for it until then. If the lock stays reserved for
+//! too long, a later waiter *overtakes*: it takes the lock, and marks all waiters as absent. Those that are alive
+//! become present again with their next request, and keep their tickets (CL-06).
+//!
+//! A *fence* is a number that increases with each acquisition, so an unchanged fence shows that nobody has taken the
+//! lock.
 
 use esker_coord_api::{
     BoxFuture, LocalName, LockAttempt, Name, Result,
@@ -14,10 +21,12 @@ use rusqlite::{Connection, OptionalExtension, params};
 use super::{find, release, try_lock};
 use crate::{Error, Savepoint, SqliteEngine};
 
+/// Selects a waiter's ticket, and whether it will still be present at the time `?3`.
 pub(crate) const PLACE: &str = "SELECT ticket, NOT is_absent AND expires_at > ?3 FROM esker_lock_waiters \
      WHERE name = ?1 AND waiter = ?2";
 pub(crate) const AHEAD: &str = "SELECT 1 FROM esker_lock_waiters INDEXED BY esker_lock_waiters_line \
      WHERE name = ?1 AND ticket < ?2 AND NOT is_absent AND expires_at > ?3";
+/// Adds a waiter at the end of the line, or extends its entry.
 pub(crate) const JOIN: &str = "INSERT INTO esker_lock_waiters (name, waiter, ticket, expires_at, is_absent) \
      VALUES (?1, ?2, (SELECT ifnull(max(ticket), 0) + 1 FROM esker_lock_waiters WHERE name = ?1), ?3, 0) \
      ON CONFLICT DO UPDATE SET expires_at = excluded.expires_at, is_absent = 0";
@@ -30,6 +39,7 @@ const LAST_FENCE: &str = "SELECT fence FROM esker_locks WHERE name = ?1";
 
 /// A waiter's place in its line. One that has not joined comes last.
 struct PlaceInLine {
+    /// The number of present waiters before this one, up to `MAX_WAITERS_AHEAD`.
     ahead: u32,
     has_entry: bool,
     /// `true` if the waiter is present, and its entry needs no extension yet.
@@ -38,6 +48,7 @@ struct PlaceInLine {
 
 impl PlaceInLine {
     fn of(conn: &Connection, request: &LockRequest, now: i64) -> Result<Self, Error> {
+        // An entry is extended once half of its lifetime has passed.
         let half_life = now.saturating_add(WAITER_TTL_S / 2);
         let entry: Option<(i64, bool)> = conn
             .prepare_cached(PLACE)?
@@ -74,7 +85,9 @@ fn reply_while_waiting(
     now: i64,
 ) -> Result<Option<LockReply>, Error> {
     Ok(match find(conn, &request.name, &request.owner, now)? {
+        // The `None` says that the lock's expiry needs no correction for a clock that was set back.
         Some((LockAttempt::HeldByOther(expiry), None)) => Some(LockReply::HeldByOther { expiry, ahead }),
+        // The lock is free, but reserved for those ahead, unless this waiter may overtake them.
         None if ahead > 0 => {
             let last_fence = conn
                 .prepare_cached(LAST_FENCE)?
@@ -136,6 +149,8 @@ pub(super) fn wake(tx: &mut Savepoint<'_>, name: &Name, now: i64) -> Result<(), 
     Ok(())
 }
 
+/// Removes a waiter from the line. With `holder`, also releases the lock if that owner has it. Wakes the other
+/// waiters if the lock is then free.
 fn cancel(
     tx: &mut Savepoint<'_>,
     name: &Name,
@@ -163,7 +178,8 @@ fn cancel(
 impl LockEngine for SqliteEngine {
     fn request_lock(&self, request: LockRequest) -> BoxFuture<'_, Result<LockReply>> {
         Box::pin(async move {
-            // A read comes first, so that waiting takes SQLite's write lock only twice a minute.
+            // A first request always writes. Later ones try a read first, so that waiting takes SQLite's write lock
+            // only twice a minute.
             if !request.is_first {
                 let request = request.clone();
                 let read =

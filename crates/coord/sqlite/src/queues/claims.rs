@@ -5,6 +5,15 @@
 //! limits) how many jobs may start, reads that many due jobs, and marks them with a token and a deadline.
 //!
 //! The other entry points only read, so that an idle worker never takes the write lock.
+//!
+//! A claimed job is in the state `processing`, or in `final_attempt` if it is dead once its deadline passes. A claim
+//! is valid through the second of its deadline, hence the `+ 1` in several places. An expired *job* has passed its
+//! own `expires_at`, and can no longer be claimed. Jobs with the same serial key or tenant share a limited number of
+//! *slots*.
+//!
+//! An expired claim may mean that the job has crashed its worker. The column `crash` makes such a job a *suspect*,
+//! which runs alone, so that another crash can be blamed on it. A job whose last attempt expired while it ran beside
+//! other jobs is *spared*: it gets that attempt back (CJ-47).
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -45,7 +54,7 @@ pub(crate) const EXPIRED_IN_SECOND: &str = concat!(
     state!(Processing),
     " AND claim_expires_at = ?2 AND (expires_at IS NULL OR expires_at > ?3) ORDER BY priority DESC, run_at, id"
 );
-/// The valid claims of one state that a call has made.
+/// The valid claims of one state that have this token and worker. All jobs of one claim request share a token.
 pub(crate) const CLAIMS_OF_CALL: &str = "SELECT id, crash FROM esker_jobs INDEXED BY esker_jobs_claimed \
      WHERE queue_id = ?1 AND state = ?2 AND claim_expires_at >= ?3 AND token = ?4 AND worker = ?5";
 /// Expired jobs without a current claim.
@@ -54,7 +63,8 @@ pub(crate) const EXPIRED_JOBS: &str = live_jobs_without_payload!(
     unclaimed!(),
     " AND expires_at <= ?2 AND (claim_expires_at IS NULL OR claim_expires_at < ?2) LIMIT ?3"
 );
-/// The job was due before its claim, so it stays due even if the clock was set back since.
+/// Makes a job with an expired claim claimable. It was due before its claim, so it stays due even if the clock was
+/// set back since.
 pub(crate) const MARK_CLAIM_EXPIRED: &str = concat!(
     "UPDATE esker_jobs SET state = ",
     state!(ExpiredClaim),
@@ -84,6 +94,7 @@ pub(crate) const DUE: &str = live_jobs!(
 );
 pub(crate) const CLAIM: &str = "UPDATE esker_jobs SET state = ?2, attempts = ?3, claim_expires_at = ?4, \
      claimed_at = ?5, token = ?6, worker = ?7 WHERE id = ?1";
+/// Gives up a job's unique key, and remembers it in case the job is given back.
 const FREE_KEY: &str = "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL \
      WHERE job_id = ?1 AND unique_key IS NOT NULL AND NOT key_until_done";
 
@@ -134,7 +145,8 @@ const FIRST_FINAL: &str = concat!(
     state!(FinalAttempt),
     " AND claim_expires_at IS NOT NULL ORDER BY claim_expires_at LIMIT 1"
 );
-/// The first expiry in each other state, and the deadline of that job's claim.
+/// The first expiry of a job in each state but `final_attempt`, and the deadline of that job's claim. `column1` is
+/// SQLite's name for the column of `VALUES`.
 const FIRST_EXPIRIES: &str = concat!(
     "SELECT expires_at, claim_expires_at FROM (VALUES (",
     state!(Pending),
@@ -164,9 +176,11 @@ pub(crate) fn claim(
     let dead = expire(conn, id, request, now)?;
 
     let mut gate = settings::gate(conn, id)?;
+    // The clock was set back since the last claim.
     if is_ahead(&gate, now) {
         rewind::rewind_gate(conn, id, &mut gate, now)?;
     }
+    // `held` is the number of valid claims, which count against the concurrency limit.
     let (held, _) = settings::held(conn, id, &gate, now)?;
     let free_slots = gate.room(request.count, held, now);
     if free_slots > 0 && gate.settings.fair {
@@ -174,9 +188,11 @@ pub(crate) fn claim(
     }
 
     let (mut claimed, crashes) = due(conn, id, queue, free_slots, now)?;
+    // The claim ends early at a `risky` job, which must run alone.
     let (count, risky) = request.select(claimed.iter().zip(crashes), gate.settings.isolate);
     claimed.truncate(count);
 
+    // Record the claim for the rate limit and the fair order.
     if !claimed.is_empty() && gate.counts_claims() {
         gate.spend(claimed.len(), now);
         settings::store(conn, id, &gate)?;
@@ -220,10 +236,11 @@ pub(crate) fn claim(
     Ok(reply)
 }
 
-/// Handles expired claims and expired jobs. A job with an expired claim becomes claimable, and keeps that
-/// claim until the next. If it has no attempt left or has expired, it is moved to the dead ones, and returned.
+/// Handles expired claims and expired jobs, and returns the jobs that have died. A job with an expired claim becomes
+/// claimable, unless it has no attempt left or has expired. It keeps the columns of that claim until it is claimed
+/// again.
 ///
-/// One call handles a bounded number. The first claimable jobs that the request wants are among them.
+/// One call handles a bounded number of jobs. These include the jobs that the request would claim first.
 fn expire(conn: &Connection, queue: i64, request: &ClaimRequest, now: i64) -> Result<Vec<Job>, Error> {
     let name = &request.queue;
     let mut dead = Vec::new();
@@ -237,6 +254,8 @@ fn expire(conn: &Connection, queue: i64, request: &ClaimRequest, now: i64) -> Re
         )?;
         let may_be_more = expired.len() == MAX_EXPIRED_PER_CLAIM;
         for (job, crash) in expired {
+            // Spare a job only if both the worker and the queue let suspects run alone. The `false` for
+            // `move_if_dead` leaves a job with a valid claim to its worker.
             if request.admission.isolates()
                 && is_spared(&job, crash, now)
                 && settings::gate(conn, queue)?.settings.isolate
@@ -358,6 +377,8 @@ pub(crate) fn has_work(conn: &Connection, queue: &Name, now: i64) -> Result<bool
 }
 
 /// The highest priority that a claim could get, or `None` if it would change nothing.
+///
+/// Work other than claiming, such as handling expired claims, counts as the highest priority.
 fn urgency(conn: &Connection, queue: i64, now: i64) -> rusqlite::Result<Option<i64>> {
     if conn
         .prepare_cached(HAS_EXPIRED)?
@@ -389,6 +410,7 @@ pub(crate) fn next_ready(conn: &Connection, queue: &Name, now: i64) -> Result<Op
     find_queue(conn, queue)?.map_or(Ok(None), |id| next_claim(conn, id, now))
 }
 
+/// The earliest time at which a job is ready or a claim expires, delayed as the queue's limits require.
 fn next_claim(conn: &Connection, id: i64, now: i64) -> Result<Option<i64>, Error> {
     let deadline: Option<i64> = conn
         .prepare_cached(FIRST_DEADLINE)?
@@ -421,6 +443,7 @@ fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, E
         .optional()?;
     let mut expiries = conn.prepare_cached(FIRST_EXPIRIES)?;
     let expiries = expiries.query_map([id], |row| {
+        // A claimed job dies only when both it and its claim have expired.
         Ok(row.get::<_, Option<i64>>(0)?.max(after(row.get(1)?)))
     })?;
 

@@ -1,4 +1,9 @@
 //! Dead jobs: the sweep that finds them, and the operations on them (CQ-06, CI-02).
+//!
+//! A *dead* job has failed for good or expired, and is kept in a table of its own. A *redrive* makes it live again. A
+//! *unique key* deduplicates live jobs. Jobs with the same *serial key* or *tenant* share a limited number of slots.
+//! They are inserted as waiting, and then *settled*: an insert into an `esker_settle_*` view runs a trigger that
+//! gives out the free slots. A *step* is a saved partial result of a job.
 
 use std::ops::RangeInclusive;
 
@@ -27,6 +32,8 @@ pub(crate) const OUT_OF_ATTEMPTS: &str = live_jobs_without_payload!(
 );
 pub(crate) const DELETE_OLD: &str = "DELETE FROM esker_dead_jobs WHERE queue_id = ?1 AND delete_at <= ?2";
 pub(crate) const PAGE: &str = dead_jobs!("WHERE queue_id = ?1 AND id > ?2 ORDER BY id");
+/// Copies the dead jobs with ids from `?2` to `?3` to the live ones, with the start time `?4`. Payloads larger than
+/// `?5` bytes are left to `REDRIVE_PAYLOADS`.
 pub(crate) const REDRIVE: &str = concat!(
     "INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
      backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, in_journal, options, payload) \
@@ -53,8 +60,9 @@ const NEXT_WITH_KEY: &str = "SELECT id, unique_key FROM esker_dead_jobs \
 pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
      SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND serial_key IS NOT NULL";
-/// A redriven job with steps treats its unique key as a running job does. With a serial key, `sleeps_on` would also say
-/// that the job has its slot, so it stays null there.
+/// Marks a redriven job that has steps as begun. Like a running job, it gives up its unique key, unless it keeps that
+/// until it is done. An empty `sleeps_on` is the flag for a job that has begun. It is not set for a job with a serial
+/// key, where it would also mean that the job has its slot.
 const MARK_BEGUN: [&str; 2] = [
     "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL WHERE job_id = ?1 AND key_until_done IS NOT 1",
     "UPDATE esker_jobs SET sleeps_on = '' WHERE id = ?1 AND (SELECT serial_key IS NULL FROM esker_job_keys WHERE job_id = ?1)",
@@ -139,6 +147,7 @@ pub(crate) fn redrive(
         })
         .optional()?
     {
+        // `take_key` returns the live job that has the key, if there is one.
         let is_free = take_key(conn, id, &key, None, now)?.is_none();
         let part_end: i64 = if is_free { job } else { job - 1 };
         redriven += revive(conn, id, &(first..=part_end), reset, now)?;
@@ -167,7 +176,8 @@ pub(crate) fn redrive(
     Ok(redriven)
 }
 
-/// Makes a range of dead jobs pending. The caller has checked that their unique keys are free.
+/// Makes a range of dead jobs of the queue `id` pending, and returns their number. The caller has checked that their
+/// unique keys are free.
 fn revive(
     conn: &Connection,
     id: i64,
@@ -212,6 +222,7 @@ pub(crate) fn delete_one(conn: &Connection, queue: &Name, id: i64) -> Result<boo
     }
 }
 
+/// Deletes the dead jobs in a range of ids, and returns their number.
 pub(crate) fn delete(conn: &Connection, queue: i64, ids: &RangeInclusive<i64>) -> rusqlite::Result<u64> {
     let deleted = conn
         .prepare_cached(DELETE)?
@@ -237,6 +248,7 @@ fn move_all(
 
         let before = moved;
         for job in jobs {
+            // `true` also takes an expired job away from its worker.
             moved += u64::from(move_if_dead(conn, queue, &job, now, true)?.is_some());
         }
         if moved == before {

@@ -1,4 +1,8 @@
 //! The engine's internal calls for queues and their claims.
+//!
+//! A *claim*, or lease, is a worker's temporary hold on a job. `read_at` and `write_at` run a closure in a snapshot
+//! or in the next commit, and pass it the current time. Some methods read first, so that they take SQLite's write
+//! lock only if there is something to write. `QueueEngine` documents each method.
 
 use esker_coord_api::{
     BoxFuture, Claim, Enqueued, LocalName, Name, QueueSettings, Result,
@@ -41,8 +45,10 @@ impl QueueEngine for SqliteEngine {
         })
     }
 
-    /// A claim from one more queue costs little on SQLite. Jobs are stored in the order of their enqueues, so
-    /// taking many from a single queue writes more pages.
+    /// The number of jobs beyond which a worker gains nothing by taking them from one queue instead of several.
+    ///
+    /// It is small, because a claim from one more queue costs little on SQLite. Jobs are stored in the order of their
+    /// enqueues, so taking many from a single queue writes more pages.
     fn longest_turn(&self) -> usize {
         10
     }
@@ -85,6 +91,7 @@ impl QueueEngine for SqliteEngine {
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let id = claim.id;
+            // The result is written only if the queue's journal or a parent job will read it.
             let has_reader = self.read_at(move |snapshot, _| journal::has_reader(snapshot.connection(), id));
             if has_reader.await? {
                 self.write_at(move |tx, now| journal::report(tx, &queue, &claim, &result, now))
@@ -96,6 +103,7 @@ impl QueueEngine for SqliteEngine {
 
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            // Shortens the claims that lie in the future because the clock was set back.
             let of = queue.clone();
             let has_work =
                 self.read_at(move |snapshot, now| rewind::has_future_leases(snapshot.connection(), &of, now));

@@ -1,4 +1,7 @@
 //! Acknowledgements and claims in one commit (CQ-20).
+//!
+//! In an *exchange*, a worker acknowledges the jobs that it has finished, and claims new ones from one or more
+//! queues.
 
 use std::{
     collections::HashSet,
@@ -14,6 +17,7 @@ use rusqlite::Connection;
 use super::claims;
 use crate::{Error, Savepoint, SqliteEngine, queues};
 
+/// Carries out an exchange. It writes nothing if there is nothing to acknowledge and no queue has work.
 pub(crate) async fn run(engine: &SqliteEngine, exchange: Exchange) -> Result<ExchangeReply> {
     let requests = &exchange.claims;
     let is_idle = exchange.acks.is_empty()

@@ -1,4 +1,14 @@
 //! The rows of jobs: reading, inserting, and moving them between the live and the dead ones.
+//!
+//! A job is *live* until it is acknowledged, cancelled or *dead* (failed for good). A *claim* is a worker's temporary
+//! hold on it. Its optional keys are in `esker_job_keys`:
+//!
+//! - A *unique key* deduplicates: only one job of a queue holds it at a time.
+//! - Jobs with the same *serial key* or *tenant* share a limited number of slots. To *settle* the key or tenant is to
+//!   decide which of its jobs have a slot. The others are in the state `waiting`.
+//!
+//! Those rules are triggers on views, so that plain SQL can use them too. An insert into `esker_take_key`,
+//! `esker_settle_key`, `esker_settle_tenant` or `esker_rejoin_tenant` stores no row, and acts as a procedure call.
 
 use std::collections::BTreeSet;
 
@@ -87,6 +97,7 @@ pub(crate) use queue_id_of;
 pub(crate) const FIND_QUEUE: &str = "SELECT id FROM esker_queues WHERE name = ?1";
 const QUEUE_OF_NEW: &str = "SELECT id, keeps_journal FROM esker_queues WHERE name = ?1";
 const ADD_QUEUE: &str = "INSERT INTO esker_queues (name) VALUES (?1)";
+/// Reserves `?1` job ids, and returns the last.
 pub(crate) const NEXT_IDS: &str = "UPDATE esker_job_ids SET last_id = last_id + ?1 RETURNING last_id";
 pub(crate) const INSERT: &str = concat!(
     "INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
@@ -97,6 +108,7 @@ pub(crate) const INSERT: &str = concat!(
     state!(Pending),
     "), ?3, ?4, 0, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?14, ?15, ?16)"
 );
+/// A new job waits for its serial key if it has one, and otherwise for its tenant.
 const INSERT_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
      serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits) \
      VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?5 IS NOT NULL, ?8, ?9, iif(?8 IS NOT NULL AND ?5 IS NULL, 1, NULL))";
@@ -105,6 +117,7 @@ const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1)";
 const DELETE_KEYS: &str = "DELETE FROM esker_job_keys WHERE job_id = ?1";
 const TAKE_KEY: &str = "INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at, taken_at) \
      VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
+/// The result of `TAKE_KEY`: the job that keeps the unique key, or null if the key is free.
 const STANDING: &str = "SELECT standing_id FROM esker_job_ids";
 const SERIAL: &str =
     "SELECT serial_key, serial_limit, tenant IS NOT NULL FROM esker_job_keys WHERE job_id = ?1";
@@ -352,6 +365,8 @@ pub(crate) fn move_to_dead(
 }
 
 /// Moves a live job to the dead ones if it has expired or has used its last attempt. If it did, returns the job's error.
+///
+/// With `sweep`, an expired job dies even while a worker has a valid claim on it.
 pub(crate) fn move_if_dead(
     conn: &Connection,
     queue: i64,
@@ -361,6 +376,7 @@ pub(crate) fn move_if_dead(
 ) -> rusqlite::Result<Option<String>> {
     let error = match death_reason(job, now, sweep) {
         None => return Ok(None),
+        // Keep the error of the last attempt in the message.
         Some(last_error::MAX_ATTEMPTS) => last_attempt_error(None, job.last_error.clone()),
         Some(error) => error.to_owned(),
     };
@@ -369,7 +385,8 @@ pub(crate) fn move_if_dead(
     Ok(Some(error))
 }
 
-/// The state of a claimed job.
+/// The state of a claimed job: `Processing` if it could be claimed again after its deadline, and otherwise
+/// `FinalAttempt`.
 pub(crate) fn claimed_state(job: &Job) -> State {
     let expired = job.claim_expires_at.map(|deadline| deadline.saturating_add(1));
     if expired.is_some_and(|time| is_claimable(job, time)) {
@@ -417,6 +434,7 @@ pub(crate) fn find_claimed(
         .optional()
 }
 
+/// Reads a row of `live_jobs!` or `live_jobs_without_payload!`.
 pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     let worker: Option<String> = row.get(13)?;
     Ok(Job {
@@ -432,11 +450,12 @@ pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     })
 }
 
-/// Reads the stored crash from a row for [`read_live`].
+/// Reads the crash that has ended the job's previous attempt, if any, from a row for `read_live`.
 pub(crate) fn read_crash(row: &Row<'_>) -> rusqlite::Result<Option<Crash>> {
     Ok(row.get_ref(17)?.as_str_or_null()?.and_then(Crash::named))
 }
 
+/// Reads a row of `dead_jobs!`.
 pub(crate) fn read_dead(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     Ok(Job {
         died_at: row.get(13)?,
@@ -444,7 +463,7 @@ pub(crate) fn read_dead(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     })
 }
 
-/// The size of a job's payload, for the budget of an answer.
+/// The size of a job's payload, which counts against the size limit of a page.
 pub(crate) fn payload_bytes(job: &rusqlite::Result<Job>) -> usize {
     job.as_ref().map_or(0, |job| job.payload.as_bytes().len())
 }

@@ -1,4 +1,8 @@
 //! The journals of queues (CJ-15). The triggers of `journal.sql` write them.
+//!
+//! A *journal* is a stream that records each state change of a queue's jobs. A file gets the triggers only when a
+//! queue first keeps a journal. A *report* is a handler's progress or result. It goes to the journal, and to the
+//! parent job that has spawned the job, if there is one.
 
 use esker_coord_api::{Budget, Claim, Name, Payload, StreamEvent};
 use rusqlite::{Connection, params};
@@ -11,12 +15,16 @@ const HAS_TRIGGERS: &str =
     "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'esker_jobs_begin_in_journal')";
 const KEEP: &str =
     "UPDATE esker_queues SET keeps_journal = ?2 WHERE id = ?1 AND ifnull(keeps_journal, 0) <> ?2";
+/// A job's events after the offset `?2`. The mask is `MAX_OFFSET`: the low 40 bits of an event's key are its offset.
 pub(crate) const CHANGES: &str = "SELECT stream_and_offset, created_at, payload FROM esker_stream_events \
      WHERE job_id = ?1 AND job_id IS NOT NULL AND stream_and_offset & 1099511627775 > ?2 ORDER BY stream_and_offset";
+/// Appends a report to the journal, through the trigger of a view.
 const REPORT: &str = "INSERT INTO esker_add_change (queue_id, job_id, change) SELECT queue_id, id, json_object('job', id, \
      'state', 'processing', 'attempts', attempts, 'worker', worker, 'error', last_error, 'report', json(?2)) \
      FROM esker_jobs WHERE id = ?1 AND in_journal";
 const SET_RESULT: &str = "UPDATE esker_job_children SET result = ?2 WHERE child_id = ?1";
+/// Stores a job's latest progress. The random number is the row's place in the order in which obsolete rows are
+/// swept.
 const SET_PROGRESS: &str =
     "INSERT INTO esker_job_reports VALUES (?1, random(), ?2) ON CONFLICT DO UPDATE SET progress = ?2";
 const HAS_READER: &str = "SELECT 1 FROM esker_jobs WHERE id = ?1 AND in_journal \
@@ -65,6 +73,7 @@ pub(crate) fn changes(
     let bytes = |event: &rusqlite::Result<StreamEvent>| {
         event.as_ref().map_or(0, |event| event.payload.as_bytes().len())
     };
+    // Only the size of the payloads limits the page.
     let mut budget = Budget::new(usize::MAX);
     Ok(budget.take(events, bytes).collect::<rusqlite::Result<_>>()?)
 }

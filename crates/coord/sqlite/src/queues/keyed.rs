@@ -1,4 +1,7 @@
 //! Finding the job that has a key, with or without an enqueue (CJ-40, CJ-41).
+//!
+//! Two kinds of keys deduplicate enqueues. A unique key is held by one live job at a time. An idempotency key is also
+//! remembered for a while after its job has ended.
 
 use esker_coord_api::{
     Enqueued, Name,
@@ -12,6 +15,7 @@ use crate::{Error, Savepoint};
 const LAST_ID: &str = "SELECT last_id FROM esker_job_ids";
 const HOLDER: &str = "SELECT job_id FROM esker_job_keys WHERE queue_id = ?1 AND unique_key = ?2";
 
+/// Enqueues a job, or returns the job that already has its key.
 pub(super) fn enqueue_or_find(
     tx: &mut Savepoint<'_>,
     queue: &Name,
@@ -23,9 +27,11 @@ pub(super) fn enqueue_or_find(
         .prepare_cached(LAST_ID)?
         .query_one([], |row| row.get(0))?;
     let id = enqueue(tx, queue, &[job], now)?[0];
+    // Ids only grow, so an id that was assigned before this enqueue means that the job is a repeat.
     Ok(Enqueued::new(id, id <= last_id))
 }
 
+/// Returns the id of the job that has a key.
 pub(super) fn find(
     conn: &Connection,
     queue: &Name,

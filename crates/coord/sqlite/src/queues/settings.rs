@@ -1,4 +1,11 @@
 //! The settings of queues (CQ-11 to CQ-14).
+//!
+//! A queue's *gate* is one JSON value with its settings and the state of its limits. It decides how many jobs a claim
+//! (a worker taking jobs) gets. The JSON also records the *owners* of each setting: the apps that declare it, and
+//! whether an operator has overridden it.
+//!
+//! Jobs with the same serial key or tenant share a limited number of *slots*. In a *fair* queue, a job that gains its
+//! slot is put in the next *round*, behind the jobs that are already due, so that keys and tenants take turns.
 
 use esker_coord_api::{
     Controls, Gate, MAX_TURNS_PER_CLAIM, Name, QueueSettings, channels,
@@ -18,6 +25,7 @@ const FIND_WITH_OWNERS: &str =
     "SELECT gate, gate -> 'settings' FROM esker_queue_settings WHERE queue_id = ?1";
 const ALL_WITH_OWNERS: &str =
     "SELECT gate, gate -> 'settings', name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
+/// Replaces the record of owners. It is removed first, because a patch would keep entries that are gone.
 const STORE_OWNERS: &str = "UPDATE esker_queue_settings \
      SET gate = json_patch(json_remove(gate, '$.settings.owners', '$.settings.overridden'), \
      json_object('settings', json(?2))) WHERE queue_id = ?1";
@@ -53,6 +61,7 @@ pub(crate) fn store(conn: &Connection, queue: i64, gate: &Gate) -> rusqlite::Res
         .map(drop)
 }
 
+/// Changes a queue's settings and their owners, and returns the new settings.
 pub(crate) fn edit(
     tx: &mut Savepoint<'_>,
     queue: &Name,
@@ -69,11 +78,13 @@ pub(crate) fn edit(
     store(conn, id, &gate)?;
     conn.execute(STORE_OWNERS, params![id, owners.to_options(None)])?;
 
+    // Both idle and busy workers must notice the new settings.
     tx.wake(&channels::queue(queue));
     tx.wake(&channels::taken(queue));
     Ok(gate.settings)
 }
 
+/// Returns the settings of all queues, and the names of the paused schedules.
 pub(crate) fn controls(conn: &Connection) -> Result<Controls, Error> {
     let mut controls = Controls::default();
     let mut queues = conn.prepare_cached(ALL)?;
@@ -88,6 +99,7 @@ pub(crate) fn controls(conn: &Connection) -> Result<Controls, Error> {
     Ok(controls)
 }
 
+/// Returns the settings and schedules with the apps that declare them. A schedule has those among its options.
 pub(crate) fn owners(conn: &Connection) -> Result<Owners, Error> {
     let mut all = Owners::default();
     let mut queues = conn.prepare(ALL_WITH_OWNERS)?;

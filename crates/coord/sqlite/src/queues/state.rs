@@ -1,4 +1,6 @@
 //! The states of a live job in SQL. All statements take the texts from here.
+//!
+//! A job is *live* until it is done, cancelled or dead. A *claim* is a worker's hold on it until a deadline.
 
 /// The SQL literal of a [`State`], for `concat!`.
 macro_rules! state {
@@ -33,7 +35,7 @@ macro_rules! claimable {
     };
 }
 
-/// The condition for jobs without a current claim, with those that wait for others with their serial key.
+/// Like `claimable!`, but includes the jobs in the state `Waiting`.
 macro_rules! unclaimed {
     () => {
         concat!(
@@ -63,7 +65,8 @@ pub(crate) enum State {
     FinalAttempt,
     /// The deadline has passed, and a later claim has noticed it. The job can be claimed again.
     ExpiredClaim,
-    /// Not claimed, and others with the serial key come first (CJ-12).
+    /// Not claimable yet, because as many jobs with the same serial key or tenant come first as may run at once
+    /// (CJ-12).
     Waiting,
 }
 

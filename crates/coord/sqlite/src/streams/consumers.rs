@@ -1,4 +1,10 @@
 //! The failures, lag and deletion of consumers (CS-15 to CS-19, CI-23).
+//!
+//! A *consumer* is a named reader of a stream. Its saved offset is that of the last event that it has handled. Its
+//! last failure is stored with the offset at which it happened, and counts only while the consumer is still there.
+//!
+//! Offsets are consecutive, except after a restore, when the counter *jumps* past the offsets that may have been
+//! lost. An event's key has the stream's id above the low 40 bits, which have the offset (the mask is `MAX_OFFSET`).
 
 use esker_coord_api::{
     ConsumerFailure, LocalName, Name, channels,
@@ -20,6 +26,7 @@ const DELETE: &str = "DELETE FROM esker_consumers \
      WHERE stream_id = (SELECT id FROM esker_streams WHERE name = ?1) AND consumer = ?2";
 const IS_LOCKED: &str =
     "SELECT EXISTS (SELECT 1 FROM esker_locks WHERE name = ?1 AND owner IS NOT NULL AND expires_at > ?2)";
+/// A deleted stream keeps its row, so that no offset is used twice. It is only marked as deleted.
 const DELETE_WITH_STREAM: [&str; 3] = [
     "DELETE FROM esker_consumers WHERE stream_id = ?1",
     "DELETE FROM esker_consumer_failures WHERE stream_id = ?1",
@@ -47,10 +54,12 @@ macro_rules! statuses {
     };
 }
 const OF_STREAM: &str = statuses!("WHERE s.name = ?2 AND c.consumer > ?3 ORDER BY c.consumer");
+/// The consumers with a current failure. The unary `+` keeps SQLite from scanning all streams in the order of names.
 const FAILING: &str = statuses!(
     "WHERE (c.stream_id, c.consumer, c.saved_offset) IN \
         (SELECT stream_id, consumer, saved_offset FROM esker_consumer_failures) ORDER BY +s.name, c.consumer"
 );
+/// Failing consumers first, and then those whose next event is oldest.
 const SLOWEST: &str = statuses!("ORDER BY f.failure IS NULL, e.created_at NULLS LAST, s.name, c.consumer");
 
 /// The counters of a stream.
@@ -70,6 +79,7 @@ impl StreamCounters {
             return Ok(since_jump);
         }
 
+        // The offsets before the jump have a gap, so count the events that exist there.
         let keys = [event_key(self.id, offset), event_key(self.id, self.resumed_at)];
         let before_jump: i64 = conn
             .prepare_cached(EVENTS_BETWEEN)?
@@ -78,6 +88,7 @@ impl StreamCounters {
     }
 }
 
+/// Returns a consumer's offset and its last failure, which may be from an earlier offset.
 pub(crate) fn read(
     conn: &Connection,
     stream: &Name,
@@ -97,6 +108,7 @@ pub(crate) fn read(
         .optional()?)
 }
 
+/// Stores a consumer's failure, or deletes it for `None`.
 pub(crate) fn set_failure(
     conn: &Connection,
     stream: &Name,
@@ -157,6 +169,7 @@ pub(crate) fn lowest_offset(conn: &Connection, stream: &Name) -> rusqlite::Resul
     conn.query_one(LOWEST_OFFSET, [stream.as_str()], |row| row.get(0))
 }
 
+/// Returns the status of up to `limit` consumers.
 pub(crate) fn statuses(
     conn: &Connection,
     query: &ConsumerQuery,
@@ -174,6 +187,7 @@ pub(crate) fn statuses(
     Ok(found.collect::<rusqlite::Result<_>>()?)
 }
 
+/// Reads a row of `statuses!`.
 fn status(conn: &Connection, row: &Row<'_>, now: i64) -> rusqlite::Result<ConsumerStatus> {
     let counters = StreamCounters {
         id: row.get(0)?,
@@ -181,6 +195,7 @@ fn status(conn: &Connection, row: &Row<'_>, now: i64) -> rusqlite::Result<Consum
         resumed_at: row.get(3)?,
     };
     let offset = row.get(5)?;
+    // Column 6 is the key of the consumer's next stored event. Count from just before its offset, to include it.
     let unread = match row.get::<_, Option<i64>>(6)? {
         Some(next) => counters.lag_after(conn, (next & MAX_OFFSET) - 1)?,
         None => 0,
@@ -193,6 +208,7 @@ fn status(conn: &Connection, row: &Row<'_>, now: i64) -> rusqlite::Result<Consum
         name: row.get(4)?,
         offset,
         unread,
+        // The rest of the lag is events that were deleted before the consumer read them.
         missed: counters.lag_after(conn, offset)? - unread,
         lag_s: published_at.map_or(0, |time| now.saturating_sub(time).max(0)),
         failure: failure.as_deref().and_then(ConsumerFailure::from_json),

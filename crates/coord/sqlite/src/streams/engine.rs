@@ -1,4 +1,8 @@
 //! The engine's internal calls for streams.
+//!
+//! `read_at` and `write_at` run a closure in a snapshot or in the next commit, and pass it the current time. A
+//! *consumer* is a named reader of a stream, which a worker runs while it holds the consumer's lock. `StreamEngine`
+//! documents each method.
 
 use esker_coord_api::{
     BoxFuture, LocalName, Name, Result, StreamInspection,
@@ -10,6 +14,7 @@ use esker_coord_api::{
 use super::consumers;
 use crate::{SqliteEngine, admin::inspect};
 
+/// The aggregate makes the statement return a row, with 0, even if the stream does not exist.
 const NEWEST_OFFSET: &str = "SELECT ifnull(max(last_offset), 0) FROM esker_streams WHERE name = ?1";
 
 impl StreamEngine for SqliteEngine {

@@ -2,6 +2,9 @@
 //!
 //! New jobs, events and wakes go through the views of `schema/plain.sql`, and acknowledgements through that of
 //! `queues/ack.sql`. So that any driver can run them, all statements take text and return at most one text value.
+//!
+//! An insert into such a view runs its trigger, which does the work. Structured values travel as JSON, and bytes as
+//! hexadecimal text. A *wake* is a hint to listeners that they should read again after the commit.
 
 use std::ops::RangeInclusive;
 
@@ -21,10 +24,11 @@ use crate::{
     workflows::steps,
 };
 
-/// Takes the write lock. Transactions of other drivers often begin without it, and one that has read cannot
-/// wait for it any more.
+/// Takes the write lock, with a deletion that matches no row. Transactions of other drivers often begin without the
+/// lock, and one that has read cannot wait for it any more.
 const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0";
 
+/// Enqueues the jobs of the JSON array `?2` in order. `key` is the index that `json_each` gives each element.
 const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, \
      visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, \
      serial_limit, trace_context, tenant, tenant_limit, options, idempotency_key, idempotency_ttl_s) \
@@ -35,6 +39,7 @@ const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, 
      value ->> 'options' ->> 'tenant', value ->> 'options' ->> 'tenant_limit', value ->> 'options', \
      value ->> 'options' ->> 'idempotency_key', value ->> 'options' ->> 'idempotency_ttl_s' \
      FROM json_each(?2) ORDER BY key";
+/// The id that the last enqueued job has got.
 const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
 const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
      WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2) \
@@ -50,6 +55,8 @@ const SAVED_OFFSET: &str =
     "SELECT CAST(saved_offset AS TEXT) FROM esker_saved_offset WHERE stream = ?1 AND consumer = ?2";
 
 /// Reads up to `?3` events, and up to `?4` bytes of payloads. The sizes are added up before a payload is read.
+///
+/// The mask is `MAX_OFFSET`: the low 40 bits of an event's key are its offset.
 const READ: &str = "SELECT json_group_array(json_object('offset', stream_and_offset & 1099511627775, \
          'created_at', created_at, 'key', iif(key IS NULL, NULL, hex(key)), 'payload', hex(payload)) \
          ORDER BY stream_and_offset) \
@@ -88,7 +95,9 @@ const DEAD_JOB: &str = job!(
     "esker_dead_jobs"
 );
 
+/// The store's operations within an application's transaction.
 pub(crate) struct Joined<'t> {
+    /// Only tells whether the store is closed. All statements run in `transaction`.
     database: Database,
     clock: Clock,
     transaction: Box<dyn ForeignTransaction + 't>,
@@ -107,6 +116,7 @@ impl<'t> Joined<'t> {
         }
     }
 
+    /// Runs a statement in the application's transaction, and returns its value if it has one.
     async fn query(&mut self, sql: &str, parameters: &[&str]) -> Result<Option<String>> {
         if self.database.is_closed() {
             return Err(Error::Closed);
@@ -280,6 +290,7 @@ impl EngineEffects for Joined<'_> {
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let json = call.to_json(self.clock.now());
+            // An action on a job's step is a list of statements. The first that returns a row gives the reply.
             for statement in steps::statements(&call)? {
                 if let Some(answer) = self.query(statement, &[&json]).await? {
                     return StepReply::parse(Some(&answer));
@@ -315,6 +326,7 @@ impl Join for Store {
     }
 }
 
+/// Runs one statement on a rusqlite connection, and returns its text value if it has one.
 fn run(conn: &Connection, sql: &str, parameters: &[Option<&str>]) -> Result<Option<String>, ForeignError> {
     let found = conn.prepare_cached(sql).and_then(|mut statement| {
         statement

@@ -1,4 +1,7 @@
 //! A held transaction that takes jobs, events and the caller's own SQL (CT-*).
+//!
+//! *Held* means that the caller keeps the transaction open across several calls. `EngineEffects` and
+//! `EngineTransaction` document the methods that the store calls.
 
 use std::{any::Any, ops::RangeInclusive};
 
@@ -43,6 +46,8 @@ impl SqliteTransaction {
             .map_err(|CallerError(error)| error)
     }
 
+    /// Runs `work` in a savepoint of the transaction, and passes it the time. Reads use this too, so that they see
+    /// the transaction's own writes.
     fn write_at<T, F>(&mut self, work: F) -> BoxFuture<'_, Result<T>>
     where
         F: FnOnce(&mut Savepoint<'_>, i64) -> Result<T, Error> + Send + 'static,
@@ -121,6 +126,7 @@ impl EngineEffects for SqliteTransaction {
 
 impl EngineTransaction for SqliteTransaction {
     fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        // Another component on the same database handle, such as the event store, can downcast this and write in it.
         Some(&mut self.held)
     }
 

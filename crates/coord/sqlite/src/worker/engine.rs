@@ -1,4 +1,7 @@
 //! The engine's internal calls for a worker's registration and maintenance.
+//!
+//! `read_at` and `write_at` run a closure in a snapshot or in the next commit, and pass it the current time.
+//! `WorkerEngine` documents each method.
 
 use esker_coord_api::{
     BoxFuture, Name, NextTime, Result,
@@ -38,6 +41,7 @@ impl WorkerEngine for SqliteEngine {
     }
 }
 
+/// Deletes some of the rows that a queue no longer keeps, and returns the time at which to do so again.
 async fn prune(engine: &SqliteEngine, queue: Name) -> Result<NextTime> {
     // A read comes first, so that a queue with nothing to delete takes no write lock.
     let of = queue.clone();

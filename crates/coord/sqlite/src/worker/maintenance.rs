@@ -1,4 +1,10 @@
 //! A worker's maintenance: it deletes what a queue no longer keeps, and records the queue's activity (CQ-17).
+//!
+//! A queue's settings say how long it keeps done jobs, dead jobs, and the changes in its *journal*, a stream of its
+//! jobs' states. A dead job may have a retention of its own (`delete_at`), which takes precedence.
+//!
+//! Activity is counted by minute, in a ring of `ACTIVITY_MINUTES` rows for each queue. A minute's *slot* is its
+//! position in that ring.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +19,8 @@ use crate::{
     queues::{idempotency, jobs::find_queue, settings},
 };
 
-// Each statement selects keys, and whether their rows had ended by the time `?2`.
+// Each statement selects the key of a row, and whether the row is old at the time `?2`. Only `OLD_CHANGES` can select
+// rows that are not.
 pub(crate) const OLD_DONE: &str =
     "SELECT id, true FROM esker_done_jobs WHERE queue_id = ?1 AND done_at <= ?2";
 pub(crate) const OLD_DEAD: &str = "SELECT id, true FROM esker_dead_jobs INDEXED BY esker_dead_jobs_age \
@@ -21,6 +28,8 @@ pub(crate) const OLD_DEAD: &str = "SELECT id, true FROM esker_dead_jobs INDEXED 
 pub(crate) const PAST_OWN_RETENTION: &str =
     "SELECT id, true FROM esker_dead_jobs WHERE queue_id = ?1 AND delete_at <= ?2";
 /// A journal is trimmed only up to the first change that is not old.
+///
+/// An event's key is its stream's id shifted left by 40 bits, plus its offset. In SQL, `+` binds tighter than `<<`.
 pub(crate) const OLD_CHANGES: &str = "SELECT stream_and_offset, created_at <= ?2 FROM esker_queues q \
      CROSS JOIN esker_streams s ON s.name = '__alkstore_journal:' || q.name \
      CROSS JOIN esker_stream_events ON stream_and_offset > s.id << 40 AND stream_and_offset < s.id + 1 << 40 \
@@ -53,6 +62,8 @@ fn find_old(
 
     let settings = settings::gate(conn, id)?.settings;
     let ago = |seconds: Option<i64>| seconds.map(|seconds| now.saturating_sub(seconds));
+    // Each kind has the time up to which its rows are old, or `None` to delete none. Without a setting, no done job
+    // is kept. Dead jobs are pruned only if the queue has a retention for them.
     let kinds = [
         (
             OLD_DONE,
@@ -85,7 +96,7 @@ fn find_old(
     Ok(old)
 }
 
-/// The time of the next [`prune`], unless it has work now. This needs no write lock.
+/// Returns the time of the next `prune`, or `None` if there is something to prune now. This needs no write lock.
 pub(crate) fn next_if_tidy(conn: &Connection, queue: &Name, now: i64) -> Result<Option<NextTime>, Error> {
     let is_tidy = find_old(conn, queue, 1, now)?
         .iter()
@@ -96,6 +107,7 @@ pub(crate) fn next_if_tidy(conn: &Connection, queue: &Name, now: i64) -> Result<
 
 /// Deletes up to [`MAX_PRUNED`] old rows of each kind, and returns the time of the next call.
 pub(crate) fn prune(conn: &Connection, queue: &Name, now: i64) -> Result<NextTime, Error> {
+    // The largest count of one kind tells `next_pruning` whether rows may be left.
     let mut most = 0;
     for (delete, keys) in find_old(conn, queue, MAX_PRUNED, now)? {
         let mut delete = conn.prepare_cached(delete)?;
@@ -137,13 +149,15 @@ pub(crate) fn add_activity(
     Ok(())
 }
 
+/// Returns each queue's activity in the last `minutes` minutes, oldest first. Each entry has its age in minutes.
 pub(crate) fn recent_activity(
     conn: &Connection,
     queues: &[Name],
     minutes: i64,
     now: i64,
 ) -> Result<ActivityByQueue, Error> {
-    // Callers ask for one queue or for all, so the range of their names has few others.
+    // The statement reads all queues from the first name to the last, and the unwanted ones are dropped afterwards.
+    // Callers ask for one queue or for all, so those are few.
     let wanted: BTreeSet<&str> = queues.iter().map(Name::as_str).collect();
     let mut statement = conn.prepare_cached(RECENT_ACTIVITY)?;
     let mut rows = statement.query((

@@ -1,4 +1,8 @@
 //! The engine's internal calls for workflows.
+//!
+//! A workflow is a job with *steps*: named parts whose results are saved, so that later attempts skip them. A step
+//! may spawn child jobs. `read_at` and `write_at` run a closure in a snapshot or in the next commit, and pass it the
+//! current time. `write_alone_at` uses a transaction of its own, for many changes.
 
 use esker_coord_api::{
     BoxFuture, Child, Name, Result, Step,
@@ -21,6 +25,7 @@ impl WorkflowEngine for SqliteEngine {
         self.read_at(move |snapshot, _| {
             let conn = snapshot.connection();
             let page = steps::page(conn, &queue, job, &after)?;
+            // `None` means that the job is gone, which an empty page alone does not show.
             Ok((!page.is_empty() || steps::job_exists(conn, job)?).then_some(page))
         })
     }
@@ -39,6 +44,7 @@ impl WorkflowEngine for SqliteEngine {
     }
 
     fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+        // Makes one dead job pending, and resets some of its steps so that they run again.
         self.write_at(move |tx, now| Ok(dead::redrive(tx, &queue, &(id..=id), Some(&reset), now)? > 0))
     }
 

@@ -1,4 +1,7 @@
 //! What an operator does about a job that is stuck (CP-12, CI-05).
+//!
+//! A job *sleeps* while it waits for some of its steps, such as timers. Its *children* are the jobs that it has
+//! spawned.
 
 use esker_coord_api::{Name, channels};
 
@@ -7,9 +10,13 @@ use crate::{
     queues::jobs::{find_queue, queue_id_of, rejoin_tenant, settle_job},
 };
 
+/// Makes an unclaimed job due now, if its start time is later.
 const MOVE_UP: &str =
     "UPDATE esker_jobs SET run_at = ?3 WHERE id = ?1 AND queue_id = ?2 AND token IS NULL AND run_at > ?3";
+/// Updates the copy of the start time by which jobs with the same serial key or tenant are ordered.
 const MOVE_KEYS: &str = "UPDATE esker_job_keys SET run_at = min(run_at, ?2) WHERE job_id = ?1";
+/// Ends the timers on which the job sleeps. `sleeps_on` has one step name in each line, and `char(10)` is a line
+/// feed.
 const END_SLEEPS: &str = "UPDATE esker_job_steps SET deadline = min(deadline, ?2) WHERE job_id = ?1 AND timer = 'sleep' \
      AND (SELECT instr(char(10) || sleeps_on || char(10), char(10) || name || char(10)) FROM esker_jobs WHERE id = ?1)";
 /// The children that are still stored, if the job is in the queue.
@@ -30,6 +37,8 @@ pub(crate) fn run_now(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) -
 
     conn.execute(MOVE_KEYS, [id, now])?;
     conn.execute(END_SLEEPS, [id, now])?;
+    // With its earlier start, the job may come before others with its serial key or tenant, so decide anew which may
+    // run.
     settle_job(conn, id)?;
     rejoin_tenant(conn, id)?;
 
@@ -48,6 +57,7 @@ pub(crate) fn cancel_with_children(
     let mut cancelled = 0;
     while let Some((queue, id)) = unvisited.pop() {
         let conn = tx.connection();
+        // Find the children first, because cancelling the job deletes the rows that link it to them.
         let mut find = conn.prepare_cached(CHILDREN)?;
         let children = find.query_map((id, find_queue(conn, &queue)?), |row| {
             <(String, i64)>::try_from(row)

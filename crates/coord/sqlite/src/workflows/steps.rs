@@ -2,6 +2,15 @@
 //!
 //! Each action on a step is a fixed list of [`statements`]. They run in order until one returns a row, which is the
 //! reply. So a check, such as `NEEDS_CLAIM`, is a statement that returns a row only if the action is refused.
+//!
+//! A *step* is a named part of a job whose value is saved, so that later attempts skip it. A step without a value is
+//! *open*: it waits for a *signal* (a value from outside), a deadline, or the child jobs that it has spawned. A job
+//! *sleeps* by giving up its claim until such a step has a value. `begin_order` and `answer_order` record when the
+//! handler began a step and got its value, so that a replay keeps that order.
+//!
+//! A *joined* transaction is one that an application has opened with its own driver. An insert into a view, such as
+//! `esker_add_step`, runs that view's trigger in `steps.sql` like a procedure. Every statement mentions `?1`, even if
+//! it needs no parameter, so that all can be bound in the same way.
 
 use esker_coord_api::{
     Budget, Child, Joined, Name, Payload, Step, StepAction, StepCall,
@@ -49,7 +58,7 @@ macro_rules! reopen {
     };
 }
 
-/// Takes the write lock, which a joined transaction may lack.
+/// Takes the write lock, which a joined transaction may lack, with a deletion that matches no row.
 const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0 AND ?1 IS NULL";
 const NEEDS_CLAIM: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
@@ -65,8 +74,10 @@ const READ: &str = concat!(
 );
 const INSERT: &str = "INSERT INTO esker_add_step \
      VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now', ?1 ->> 'order', ?1 ->> 'is_answer')";
+/// Like `STORED`, but adds the job's serial key to the reply, if the job has one.
 const SERIAL_KEY: &str = "SELECT 'stored:' || hex(serial_key) FROM esker_job_keys WHERE job_id = ?1 ->> 'job' AND serial_key IS NOT NULL";
 const STORED: &str = "SELECT 'stored' WHERE ?1 IS NOT NULL";
+/// Records new jobs as the children of the step.
 const ADOPT: &str = "INSERT INTO esker_job_children (child_id, job_id, name) \
      SELECT value, ?1 ->> 'job', ?1 ->> 'name' FROM json_each(?1, '$.children')";
 /// Refuses a signal if the step is closed, or if the job has ended, unless it died because it could not read this step.
@@ -82,6 +93,7 @@ const IS_TOO_LATE: &str = concat!(
     ")"
 );
 const SIGNAL: &str = "INSERT INTO esker_store_signal VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now')";
+/// Refuses the action unless the job is live or dead.
 const IS_GONE: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),
@@ -89,8 +101,10 @@ const IS_GONE: &str = concat!(
     job_in_queue!(),
     ")"
 );
+/// Like `SIGNAL`, under the first of the names `name`, `name#2` and so on that takes the value.
 const SEND: &str =
     "INSERT INTO esker_send_to_job VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now')";
+/// Creates an open step with a deadline. A step that has a deadline or a value stays as it is.
 const SET_DEADLINE: &str = concat!(
     "INSERT INTO esker_job_steps (job_id, name, created_at, deadline, timer, begin_order) \
      VALUES (?1 ->> 'job', ?1 ->> 'name', ?1 ->> 'now', CAST((?1 ->> 'now') + (?1 ->> 'seconds') AS INTEGER), ?1 ->> 'timer', ",
@@ -118,7 +132,9 @@ const NUMBER_ANSWER: &str = concat!(
     " AND value IS NOT NULL AND ?1 ->> 'is_answer'"
 );
 const REOPEN: &str = concat!(reopen!(), the_step!());
+/// Notes that the handler cannot decode the value, so that a signal may replace it.
 const MARK_UNREADABLE: &str = concat!("UPDATE esker_job_steps SET is_unreadable = 1 WHERE", the_step!());
+/// Makes the job pending until the first deadline of its awaited steps, and gives its attempt back.
 const SLEEP: &str = concat!(
     "UPDATE esker_jobs SET state = ",
     crate::queues::state::state!(Pending),
@@ -128,11 +144,14 @@ const SLEEP: &str = concat!(
     awaited_steps!(),
     "), ?1 ->> 'now')) WHERE id = ?1 ->> 'job'"
 );
+/// Makes the job compete again with the other jobs of its tenant, if it has one.
 const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1 ->> 'job')";
+/// Ends the sleep at once if an awaited step already has its answer.
 const WAKE_JOB: &str = concat!(
     "INSERT INTO esker_wake_job SELECT job_id, name, ?1 ->> 'now' FROM ",
     awaited_steps!()
 );
+/// Tells the queue's idle workers to look at it again.
 const WAKE_QUEUE: &str =
     "INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_queue:' || (?1 ->> 'queue'))";
 
@@ -152,6 +171,7 @@ const CHILD_PAGE: &str = concat!(
     " = ?2 AND child_id IN (SELECT child_id FROM esker_job_children WHERE job_id = ?1 AND name = ?3 AND child_id > ?4 \
      ORDER BY +child_id LIMIT ?5) ORDER BY child_id"
 );
+/// The first two statements delete a step and the links to its children. The third reopens a step.
 const RESET: [&str; 3] = [
     "DELETE FROM esker_job_steps WHERE job_id = ?1 AND name = ?2",
     "DELETE FROM esker_job_children WHERE job_id = ?1 AND name = ?2",
@@ -206,7 +226,8 @@ pub(crate) fn run(
     Ok(None)
 }
 
-/// Notes that a job is `done`, `dead` or `cancelled`.
+/// Notes that a job is `done`, `dead` or `cancelled`. That tells its parent, and deletes its steps unless the job is
+/// still stored.
 pub(crate) fn end(conn: &Connection, job: i64, how: &str, now: i64) -> rusqlite::Result<()> {
     conn.prepare_cached(END)?
         .execute(params![job, how, now])
@@ -259,7 +280,7 @@ pub(crate) fn page(conn: &Connection, queue: &Name, job: i64, after: &str) -> Re
         .collect::<rusqlite::Result<_>>()?)
 }
 
-/// [`WorkflowEngine::children`](esker_coord_api::internal::WorkflowEngine::children).
+/// Returns up to `limit` of the child jobs that a step has spawned, with ids greater than `after`, in order.
 pub(crate) fn children(
     conn: &Connection,
     queue: &Name,

@@ -1,4 +1,7 @@
 //! libpq's password file and its service files.
+//!
+//! A password file (`.pgpass`) has lines of the form `host:port:database:user:password`. A service file
+//! (`pg_service.conf`) has named sets of connection parameters: a heading `[name]`, then lines of `key=value`.
 
 use std::{
     fs,
@@ -56,7 +59,8 @@ fn password(text: &str, server: [&str; 4]) -> Option<String> {
                     .next()
                     .is_some_and(|field| field.is_none_or(|text| text == *wanted))
             });
-            // The password itself has no wildcard, so a `*` there is literal.
+            // The fifth field is the password. It has no wildcard, so the `None` that stands for `*` becomes a literal
+            // `*`.
             Some(fields.next().filter(|_| matches)?.unwrap_or_else(|| "*".into()))
         })
 }

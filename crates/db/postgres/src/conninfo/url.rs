@@ -1,4 +1,6 @@
 //! The parts of a `postgres://` URL, as parameters.
+//!
+//! The form is `postgres://user:password@host:port,host:port/database?name=value&…`, and each part is optional.
 
 use percent_encoding::percent_decode_str;
 
@@ -42,6 +44,7 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
         .map(|(name, value)| Ok((name.to_owned(), decode(value)?)))
         .collect::<Result<Vec<_>, Error>>()?;
 
+    // The index at which the query's parameters begin. They replace the parts above, and never extend their lists.
     let from_query = parameters.len();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, raw) = pair
@@ -49,7 +52,7 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
             .ok_or_else(|| Error::Url(format!("has a parameter without a value: {pair}")))?;
 
         let mut escapes = raw.split('%').skip(1).map(str::as_bytes);
-        // Decoding alone would leave a `%` without two digits as it is.
+        // Decoding alone would leave a `%` without two digits as it is. Only a password may have such a `%`.
         if name != "password"
             && !escapes.all(|after| after.len() >= 2 && after[..2].iter().all(u8::is_ascii_hexdigit))
         {
@@ -75,8 +78,8 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
     Ok(parameters)
 }
 
-/// Splits off the user and the password. A password may have a `?` or a `/`, so the first `@` ends them, unless it is in the
-/// value of a parameter.
+/// Splits the text after `://` into `user:password`, which may be empty, and the rest. A password may contain a `?` or
+/// a `/`, so the login ends at the first `@`, unless that `@` follows a known parameter of the query.
 fn split_login(rest: &str) -> (&str, &str) {
     let is_parameter = |pair: &str| pair.split_once('=').is_some_and(|(name, _)| is_known(name));
     let has_query = |before: &str| {

@@ -35,6 +35,7 @@ impl Connector {
     pub(crate) fn new(mode: TlsMode, info: &Conninfo) -> Result<Self, Error> {
         let provider = Arc::new(ring::default_provider());
 
+        // The numbers only order the versions. rustls has nothing older than TLS 1.2.
         let numbers = [("TLSv1", 0), ("TLSv1.1", 1), ("TLSv1.2", 2), ("TLSv1.3", 3)];
         let lowest = info.choice("ssl_min_protocol_version", &numbers)?.unwrap_or(2);
         let highest = info.choice("ssl_max_protocol_version", &numbers)?.unwrap_or(3);
@@ -58,11 +59,12 @@ impl Connector {
         };
 
         config.enable_sni = info.get("sslsni") != Some("0");
-        // Servers from version 17 on demand it with `sslnegotiation=direct`.
+        // Servers from version 17 on demand this protocol name with `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         Ok(Self(config))
     }
 
+    /// Returns the value with which the driver starts TLS on one connection.
     pub(crate) fn maker(&self) -> Maker {
         Maker::new(self.0.clone())
     }
@@ -71,6 +73,7 @@ impl Connector {
 /// The authorities that the server's certificate must come from, if it is checked.
 fn roots(mode: TlsMode, info: &Conninfo, provider: &Arc<CryptoProvider>) -> Result<Option<Roots>, Error> {
     let file = info.tls_file("sslrootcert", "root.crt");
+    // As in libpq, the modes below `verify-ca` check the certificate only if there is a file of root certificates.
     if mode == TlsMode::Disable || file.is_none() && mode < TlsMode::Chain {
         return Ok(None);
     }
@@ -129,10 +132,12 @@ fn identity(
         unusable(&key_file, &reason)
     })?;
 
-    // rustls would compare the two, but cannot read a certificate of version 1.
+    // This does not check that the key belongs to the certificate. rustls can check that, but cannot read an X.509
+    // certificate of version 1.
     Ok(Some(CertifiedKey::new(chain, key)))
 }
 
+/// Reads all PEM objects of one type from a file, and fails if there is none. `what` names the type in the error.
 fn read_all<T: PemObject>(file: &Path, what: &str) -> Result<Vec<T>, Error> {
     let pem = fs::read(file).map_err(|error| unusable(file, &error))?;
     let all: Vec<T> = T::pem_slice_iter(&pem)

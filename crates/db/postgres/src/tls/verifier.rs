@@ -29,6 +29,7 @@ use x509_cert::{
 /// The authorities that are trusted.
 #[derive(Debug)]
 pub(super) struct Roots {
+    /// The verifier of rustls, which is asked first.
     strict: Arc<WebPkiServerVerifier>,
     /// The certificates of the operator's own file. Only they get libpq's leniency, and only without revocation lists.
     own: Vec<Certificate>,
@@ -77,9 +78,12 @@ impl Roots {
     }
 }
 
+/// Applies the rules of rustls, and then those of libpq to a certificate that rustls has refused.
 #[derive(Debug)]
 pub(super) struct Verifier {
+    /// `None` accepts any certificate.
     roots: Option<Roots>,
+    /// True if the certificate must name the host (`sslmode=verify-full`).
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -94,6 +98,7 @@ impl Verifier {
     }
 
     /// Returns `true` if a root has signed a certificate directly.
+    /// A root with name constraints never counts, because this check does not apply them.
     fn has_signed(&self, root: &Certificate, certificate: &Certificate) -> bool {
         let (Ok(signed), Ok(named)) = (
             certificate.tbs_certificate.to_der(),
@@ -101,6 +106,7 @@ impl Verifier {
         ) else {
             return false;
         };
+        // rustls identifies an algorithm by its DER encoding without the outer header, so only the ends are compared.
         let algorithms = self
             .algorithms
             .all
@@ -151,6 +157,8 @@ impl ServerCertVerifier for Verifier {
             let Some(root) = roots.own.iter().find(|root| vouches(root)) else {
                 let is_self_signed =
                     certificate.tbs_certificate.subject == certificate.tbs_certificate.issuer;
+                // rustls refuses these certificates for their form. The operator can fix the missing root, so the error
+                // names that.
                 let is_unknown = is_self_signed || is_version_1 && !roots.own.is_empty();
                 return Err(if is_unknown {
                     CertificateError::UnknownIssuer.into()
@@ -176,6 +184,8 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        // The helpers of rustls cannot parse a certificate of version 1, so both signature checks use only its public
+        // key.
         let of_scheme = self
             .algorithms
             .mapping
@@ -268,6 +278,7 @@ fn has_common_name(certificate: &Certificate, name: &ServerName<'_>) -> bool {
         .and_then(|part| str::from_utf8(part.value.value()).ok());
 
     let host = name.to_str();
+    // A wildcard stands for the first label of a host name, and never matches an IP address.
     !has_alternative
         && common.is_some_and(|common| match (common.strip_prefix("*."), host.split_once('.')) {
             (Some(domain), Some((_, rest))) if !is_address => domain.eq_ignore_ascii_case(rest),

@@ -2,6 +2,9 @@
 //!
 //! A restore replaces the store but leaves the note, so the note then has a later version than the store. The note
 //! is one line of three numbers. It is only a hint: it is never flushed, and it is ignored if it cannot be parsed.
+//!
+//! A *store* is Esker's database file. Its *counters* hand out numbers such as offsets and job ids. After a restore
+//! they *jump* ahead, so that no number is handed out twice (`history.rs`).
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -46,6 +49,7 @@ pub(super) fn read(database: &Path) -> Option<StoreVersion> {
 #[derive(Default)]
 pub(super) struct NoteWriter {
     file: Option<File>,
+    /// The version of the last attempt to write, whether or not it succeeded.
     written: Option<StoreVersion>,
 }
 
@@ -80,7 +84,7 @@ fn open(database: &Path) -> io::Result<File> {
     let path = note_path(database);
     let is_new = system::create_private(&path).is_ok();
 
-    // Root may run a command in a folder where another user can create links.
+    // Root may run a command in a folder where another user can create links. Following one would overwrite its target.
     if !path.symlink_metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }

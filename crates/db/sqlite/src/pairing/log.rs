@@ -1,6 +1,14 @@
 //! Reads a write-ahead log as SQLite's recovery does. The format is that of <https://sqlite.org/fileformat2.html#walformat>.
 //!
 //! SQLite has no locks on the log, so its descriptor may be closed.
+//!
+//! A log is a header followed by *frames*, each of which holds one version of a page. All fields are big-endian.
+//!
+//! - The log's header has the magic number at byte 0, the page size at 8, the salt at 16, and a checksum at 24.
+//! - A frame's header has the page number at byte 0, the database's size after a commit at 4, the log's salt at 8, and
+//!   a checksum at 16. The checksum runs on from the previous frame, and covers the first 8 bytes and the page.
+//!
+//! `stamp.rs` uses this reader to check that a log belongs to its database file before SQLite applies it.
 
 use std::{
     fs::File,
@@ -117,6 +125,7 @@ impl Checksum {
             u32::from_le_bytes
         };
         let [first, second] = &mut self.sums;
+        // The bytes are read as pairs of 32-bit words.
         for [left, right] in bytes.as_chunks().0.as_chunks().0 {
             *first = first.wrapping_add(read(*left)).wrapping_add(*second);
             *second = second.wrapping_add(read(*right)).wrapping_add(*first);
@@ -128,6 +137,7 @@ impl Checksum {
     }
 }
 
+/// The big-endian 32-bit number at this offset.
 fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(bytes[at..].as_chunks().0[0])
 }

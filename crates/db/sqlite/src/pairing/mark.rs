@@ -9,6 +9,9 @@
 //! | 513 | The log has commits that the file lacks. |
 //! | 1 | The same from Esker 0.1.3 or older, which adds it just before the commit. The log can still be empty. |
 //! | 2 | The file is a backup that has had no complete checkpoint yet. |
+//!
+//! The *log* is SQLite's write-ahead log, and a *checkpoint* copies it to the database file. A marked file without a
+//! log has lost commits, which lets an open refuse it (`pairing.rs`).
 
 use std::ffi::c_int;
 
@@ -17,7 +20,7 @@ use rusqlite::{Connection, DEFAULT_NAME, FileControl};
 /// The smallest page of SQLite. Every page size is a multiple of it.
 const SMALLEST_PAGE: u64 = 512;
 
-/// The length of the mark. Older releases take it for their single byte.
+/// The length of the mark. Older releases check the size modulo 512, and so take it for their single byte.
 const LENGTH: u64 = SMALLEST_PAGE + 1;
 
 /// The bytes after the last page of a backup.
@@ -28,7 +31,7 @@ pub(crate) fn is_in(size: u64) -> bool {
     size % SMALLEST_PAGE == 1
 }
 
-/// Returns `true` if the file has a mark that was certainly added after its commit.
+/// Returns `true` if the file has the mark of 513 bytes, which is added only after its commit.
 pub(super) fn follows_commit(size: u64, page_size: u64) -> bool {
     size % page_size == LENGTH
 }
@@ -45,7 +48,8 @@ pub(super) fn add(conn: &Connection, size: u64) {
         return;
     }
 
-    // SQLite ignores a size hint unless the file has a chunk size.
+    // SQLite extends the file itself, because closing another descriptor would drop its locks. It ignores a size hint
+    // unless the file has a chunk size, so that is set to one byte, and then turned off again with 0.
     let set_chunk = |mut bytes: c_int| conn.file_control(DEFAULT_NAME, FileControl::ChunkSize(&mut bytes));
     let mut marked_size = i64::try_from(size + LENGTH).unwrap_or(i64::MAX);
     let added =

@@ -4,6 +4,10 @@
 //! `PREVIOUS` is the id of the stamp that this one replaces. `SALT` is the random number in the header of the log
 //! in which the stamp was made. So a plain search of the log's pages finds the stamps that were made there. It finds
 //! neither a restored stamp, nor an imitation in stored content, whose author cannot know the salt.
+//!
+//! Each of the log's *frames* holds one version of a page, and a *checkpoint* copies them to the database file. Stamps
+//! form a chain, and reach the file only through the log. So a log that continues a file either made the file's stamp,
+//! or made the stamp that replaces it. A log that has only other stamps is from another moment or another store.
 
 use std::{collections::HashSet, io, path::Path};
 
@@ -44,7 +48,8 @@ impl Stamp {
         })
     }
 
-    /// Replaces the stamp. The row ends with the id again, which reveals a page that a power cut has torn.
+    /// Replaces the stored stamp with this one. The `version` column repeats the id at the row's end, which reveals a
+    /// page that a power cut has left partly written.
     fn store(self, conn: &Connection) -> rusqlite::Result<()> {
         let name = format!(
             "{PREFIX}{:016x} {:016x} {:016x}",
@@ -83,12 +88,13 @@ pub(crate) fn add(conn: &Connection, database: &Path) -> rusqlite::Result<Option
         salt: 0,
     };
 
-    // SQLite may restart the log when it writes a transaction's first page. After that, the salt is final.
+    // The stamp is stored twice, because its salt is not known yet: SQLite may restart the log, with a new salt, when
+    // it writes a transaction's first page. `cache_flush` forces that write.
     stamp.store(conn)?;
     conn.cache_flush()?;
     let salt = log::salt(database);
 
-    // This page is the commit's last frame.
+    // The page that changes here becomes the commit's last frame.
     stamp.salt = salt.unwrap_or(0);
     stamp.store(conn)?;
     Ok(salt)
@@ -161,6 +167,8 @@ fn schema_version_in(first_page: &[u8]) -> Option<i32> {
 /// has stamps of which none makes or replaces the file's stamp.
 fn excludes(log: &mut LogReader, file: FileEvidence) -> io::Result<bool> {
     let salt = log.salt;
+    // These describe the commits so far: the ids of their stamps, the pages that held stamps, the pages of commits that
+    // made no new stamp, the database's smallest size in pages, and the highest `schema_version`.
     let mut stamp_ids = HashSet::new();
     let mut pages_with_stamps = HashSet::new();
     let mut pages_of_other_commits = HashSet::<u32>::new();
@@ -181,6 +189,7 @@ fn excludes(log: &mut LogReader, file: FileEvidence) -> io::Result<bool> {
 
         let stamps_before = stamp_ids.len();
         for (page, stamp) in stamps.drain(..) {
+            // The log made or replaced the file's stamp, so it continues the file.
             if stamp.id == file.stamp || stamp.previous == file.stamp {
                 return Ok(false);
             }
@@ -200,7 +209,9 @@ fn excludes(log: &mut LogReader, file: FileEvidence) -> io::Result<bool> {
         return Ok(true);
     }
 
-    // Another program may have replaced or removed the row, for example by restoring a backup into the open store.
+    // The log's stamps do not match the file's. That is proof only if no commit without a stamp has rewritten or cut
+    // off their pages. Another program may have replaced or removed the row, for example by restoring a backup into the
+    // open store.
     let is_undisturbed = |page: &u32| *page <= smallest_size && !pages_of_other_commits.contains(page);
     Ok(!stamp_ids.is_empty() && pages_with_stamps.iter().all(is_undisturbed))
 }

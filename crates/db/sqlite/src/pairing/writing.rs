@@ -6,6 +6,12 @@
 //!
 //! The *data version* is SQLite's counter of other connections' commits. While it stays the same, no other process
 //! has written, so what this writer knows about the log still holds.
+//!
+//! The *log* is SQLite's write-ahead log, and a *checkpoint* copies it to the database file. After a complete
+//! checkpoint, the next commit may *restart* the log, which gives it a new *salt*: the random number in its header. The
+//! mark is extra bytes at the end of the file, and a stamp is a row.
+//!
+//! For each transaction, the writer calls `before_begin`, `after_begin` and `commit`, in that order.
 
 use std::{
     cell::Cell,
@@ -38,13 +44,15 @@ pub(crate) struct CommitEvidence {
     began_at: (i64, u64),
     /// The salt of the last log in which a commit of this writer has made a stamp.
     stamped_log: Option<u64>,
-    /// The data version at which the present log was known to be that one.
+    /// The data version at which the present log was known to be `stamped_log`. While it holds, the salt need not be
+    /// read again.
     stamped_at: Option<i64>,
 }
 
 impl CommitEvidence {
-    /// The mark can be added only after a complete checkpoint. If it is missing, this copies whatever is left of the
-    /// log, unless that is being copied already. Usually nothing is left.
+    /// Prepares for adding the mark, which is possible only after a complete checkpoint. If the file has no mark, this
+    /// copies whatever is left of the log. Usually nothing is left. `is_copying` says that another thread is copying
+    /// the log already, and then this does nothing.
     pub(crate) fn before_begin(&mut self, db: &WriterConnection, shared: &Shared, is_copying: bool) {
         self.complete_at = None;
         if is_copying || mark::is_in(size(&shared.location.path)) {
@@ -79,11 +87,14 @@ impl CommitEvidence {
         commit: impl FnOnce() -> rusqlite::Result<()>,
     ) -> rusqlite::Result<()> {
         let (version, changes) = self.began_at;
+        // A transaction that has changed no row needs neither a stamp nor the mark.
         if changes == conn.total_changes() {
             return commit();
         }
 
         let database = &shared.location.path;
+        // The first commit after a complete checkpoint always gets a stamp and the mark. A later one needs a stamp only
+        // if this writer has made none in the present log.
         let follows_checkpoint = self.complete_at == Some(version);
         let is_stamped = !follows_checkpoint
             && (self.stamped_at == Some(version)
@@ -115,15 +126,16 @@ fn block_checkpoints(shared: &Shared) -> Option<Connection> {
     )
     .ok()?;
     reader.execute_batch("BEGIN").ok()?;
+    // `BEGIN` alone takes no snapshot. This first read does.
     data_version(&reader).ok()?;
     Some(reader)
 }
 
 /// Tracks the stamps that a connection makes before its checkpoints.
 pub(crate) struct Stamper {
-    /// The rows that these stamps have changed.
+    /// The number of rows that these stamps have changed.
     changes: Cell<u64>,
-    /// The data version and the number of changed rows when no stamp was due.
+    /// The data version and the result of `other_changes` at the last moment when no stamp was due.
     stamped_at: Cell<(Option<i64>, u64)>,
 }
 
@@ -142,12 +154,13 @@ impl Stamper {
 }
 
 /// Ends the log with a stamp, unless it has one there. Returns `false` if that fails, for example because another
-/// process has the write lock. The checkpoint is right without it.
+/// process has the write lock. The checkpoint may still run then: it only leaves less evidence.
 pub(crate) fn stamp_before_checkpoint(db: &WriterConnection, shared: &Shared) -> bool {
     let WriterConnection { conn, stamper, .. } = db;
     let database = &shared.location.path;
     let state = (data_version(conn).ok(), stamper.other_changes(conn));
-    // A log that was truncated no longer shows whether it had later commits.
+    // Somebody has committed since the last stamp, but the log is empty. A log that was truncated no longer shows
+    // whether it had later commits, so a stamp is made in any case.
     let was_truncated = stamper.stamped_at.get() != state && matches!(checkpoint::progress(conn), Ok((0, _)));
 
     if was_truncated || is_stamp_due(conn, database) {
@@ -155,13 +168,16 @@ pub(crate) fn stamp_before_checkpoint(db: &WriterConnection, shared: &Shared) ->
             return false;
         }
 
+        // The stamp does not wait for the write lock. The writer's connection rolls back any commit that was not
+        // allowed first.
         db.busy_timeout.set(Duration::ZERO);
         db.allow_commit();
         let committed = shared.stop_on_failed_flush(stamp::commit(conn, database));
         db.may_commit.store(false, Relaxed);
         db.busy_timeout.set(shared.options.busy_timeout);
 
-        // Nobody waits for this commit, so it must not cause a flush (DB-31).
+        // `logged` tells the writer that a commit needs a flush. Nobody waits for this commit, so it must not cause one
+        // (DB-31).
         db.logged.store(false, Relaxed);
         stamper.changes.set(conn.total_changes() - state.1);
         if committed.is_err() {

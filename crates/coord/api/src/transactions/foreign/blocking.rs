@@ -3,6 +3,8 @@
 //! Effects are async, but such a connection must stay on its thread. So that thread polls the caller's async work itself.
 //! The work leaves each statement in a slot and yields. The thread runs the statement, puts the result into the slot,
 //! and polls the work again.
+//!
+//! To *join* an application's transaction is to write *effects* in it: jobs, events and offsets that commit with it.
 
 use std::{
     future::poll_fn,
@@ -18,6 +20,7 @@ use crate::{BoxFuture, Effects, Error, Store};
 
 type StatementResult = Result<Option<String>, ForeignError>;
 
+/// The content of the slot: nothing, a statement that waits to be run, or its result.
 #[derive(Default)]
 enum StatementState {
     #[default]
@@ -101,6 +104,7 @@ impl Store {
             statement: Arc::default(),
         };
         let mut effects = self.join_foreign(slot.clone())?;
+        // Whenever `work` is pending, the closure runs the statement that it has left in the slot.
         block_on_with(work(&mut effects), || slot.serve(&mut run))
     }
 }

@@ -1,4 +1,7 @@
 //! The options of a consumer that a worker runs.
+//!
+//! A *consumer* is a named reader of a stream, whose handler gets the events in *batches*. Each worker that has the
+//! consumer is a *replica*, and only the replica that holds the consumer's lock runs it.
 
 use std::time::Duration;
 
@@ -10,7 +13,8 @@ use crate::{
 /// The most events in a batch.
 const MAX_BATCH_SIZE: usize = 10_000;
 
-/// A handler that hangs would otherwise block its consumer, and no operator could skip its event.
+/// The default time limit for one batch. Without a limit, a handler that hangs would block its consumer, and no
+/// operator could skip its event.
 pub const DEFAULT_BATCH_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Options for [`Worker::consumer_with`](crate::Worker::consumer_with).

@@ -2,6 +2,10 @@
 //!
 //! The stored offset decides whether a batch is done, whatever the handler has returned. After a failure, the
 //! consumer is *narrowed*: it handles the events of that batch one at a time, to isolate the event that fails.
+//!
+//! A *consumer* is a named reader of a stream. Its *offset* is the position of the last event that it has handled, and
+//! a handler *saves* a batch by moving that offset past it. Each worker that has the consumer is a *replica*, and only
+//! the one with the consumer's lock runs it. A *trim* deletes a stream's oldest events.
 
 use std::time::Duration;
 
@@ -21,16 +25,20 @@ const LAST_DOUBLING: i64 = 7;
 /// The most characters of a stored error.
 const MAX_ERROR_CHARS: usize = 8000;
 
+/// The error for a handler that returns `Ok` without moving the offset.
 const NOT_SAVED: &str = "the handler has returned, but its batch is not saved, so all of its work is repeated; \
     save the batch, and commit";
 
+/// The error for a batch whose handler was dropped.
 const LOCK_LOST: &str = "the batch was interrupted, because its worker could not renew the consumer's lock; \
     on SQLite, keep each transaction shorter than half of the consumer's ttl";
 
 /// What a consumer does after a batch.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum AfterBatch {
+    /// Read the next batch at once.
     Continue,
+    /// Wait for `delay`, and then retry from the stored offset.
     BackOff {
         delay: Duration,
         /// True if the next batch is smaller than the one that has failed.
@@ -49,6 +57,7 @@ pub(super) struct ConsumerProgress<'a> {
     failures: i64,
     /// The events up to this offset are handled one at a time.
     narrowed_to: i64,
+    /// True if the store had a failure of this consumer at the last `load`, at any offset.
     has_stored_failure: bool,
     /// Describes the batch whose handler has not returned, so that `resume` can report it if the handler is dropped.
     running: Option<ConsumerFailure>,
@@ -86,6 +95,7 @@ impl<'a> ConsumerProgress<'a> {
         };
 
         let has_moved = stored.offset != self.offset;
+        // A seek backwards ends the narrowing.
         if stored.offset < self.offset {
             self.narrowed_to = 0;
         }
@@ -171,7 +181,8 @@ impl<'a> ConsumerProgress<'a> {
             return count_missed(stream, Some(name.as_str()), self.offset, events).await;
         }
 
-        // Only an inspection can tell a trim from a stream that has begun with a jump (CX-12).
+        // The first event is not at offset 1. Either events were trimmed, or a restore or fail-over has made the
+        // offsets jump ahead (CX-12). Only the stream's inspection can tell these apart.
         let found = stream.engine.inspect_streams(stream.name.to_string(), 1).await?;
         let missed = found.iter().find_map(|found| {
             let consumer = found
@@ -217,6 +228,8 @@ impl<'a> ConsumerProgress<'a> {
         };
         failure.error = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
 
+        // Handlers return the same errors as for jobs. An event cannot become dead, so `Fail` retries too. The last two
+        // arms only postpone the batch: they count no failure, and do not narrow.
         let delay_s = match error.action {
             FailureAction::Retry(Some(delay_s)) => delay_s,
             FailureAction::Retry(None) | FailureAction::Crash | FailureAction::Fail => {
@@ -238,6 +251,7 @@ impl<'a> ConsumerProgress<'a> {
         Ok(pause(delay_s, is_narrowing))
     }
 
+    /// Counts, stores and reports a failure, and narrows the consumer up to the end of the failed batch.
     async fn note_failure(&mut self, failure: ConsumerFailure, handler: &impl BatchHandler) {
         self.failures = failure.attempt;
         self.narrowed_to = self.narrowed_to.max(failure.last_offset);
