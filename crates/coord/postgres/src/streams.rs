@@ -62,7 +62,7 @@ impl Call for Publish {
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<i64>>, DatabaseError> {
         let append = append(database, calls, AppendMode::Wait);
         let rows = database.write_waiting(Append::SQL, &append.parameters()).await?;
-        let answers = answers(database, calls, append.offsets(&rows)?);
+        let answers = answers(database, calls, &append.offsets(&rows)?);
         answers
             .into_iter()
             .map(|answer| answer.ok_or(DatabaseError::Lost))
@@ -77,12 +77,12 @@ impl Call for Publish {
             && let [event] = &call.events[..]
             && let Some(offset) = single_row::publish(database, &call.stream, event).await?
         {
-            return Ok(answers(database, calls, vec![Some(offset)]));
+            return Ok(answers(database, calls, &[Some(offset)]));
         }
 
         let append = append(database, calls, AppendMode::Skip);
         let rows = database.write(Append::SQL, &append.parameters()).await?;
-        Ok(answers(database, calls, append.offsets(&rows)?))
+        Ok(answers(database, calls, &append.offsets(&rows)?))
     }
 
     fn lane(&self) -> Option<Cow<'_, str>> {
@@ -99,12 +99,15 @@ fn append<'a>(database: &Database, calls: &[&'a Publish], mode: AppendMode) -> A
 }
 
 /// Wakes the streams that were appended to, and gives each call its offsets, or `None` if its stream was skipped.
-fn answers(database: &Database, calls: &[&Publish], offsets: Vec<Option<i64>>) -> Vec<Option<Vec<i64>>> {
-    let mut offsets = offsets.into_iter();
-    let answers: Vec<Option<Vec<i64>>> = calls
-        .iter()
-        .map(|call| offsets.by_ref().take(call.events.len()).collect())
-        .collect();
+fn answers(database: &Database, calls: &[&Publish], offsets: &[Option<i64>]) -> Vec<Option<Vec<i64>>> {
+    // Each call's offsets are split off first, because collecting into an `Option` stops at the first `None`.
+    let mut remaining = offsets;
+    let mut answers: Vec<Option<Vec<i64>>> = Vec::new();
+    for call in calls {
+        let (own, later) = remaining.split_at(call.events.len());
+        answers.push(own.iter().copied().collect());
+        remaining = later;
+    }
 
     let appended = calls.iter().zip(&answers).filter(|(_, answer)| answer.is_some());
     let streams: BTreeSet<&Name> = appended.map(|(call, _)| &call.stream).collect();

@@ -217,6 +217,51 @@ async fn cs_01_publishes_that_wait_together_share_a_commit() {
     assert_eq!(offsets, (2..=65).collect::<Vec<_>>());
 }
 
+/// On one thread, calls that are polled together share a statement.
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cs_01_each_call_gets_its_own_offsets_beside_a_batch_for_a_held_stream() {
+    let database = Database::with_tables();
+    let store = database.open_ready(Options::default()).await;
+    let mut holder = store.begin().await.unwrap();
+    holder.publish("held", "first").await.unwrap();
+
+    let calls: Vec<(&str, Vec<String>)> = [("held", 2), ("free", 1), ("held", 1), ("free", 3), ("held", 3)]
+        .repeat(4)
+        .into_iter()
+        .enumerate()
+        .map(|(call, (stream, count))| (stream, (0..count).map(|event| format!("{call}.{event}")).collect()))
+        .collect();
+    let publishes = join_all(calls.iter().map(async |(stream, payloads)| {
+        let stream = store.stream(stream).unwrap();
+        stream.publish_batch(payloads.clone()).await.unwrap()
+    }));
+    let commit_after_the_free_calls = async {
+        let free = store.stream("free").unwrap();
+        poll_while!(
+            free.read_since(0, 100).await.unwrap().len() < 16,
+            tokio::task::yield_now().await
+        );
+        holder.commit().await.unwrap();
+    };
+    let (answers, ()) = tokio::join!(publishes, commit_after_the_free_calls);
+
+    let mut expected = BTreeMap::from([(("held", 1), b"first".to_vec())]);
+    for ((stream, payloads), offsets) in calls.into_iter().zip(answers) {
+        assert_eq!(offsets.len(), payloads.len());
+        for (offset, payload) in offsets.into_iter().zip(payloads) {
+            assert_eq!(expected.insert((stream, offset), payload.into_bytes()), None);
+        }
+    }
+    let mut stored = BTreeMap::new();
+    for stream in ["held", "free"] {
+        for event in store.stream(stream).unwrap().read_since(0, 100).await.unwrap() {
+            stored.insert((stream, event.offset), event.payload.as_bytes().to_vec());
+        }
+    }
+    assert_eq!(stored, expected);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn cs_01_a_failed_publish_does_not_fail_others_in_its_batch() {
