@@ -357,14 +357,14 @@ impl<'a> EventGenerator<'a> {
         (tags, content)
     }
 
-    /// The `e` and `p` tags for an earlier note, usually a recent one. The `e` tag gets the marker `reply` only if
-    /// `marked` is `false`; reactions and zaps pass `true`.
-    fn about_note(&mut self, marked: bool) -> Tags {
+    /// The `e` and `p` tags for an earlier note, usually a recent one. The `e` tag gets the marker `reply`,
+    /// except in a reaction or a zap.
+    fn about_note(&mut self, is_reaction: bool) -> Tags {
         let Some(note) = self.note_before() else {
             return vec![self.p(None)];
         };
         let mut e = vec!["e".into(), note.id.to_string(), "wss://relay.example.com".into()];
-        if !marked {
+        if !is_reaction {
             e.push("reply".into());
         }
         vec![e, self.p(Some(note.author))]
