@@ -60,6 +60,12 @@ fn job(args: &ArgMatches) -> anyhow::Result<NewJob> {
     if let Some(key) = text(args, "unique") {
         job = job.unique(key, Repeat::Skip);
     }
+    if let Some(key) = text(args, "idempotency_key") {
+        job = job.idempotency_key(key);
+    }
+    if let Ok(Some(seconds)) = args.try_get_one("idempotency_ttl") {
+        job = job.idempotency_ttl(*seconds);
+    }
     if let Some(key) = text(args, "serial") {
         job = job.serial(key, args.get_one("serial_limit").copied().unwrap_or(1));
     }

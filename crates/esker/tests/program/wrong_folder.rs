@@ -27,6 +27,8 @@ fn relay_80_a_refused_command_creates_nothing() {
         queue enqueue ~ x | blank
         queue enqueue q x --attempts 0 | attempts
         queue enqueue q x --unique ~ | blank
+        queue enqueue q x --idempotency-key ~ | blank
+        queue enqueue q x --idempotency-key k --idempotency-ttl 0 | idempotency_ttl
         queue enqueue q x --serial k --serial-limit 0 | limit
         queue work __alkstore_q --exec true | reserved
         queue work q --concurrency 0 --exec true | concurrency
