@@ -55,6 +55,24 @@ impl PortMark {
     /// True if any process has a mark whose name starts with `prefix`.
     pub(crate) fn exists(prefix: &str) -> bool {
         // The path is the last column, and `@` stands for the abstract namespace.
-        fs::read_to_string("/proc/net/unix").is_ok_and(|sockets| sockets.contains(&format!(" @{prefix}")))
+        // Other programs' sockets may have any bytes in their names.
+        let sockets = fs::read("/proc/net/unix").unwrap_or_default();
+        String::from_utf8_lossy(&sockets).contains(&format!(" @{prefix}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relay_12_a_mark_is_found_beside_a_socket_whose_name_is_not_text() {
+        let prefix = format!("esker-test-{}-", std::process::id());
+        let name = SocketAddr::from_abstract_name([b"\xff", prefix.as_bytes()].concat()).unwrap();
+        let _other = UnixDatagram::bind_addr(&name).unwrap();
+        assert!(!PortMark::exists(&prefix));
+
+        let _mark = PortMark::new(&prefix).unwrap();
+        assert!(PortMark::exists(&prefix));
     }
 }
