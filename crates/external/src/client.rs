@@ -26,7 +26,9 @@ pub use self::{
 };
 use crate::{connector::Connector, http::AGENT};
 
-/// Shorter than the default stall timeout. If a firewall drops all connections, the retry then gets a new one.
+/// The time after which the pool closes an unused connection. It is shorter than the default
+/// `RetryPolicy::stall_timeout`. So if a firewall silently drops all connections, the pool is empty by the time
+/// that one request has timed out, and the retry gets a new connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_IDLE_CONNECTIONS: usize = 32;
 
@@ -55,7 +57,8 @@ impl HttpClient {
         Self { pool, policy }
     }
 
-    /// Returns the retries of one operation. The caller decides what is safe to repeat.
+    /// Returns a new budget of retries for one operation. The client never retries by itself, because only the
+    /// caller knows what is safe to repeat.
     pub fn retries(&self) -> Retries {
         Retries::new(self.policy)
     }
@@ -79,6 +82,8 @@ impl HttpClient {
             .headers_mut()
             .insert(USER_AGENT, HeaderValue::from_static(AGENT));
         let length = request.body().remaining();
+        // `sent` resolves with `Ok` when the last chunk of the body is taken, and with `Err` if the body is dropped
+        // first.
         let mut sent = request.body_mut().on_sent();
         let mut pending = self.pool.request(request);
 
@@ -92,6 +97,7 @@ impl HttpClient {
         };
 
         let response = response.map_err(|error| HttpError::from_cause(&error))?;
+        // A server may refuse early, but it cannot have stored a body that it has not received.
         if response.status().is_success() && length > 0 && !is_sent {
             return Err(HttpError::Broken(
                 "the server confirmed a request before its end".into(),

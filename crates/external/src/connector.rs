@@ -57,6 +57,7 @@ impl Connector {
     pub fn with_proxy(url: &str, exceptions: &str) -> Result<Self, &'static str> {
         let matcher = |exceptions| Matcher::builder().all(url).no(exceptions).build();
         // The matcher ignores a URL that it cannot read, and connections would then bypass the proxy.
+        // So the URL is tested with a matcher without exceptions, and an arbitrary destination.
         let parsed = matcher("").intercept(&Uri::from_static("http://localhost"));
         let is_valid = url.contains("://")
             && parsed.is_some_and(|proxy| {
@@ -201,6 +202,7 @@ impl Destination {
         let host_and_port = authority.as_str().rsplit('@').next().unwrap_or_default();
         let port = match authority.port_u16() {
             Some(port) => port,
+            // There is text after the host, but it did not parse as a port.
             None if host_and_port.trim_end_matches(':') != host => {
                 return Err("its port is not a number up to 65535");
             }

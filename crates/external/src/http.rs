@@ -17,9 +17,8 @@ pub(crate) const AGENT: &str = concat!("esker/", env!("CARGO_PKG_VERSION"));
 
 type SendError = Box<dyn Error + Send + Sync>;
 
-/// Sends a request whose URL is absolute and has no login. Follows no redirect.
-///
-/// A body longer than `body_limit` is an error. Without a limit, the body is not read at all.
+/// Sends a request whose URL is absolute and has no login, and follows no redirect. A response body longer than
+/// `body_limit` is an error. If `body_limit` is `None`, the response body is not read at all.
 pub async fn send(
     connection: Connection,
     request: Request<Vec<u8>>,
@@ -36,6 +35,8 @@ pub async fn send(
         Ok(Response::from_parts(head, body))
     });
 
+    // `driver` performs the connection's I/O, so it must be polled too. If it ends first, `response` still yields
+    // what has arrived, or the error.
     tokio::select! {
         response = &mut response => response,
         _ = driver => response.await,
@@ -56,7 +57,8 @@ fn addressed<B>(request: Request<B>) -> Result<Request<B>, SendError> {
     Ok(Request::from_parts(head, body))
 }
 
-/// The seconds that a `Retry-After` header asks for, up to `most`. It has a number or a date.
+/// Returns the seconds that a `Retry-After` header asks to wait, up to `most`. The header holds a number or a date,
+/// which is compared with `now`, in unix seconds. Returns `None` if it is missing, invalid or asks for no wait.
 pub fn retry_after(headers: &HeaderMap, now: i64, most: i64) -> Option<i64> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let until_date = || {

@@ -1,4 +1,5 @@
-//! A child process that cannot outlive its purpose (RELAY-90).
+//! Runs a child process, such as a plugin, a hook or a job's command, and kills it with its descendants when it is
+//! dropped or when this process is about to exit (RELAY-90).
 
 use std::{
     io::{self, Write as _},
@@ -17,9 +18,9 @@ use tokio::{
 
 use crate::system::{DRAIN, ProcessTree, Signal};
 
-/// `EX_DATAERR` of `sysexits.h`: the job fails without a retry.
+/// The exit code with which a job's command fails the job without a retry: `EX_DATAERR` of `sysexits.h`.
 pub const EXIT_FAIL: i32 = 65;
-/// `EX_TEMPFAIL` of `sysexits.h`: the job runs again later.
+/// The exit code with which a job's command asks to run again later: `EX_TEMPFAIL` of `sysexits.h`.
 pub const EXIT_SNOOZE: i32 = 75;
 
 /// The bytes that are kept from the end of standard error.
@@ -80,6 +81,7 @@ impl Program {
     pub fn start(command: &mut Command, scope: Scope) -> io::Result<Self> {
         // Held across the start, so that `kill_all` misses no program.
         let mut running = RUNNING.lock();
+        // The second argument gives the program a process group of its own.
         let (child, tree) = ProcessTree::spawn(command, scope != Scope::Foreground)?;
         let tree = Arc::new(tree);
         running.push(Arc::clone(&tree));
@@ -129,6 +131,7 @@ impl Program {
 
     /// Sends SIGTERM, and SIGKILL once the program has exited or `grace` has passed.
     pub async fn stop(&mut self, grace: Duration) -> io::Result<ExitStatus> {
+        // With this scope, `wait` kills the children that outlive the program.
         self.scope = Scope::Contained;
         self.signal(Signal::Terminate);
         if let Ok(status) = timeout(grace, self.wait()).await {
@@ -150,6 +153,8 @@ impl Program {
         let reading = read(self.child.stdout.take(), exchange.output_limit, &mut output);
         let tailing = tail(self.child.stderr.take(), exchange.echo_errors, &mut errors);
 
+        // The pipes are served while the program runs, or a full pipe would block it. After its exit, they get only
+        // the time `DRAIN` to deliver the rest.
         let (status, stopped) = {
             let mut pipes = pin!(async { tokio::join!(reading, tailing, feeding).0 });
             let mut exit = pin!(async {
@@ -172,6 +177,7 @@ impl Program {
             }
         };
 
+        // A full buffer means that the beginning was probably cut off.
         let mark = if errors.len() == ERROR_BYTES { "…" } else { "" };
         let errors = String::from_utf8_lossy(&errors);
         // The cut may have split a character.
@@ -184,6 +190,7 @@ impl Program {
         })
     }
 
+    /// Removes the program from `RUNNING`, and returns its process tree the first time.
     fn unregister(&mut self) -> Option<Arc<ProcessTree>> {
         let tree = self.tree.take()?;
         RUNNING.lock().retain(|other| !Arc::ptr_eq(other, &tree));

@@ -2,6 +2,10 @@
 //!
 //! A store passes each of its own commits to its observers as one batch. The commits of other processes come
 //! as pages of the change log. A page can end inside a commit, and omits events that were removed since.
+//!
+//! A live query may show only results that match a state of the store, so it must know whether it has seen whole
+//! commits. Each change has an *offset*, its position in the change log. Offsets are consecutive, so a gap between
+//! two of them means that a change was omitted. Whenever a batch may be incomplete, `whole_after` moves past it.
 
 use esker_events_api::{Change, PageLimits};
 
@@ -20,16 +24,19 @@ impl BatchEnd {
     pub(crate) fn advance(&mut self, changes: &[Change]) {
         for offset in changes.iter().filter_map(Change::offset) {
             let previous = offset.saturating_sub(1);
+            // A gap: the changes before this one may be incomplete.
             if previous != self.offset {
                 self.whole_after = previous;
             }
             self.offset = offset;
         }
 
+        // A batch as large as a page may have been cut inside a commit.
         let page = PageLimits::default();
         let bytes: usize = changes.iter().map(Change::json_bytes).sum();
         let fills_page = changes.len() >= page.events || bytes >= page.bytes;
-        // The event that caused such a removal may be omitted at the end, where it leaves no gap.
+        // A removal without its event comes from the log. The event that caused it, such as a newer version, may
+        // have been omitted from the end of the page, where it leaves no gap in the offsets.
         let is_from_log =
             |change: &Change| matches!(change, Change::Removed(removal) if removal.event.is_none());
         if fills_page || changes.iter().any(is_from_log) {

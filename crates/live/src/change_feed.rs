@@ -1,5 +1,8 @@
-//! The input of live queries and subscribers: an observation that restarts after a lag, and ends with its
-//! store.
+//! The input of live queries and subscribers: a stream of the store's changes that match some filters.
+//!
+//! The dispatcher is the thread that matches each commit against all filters. An `Observation` is one bounded
+//! channel from it, which ends for good if its reader *lags*, that is, lets the channel fill up. A feed reports the
+//! lag, starts a new observation, and ends only when the store closes or the dispatcher stops.
 
 use std::{
     sync::Arc,
@@ -20,16 +23,19 @@ const CAPACITY: usize = 4096;
 
 /// A dispatcher that observes a store until it is dropped.
 pub(crate) struct AttachedDispatcher {
+    /// Keeps the store passing its commits to the dispatcher.
     pub(crate) _observing: Observing,
     pub(crate) dispatcher: Dispatcher,
 }
 
 pub(crate) struct ChangeFeed {
     pub(crate) filters: Filters,
+    /// Whether the end of each batch of changes is reported too.
     delivery: Delivery,
+    /// The dispatcher's queue, through which a new observation is registered.
     queue: Arc<Queue>,
     observation: Observation,
-    /// Empty once the store is closed.
+    /// Completes when the store is closed, and is empty from then on.
     closed: FutureSlot<()>,
     _dispatcher: Option<Arc<AttachedDispatcher>>,
 }

@@ -2,6 +2,10 @@
 //!
 //! A registration is known by its *slot*, a small number that the queue assigns. A slot is reused only after
 //! this thread has handled the end of its registration, so no command can reach the wrong subscriber.
+//!
+//! A registration has one of two targets. A *sink*, such as a relay's subscription, gets a callback with each
+//! accepted event. An *observer* is the sending end of an `Observation`: a bounded channel that also gets removals.
+//! An observer *lags* if its channel is full, which ends it. An *offset* is a change's position in the store's log.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -137,6 +141,7 @@ impl Drop for Dispatcher {
     }
 }
 
+/// The body of the dispatcher's thread. It applies batches of commands until the queue is stopped and empty.
 fn run(queue: &Queue, memory: &Arc<Budget>) {
     /// Releases all waiting callers, even if the thread panics.
     struct Abandon<'a>(&'a Queue);
@@ -161,8 +166,8 @@ fn run(queue: &Queue, memory: &Arc<Budget>) {
 /// The capacity above which the memory of a batch is freed.
 const KEPT_CAPACITY: usize = 1024;
 
-/// A filter with more values than this is wide. Apps close most wide subscriptions at `EOSE`, so their
-/// indexing is deferred, and until then they are matched against every event.
+/// A filter with more values than this is *wide*, and is costly to index. Apps close most wide subscriptions at
+/// `EOSE`, so their indexing is deferred. Until they are indexed, they are matched against every event.
 const WIDE_FILTER_THRESHOLD: usize = 32;
 /// The number of events for which indexing is deferred. Matching them costs about as much as indexing.
 const DEFERRAL_EVENTS: u64 = 32;
@@ -173,6 +178,7 @@ const MAX_DEFERRED: usize = 64;
 struct Dispatch<'a> {
     queue: &'a Queue,
     memory: &'a Arc<Budget>,
+    /// Finds the slots whose filters may match an event.
     index: FilterIndex<u32>,
     /// The registrations, by slot.
     entries: Vec<Option<Entry>>,
@@ -190,9 +196,11 @@ struct Dispatch<'a> {
     freed_slots: Vec<u32>,
     /// The last offset that was dispatched.
     last: Option<i64>,
+    /// Tracks whether the changes so far were whole commits, which live queries need to know.
     batch_end: BatchEnd,
 }
 
+/// One registration: its filters, and the receiver of their matches.
 struct Entry {
     matcher: Matcher,
     target: Target,
@@ -245,6 +253,7 @@ impl<'a> Dispatch<'a> {
                 }
                 self.new.insert(slot);
 
+                // Tell the sink that it gets every event after the offset `last`. A sink that panics is removed.
                 if let Target::Sink(sink) = &target
                     && catch_unwind(AssertUnwindSafe(|| sink.in_force(self.last))).is_err()
                 {
@@ -262,6 +271,8 @@ impl<'a> Dispatch<'a> {
                 self.unregister(slot);
                 self.freed_slots.push(slot);
             }
+            // The database has failed over, and may have lost changes that observers have seen. They all end as
+            // lagged, so that their readers load their views again.
             Command::FailOver => {
                 for slot in self.observers.clone() {
                     if let Some(Entry {
@@ -281,6 +292,7 @@ impl<'a> Dispatch<'a> {
         }
     }
 
+    /// Adds the new registrations to the index. A wide one becomes a candidate for every event instead.
     fn index_new_entries(&mut self) {
         for slot in std::mem::take(&mut self.new) {
             let Some(entry) = &self.entries[slot as usize] else {
@@ -419,6 +431,7 @@ impl<'a> Dispatch<'a> {
         self.unregister_failed();
     }
 
+    /// Tells the observers that want whole batches, and have received a part of this one, that it is complete.
     fn end_batch(&mut self, changes: &[Change]) {
         self.batch_end.advance(changes);
         for &slot in &self.observers {
@@ -439,6 +452,7 @@ impl<'a> Dispatch<'a> {
         }
     }
 
+    /// Removes a registration. Its slot is not freed here, because after a failure its owner still holds it.
     fn unregister(&mut self, slot: u32) {
         self.deferred.retain(|(other, _)| *other != slot);
         self.index.unregister(slot);

@@ -2,6 +2,10 @@
 //!
 //! Each indexed value has a bucket of subscribers. A bucket's `Member` and the subscriber's `Entry` always
 //! hold each other's position, so removing a subscriber needs no search.
+//!
+//! A *subscriber* is the caller's key `S` for a set of filters. Inside the index it has a *slot*, which is its
+//! position in `visits` and `entries`. A *dimension* is the field of an event by which a filter is indexed. Each
+//! lookup has a number, and *stamps* what it visits with that number, so that it reports each subscriber once.
 
 use std::{
     collections::{HashMap, HashSet, hash_map},
@@ -29,7 +33,9 @@ pub struct FilterIndex<S> {
     // more of them fit into the CPU's cache.
     visits: Vec<Visit<S>>,
     entries: Vec<Vec<Entry>>,
+    /// The slots that can be reused.
     free: Vec<u32>,
+    /// The slot of each subscriber.
     by_subscriber: HashMap<S, u32>,
     counts: EntryCounts,
     // The number of the current lookup. Visited buckets and subscribers carry it as their stamp.
@@ -52,7 +58,7 @@ struct SharedBucket {
     members: Vec<Member>,
 }
 
-/// The bucket's side of an entry.
+/// The bucket's side of an entry. Its counterpart is `entries[slot][entry]`.
 #[derive(Clone, Copy)]
 struct Member {
     slot: u32,
@@ -78,6 +84,7 @@ enum Dimension {
     Author,
     Tag(char),
     Kind,
+    /// One bucket for the filters without an indexable value. Every event visits it.
     Unindexed,
 }
 
@@ -187,6 +194,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
                 if counts.any(Dimension::Tag(name)) {
                     visit(key(hasher, Dimension::Tag(name), value).0);
                 }
+                // `any_tag` would stop at `true`, and every tag has to be visited.
                 false
             });
         }
@@ -220,6 +228,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
         self.by_subscriber.is_empty() && self.buckets.is_empty()
     }
 
+    /// Adds a subscriber to the buckets with these keys, unless it is already in them.
     fn add_entries(&mut self, mut keys: Vec<(u64, Dimension)>, subscriber: S) {
         keys.sort_unstable();
         keys.dedup();
@@ -261,6 +270,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
         }
     }
 
+    /// Removes an entry from its bucket, and corrects the position of the member that takes its place.
     fn remove_entry(&mut self, entry: &Entry) {
         let hash_map::Entry::Occupied(mut bucket) = self.buckets.entry(entry.key) else {
             unreachable!("each entry is a member of its bucket")
@@ -327,6 +337,7 @@ fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<(u64, Dimension
         return;
     }
 
+    // Only tags with a one-letter name are indexed. `LONG` stands for any other name.
     let is_letter = |tag: &&TagCondition| tag.name != TagCondition::LONG;
     if let Some(ids) = &filter.ids {
         keys.extend(ids.iter().map(|id| key(hasher, Dimension::Id, id)));
@@ -356,6 +367,7 @@ fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<(u64, Dimension
     }
 }
 
+/// Returns the key of the bucket for a value, together with its dimension.
 fn key(hasher: &RandomState, dimension: Dimension, value: impl Hash) -> (u64, Dimension) {
     (hasher.hash_one((dimension, value)), dimension)
 }

@@ -4,6 +4,12 @@
 //! after a whole commit. It may not hold after a page of the change log or a query, because both omit events
 //! that are removed meanwhile. The live query then reads the log to its end, which brings the draft to the
 //! newest commit.
+//!
+//! The *feed* brings the matching changes from the dispatcher's thread, in *batches*: one commit of this process,
+//! or one page of the log for the commits of other processes. An *offset* is a change's position in that log.
+//!
+//! A load first notes the end of the log, then fills the draft with queries (*refills*), and then reads the log
+//! from the noted position. A refill also runs when a removal leaves a filter with fewer events than its limit.
 
 mod draft;
 mod reads;
@@ -58,11 +64,11 @@ pub struct LiveQuery {
     /// The published result.
     events: Vec<Arc<Event>>,
     draft: Draft,
-    /// The draft has the changes up to here. `None` at the start of a load.
+    /// The position in the log up to which the draft has all changes. `None` at the start of a load.
     position: Option<LogPosition>,
-    /// The draft may be in a state that the store never was in.
+    /// True if the draft may be in a state that the store never was in.
     must_read_log: bool,
-    /// The draft has only a part of the feed's current batch.
+    /// True if the draft has only a part of the feed's current batch.
     is_inside_batch: bool,
     /// The read of the store that is under way.
     read: FutureSlot<Result<ReadResult, Error>>,
@@ -83,7 +89,9 @@ pub enum Update {
 /// The changes that one result should include.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Coalescing {
+    /// Publish after each batch that changes the result.
     OneBatch,
+    /// Apply all batches that are waiting in the feed, and publish once.
     AllWaiting,
 }
 
@@ -150,6 +158,7 @@ impl LiveQuery {
         self.draft.remove_expired(now);
     }
 
+    /// Applies the feed's messages until the result changes, and returns the updates. They are empty at the end.
     pub(crate) fn poll_updates(
         &mut self,
         cx: &mut Context<'_>,
@@ -158,6 +167,8 @@ impl LiveQuery {
         loop {
             let takes_more =
                 self.is_inside_batch || coalescing == Coalescing::AllWaiting && self.feed.has_waiting();
+            // A read that is under way is finished first. Otherwise a changed draft is published, unless more
+            // messages belong to the same result.
             if !self.read.is_empty() || self.draft.has_changed() && !takes_more {
                 match ready!(self.poll_publish(cx)) {
                     Ok(updates) if updates.is_empty() => {}
@@ -183,6 +194,8 @@ impl LiveQuery {
             // Ephemeral events have no offset, and are in no result.
             Message::Change(change) if change.offset() > Some(position.offset()) => self.draft.apply(&change),
             Message::BatchEnd(end) if end.offset > position.offset() => {
+                // The batches are known to be whole commits only after `whole_after`. If the draft was behind that
+                // offset, it may lack a part of a commit.
                 self.must_read_log |= end.whole_after > position.offset();
                 self.position = Some(position.at(end.offset));
             }
@@ -190,6 +203,7 @@ impl LiveQuery {
         }
     }
 
+    /// Discards the draft, so that the next publication loads it again.
     fn reload(&mut self) {
         self.draft.clear();
         self.position = None;
@@ -210,6 +224,8 @@ impl LiveQuery {
         }
     }
 
+    /// Starts the read that the draft needs next: the end of the log, a refill, or a page of the log. Returns
+    /// `None` if the draft is ready to be published.
     fn next_read(&self) -> Option<BoxFuture<'static, Result<ReadResult, Error>>> {
         let store = Arc::clone(&self.store);
         match (self.position, self.draft.next_refill()) {
@@ -237,6 +253,7 @@ impl LiveQuery {
                 self.position = Some(next);
                 self.must_read_log = !is_end;
             }
+            // The log cannot continue from this position.
             ReadResult::LogPage(LogPage::StartAgain(_)) => self.reload(),
         }
     }

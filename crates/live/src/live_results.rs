@@ -22,6 +22,7 @@ use crate::{LiveQuery, future_slot::FutureSlot, live_query::Coalescing};
 pub struct LiveResults {
     query: LiveQuery,
     clock: Clock,
+    /// True until the first poll, which yields the current result without waiting for a change.
     is_first: bool,
     /// Completes when the next event of the result expires, and returns that time.
     expiry: FutureSlot<i64>,
@@ -55,6 +56,7 @@ impl Stream for LiveResults {
         loop {
             let updates = this.query.poll_updates(cx, Coalescing::AllWaiting)?;
             let is_first = mem::take(&mut this.is_first);
+            // An empty list of updates means that the store is closed.
             match updates {
                 Poll::Ready(updates) if updates.is_empty() => return Poll::Ready(None),
                 Poll::Pending if !is_first => return Poll::Pending,

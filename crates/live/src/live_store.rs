@@ -1,4 +1,7 @@
 //! Opens an app's live queries and subscribers, and observes the store only while there are any (STORE-I04).
+//!
+//! A live query is a result that stays up to date, and a subscriber is a stream of matching changes. Both read a
+//! `ChangeFeed` from the dispatcher, which is a thread that matches each commit against their filters.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -15,6 +18,7 @@ use crate::{
 pub struct LiveStore {
     store: Arc<dyn EventStore>,
     clock: Clock,
+    /// The feeds own the dispatcher, so its thread ends when the last feed is dropped.
     dispatcher: Mutex<Weak<AttachedDispatcher>>,
 }
 

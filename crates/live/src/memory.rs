@@ -169,7 +169,10 @@ impl Account {
 /// Memory that counts for an account until this is dropped.
 pub struct Charge {
     account: Arc<Account>,
+    /// The bytes that only this connection keeps. They count for the account and for the budget.
     own: usize,
+    /// The bytes of event bodies that several connections keep. They count for each account, but the budget counts
+    /// them once, through `Budget::share`.
     shared: usize,
 }
 

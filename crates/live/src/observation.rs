@@ -1,5 +1,8 @@
 //! Observations: streams of matching inserts and removals, with which code in the process keeps a view up to
 //! date (LIVE-15).
+//!
+//! An observation is the reading end of a bounded channel. The dispatcher, a thread that matches each commit
+//! against all registered filters, holds the sending end and drops it to end the observation.
 
 use std::{
     future::poll_fn,
@@ -37,14 +40,18 @@ pub enum Ended {
 /// query returned already. Each change is idempotent, and the last change of an event counts.
 pub struct Observation {
     receiver: mpsc::Receiver<Message>,
+    /// Set by the dispatcher before it drops the sender, if changes are missing.
     lagged: Arc<AtomicBool>,
     ended: Option<Ended>,
+    /// The dispatcher's queue, which counts observations, and passes on removals only while there are any.
     queue: Arc<Queue>,
+    /// Keeps the filters registered. `None` after `finish`.
     registration: Option<Registration>,
 }
 
 impl Observation {
     /// Begins to observe. The stream buffers at most `capacity` changes.
+    /// `delivery` says whether it also reports the end of each batch of changes.
     pub(crate) fn begin(queue: Arc<Queue>, filters: Filters, capacity: usize, delivery: Delivery) -> Self {
         let (sender, receiver) = mpsc::channel(capacity.max(1));
         let lagged = Arc::new(AtomicBool::new(false));

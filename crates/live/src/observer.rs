@@ -1,4 +1,9 @@
 //! The dispatcher's end of an observation, and the changes that it sends.
+//!
+//! An *observation* is a bounded channel of the store's changes that match some filters, and its reader is the
+//! *observer*. The *dispatcher* is the thread that fills it. Changes arrive in *batches*: one commit, or one page
+//! of the change log. The dispatcher never waits, so an observer whose channel is full has *lagged*, and is
+//! dropped.
 
 use std::{
     cell::Cell,
@@ -32,7 +37,9 @@ pub(crate) enum Message {
 /// The messages that an observer receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Delivery {
+    /// Only the changes.
     Changes,
+    /// The changes, and the end of each batch that had one. A live query needs that to show whole commits.
     Batches,
 }
 
@@ -41,6 +48,7 @@ pub(crate) struct ObservationSender {
     sender: mpsc::Sender<Message>,
     lagged: Arc<AtomicBool>,
     delivery: Delivery,
+    /// True if a change of the current batch was sent, and a `BatchEnd` must follow.
     owes_batch_end: Cell<bool>,
 }
 

@@ -1,5 +1,10 @@
 //! The outgoing buffer of a connection. It is bounded, so that a client that stops reading harms only
 //! itself (LIVE-12).
+//!
+//! A frame that counts against the limits is in one of three places. It is in the queue, ready to be sent. Or it
+//! carries an event that this client has published, and waits in `Unanswered` for that event's `OK`, its *answer*.
+//! Or it is a live event that a subscription *holds back* until its stored events are sent, and only its space is
+//! reserved in this buffer.
 
 use std::{
     borrow::Cow,
@@ -74,6 +79,7 @@ pub struct Outbound {
 }
 
 struct BufferState {
+    /// The frames that are ready to be sent. The field `bytes` is the size of their payloads.
     queue: VecDeque<Frame>,
     bytes: usize,
     /// The part of `bytes` that other connections may keep as well.
@@ -82,8 +88,11 @@ struct BufferState {
     /// The client's own events, and the frames that wait for their answers. Those frames count in `bytes`.
     /// `None` if no event is announced, so that an idle connection takes less memory.
     unanswered: Option<Box<Unanswered>>,
+    /// The buffer's entry in the connection's memory account.
     memory: Charge,
+    /// Set once the buffer takes no more frames.
     closing: Option<Closing>,
+    /// True if the waiting frames were dropped instead of sent.
     aborted: bool,
 }
 
@@ -203,7 +212,8 @@ impl Outbound {
         true
     }
 
-    /// Returns once no frame whose head starts with `head` waits for an answer.
+    /// Returns once no frame of one subscription waits for an answer. `head` is the text with which that
+    /// subscription's messages begin, such as `["EVENT","id",`.
     pub(crate) async fn all_answered(&self, head: &str) {
         let waiting = || {
             let mut state = self.lock();
@@ -347,6 +357,7 @@ impl Outbound {
         self.ready.notify_one();
     }
 
+    /// Does the work of `next` without waiting. Returns `None` if the queue is empty and still open.
     fn take(&self, into: &mut Vec<Frame>, max_bytes: usize) -> Option<Result<(), Closing>> {
         let mut state = self.lock();
         if state.queue.is_empty() {
@@ -378,6 +389,8 @@ impl Outbound {
         Some(Ok(()))
     }
 
+    /// Drops the waiting frames and closes the connection as a slow reader. Always returns `false`, which the
+    /// caller passes on as "not sent".
     fn overflow(&self, state: MutexGuard<'_, BufferState>) -> bool {
         if let Some(counters) = &self.counters {
             counters.overflows.increment();
@@ -424,6 +437,7 @@ impl BufferState {
         self.queue.len() + unanswered + self.held.frames
     }
 
+    /// Returns `true` if one more frame of this size is within the limits. An empty buffer takes any frame.
     fn fits(&self, limits: &OutboundLimits, bytes: usize) -> bool {
         let frames = self.frames();
         frames == 0 || (frames < limits.frames && self.bytes + self.held.bytes + bytes <= limits.bytes)
@@ -433,6 +447,7 @@ impl BufferState {
         self.queue.len() <= limits.frames / 4 && self.bytes <= limits.bytes / 4
     }
 
+    /// Counts a frame and queues it, unless `Unanswered` keeps it until its event's `OK`.
     fn append(&mut self, frame: Frame) {
         self.bytes += frame.len();
         self.shared += frame.shared();
@@ -458,6 +473,7 @@ impl BufferState {
     fn charge(&mut self) {
         let frames = self.frames() * size_of::<Frame>();
         let own = frames + self.bytes - self.shared;
+        // Events that are held back are always live, so their bytes are shared.
         self.memory.set_with_shared(own, self.shared + self.held.bytes);
     }
 }

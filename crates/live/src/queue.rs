@@ -1,4 +1,8 @@
 //! The dispatcher's queue: commits and registrations, in the order in which they happened.
+//!
+//! The dispatcher is the thread that matches committed events against registered filters. It is the only consumer,
+//! and takes all commands at once with `drain`. A registration is known by its *slot*, a small number that is
+//! reused. Its target is a *sink*, which gets accepted events, or an *observation*, which also gets removals.
 
 use std::{
     collections::VecDeque,
@@ -15,6 +19,7 @@ use esker_events_api::{Change, Filters, search::Matcher};
 use crate::{Counters, Options, Sink, observer::ObservationSender};
 
 pub(crate) enum Command {
+    /// The changes of one commit.
     Commit(Vec<Change>),
     Register {
         slot: u32,
@@ -23,9 +28,11 @@ pub(crate) enum Command {
         /// A registration that ends in the same step.
         replaced: Option<u32>,
     },
+    /// Ends the registration in this slot.
     Unregister(u32),
-    /// Changes that were dispatched before may be lost (STORE-L05).
+    /// The database has failed over, so changes that were already dispatched may be lost (STORE-L05).
     FailOver,
+    /// Asks for a signal once all earlier commands are applied.
     Flush(SyncSender<()>),
 }
 
@@ -50,13 +57,17 @@ pub(crate) enum Target {
     Observer(ObservationSender),
 }
 
-/// Commits are bounded in bytes, and wait for free space. Registrations need no bound here, because the
-/// limits of connections bound them, and unregistering must always be possible.
+/// The commands that wait for the dispatcher. Commits are bounded in bytes, and wait for free space. Registrations
+/// need no bound, because the limits of connections bound them, and unregistering must always be possible.
 pub(crate) struct Queue {
     state: Mutex<QueueState>,
+    /// Wakes the dispatcher.
     ready: Condvar,
+    /// Wakes the commits that wait for free space.
     not_full: Condvar,
+    /// The limit on the size of the queued commits.
     backlog_bytes: usize,
+    /// Whether filters with a search text (NIP-50) are matched.
     search: bool,
     /// The number of observations. Without one, removals are not queued.
     observations: AtomicUsize,
@@ -122,6 +133,7 @@ impl Queue {
         self.append(state, Command::Commit(changes));
     }
 
+    /// Queues a registration, and returns its slot. The registration in the slot `replaced` ends in the same step.
     pub(crate) fn register(&self, filters: Filters, target: Target, replaced: Option<u32>) -> u32 {
         if matches!(target, Target::Observer(_)) {
             self.observations.fetch_add(1, Ordering::SeqCst);
@@ -178,6 +190,7 @@ impl Queue {
         let mut state = self.lock();
         state.free.append(freed_slots);
 
+        // Wait for a first command, and then up to `BATCH_DELAY` for more, unless one is urgent.
         state = self
             .ready
             .wait_while(state, |state| state.commands.is_empty() && !state.stopped)
@@ -202,6 +215,8 @@ impl Queue {
             return;
         }
 
+        // The dispatcher is woken by the first command, which starts the delay, and again when the batch
+        // is due.
         let becomes_due = !state.is_due && (command.is_urgent() || state.commands.len() >= BATCH_COMMANDS);
         state.is_due |= becomes_due;
         let wake = becomes_due || state.commands.is_empty();

@@ -1,4 +1,5 @@
-//! The registration of filters with the dispatcher.
+//! The handle of filters that are registered with the dispatcher, the thread that delivers each committed event to
+//! the receivers (*sinks*) whose filters match. The dispatcher knows a registration by a number, its *slot*.
 
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ impl Registration {
         }
     }
 
-    /// The slot, for a registration that replaces this one.
+    /// Gives up the slot, so that dropping this handle unregisters nothing. The replacing registration ends it
+    /// instead.
     pub(crate) fn take_slot(&mut self) -> Option<u32> {
         self.slot.take()
     }

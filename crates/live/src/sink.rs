@@ -1,4 +1,5 @@
-//! The receiver of matching events.
+//! The callback through which the dispatcher, a thread that matches each committed event against all registered
+//! filters, delivers the matches. An *offset* is an event's position in the store's change log.
 
 use bytes::Bytes;
 

@@ -1,4 +1,10 @@
 //! The subscription of one `REQ`. It joins stored and live events so that each arrives once (LIVE-10).
+//!
+//! *Stored* events come from the caller's query of the store. *Live* events come from the dispatcher, a thread that
+//! delivers each commit to the matching subscriptions. An *offset* is an event's position in the store's change
+//! log, and an ephemeral event has none. A *flush* makes commits durable on disk.
+//!
+//! A client can reuse the id of an open subscription. The new subscription is then the *successor* of the old one.
 
 use std::{
     cmp::Reverse,
@@ -31,7 +37,7 @@ pub struct Subscription {
     id: Box<str>,
     /// The beginning of each event's message.
     head: Arc<str>,
-    /// True if the head is followed by the event's offset.
+    /// True for a subscription to changes (`CHANGES`), whose messages have the event's offset after the head.
     has_offsets: bool,
     /// Publishes the newest offset that waits for a flush. `None` if live events need not be durable.
     unflushed: Option<watch::Sender<i64>>,
@@ -49,12 +55,14 @@ struct SubscriptionState {
     then: Option<InForceCallback>,
     /// The offsets of sent stored events that may still be dispatched.
     sent: BinaryHeap<Reverse<i64>>,
-    /// All events up to this offset were given as stored ones, if they still existed.
+    /// Set for a subscription to changes, once it has read the log up to this offset. Live events up to it are
+    /// duplicates, so `sent` is not needed.
     complete_to: Option<i64>,
     /// The last offset that was dispatched before the subscription was in force; `None` until then.
     last: Option<i64>,
-    /// Live events up to this offset may be sent.
+    /// Live events up to this offset may be sent. It is `i64::MAX` if they need not wait for a flush.
     flushed_to: i64,
+    /// The live events that wait for the end of the stored events or for a flush, in the order of their arrival.
     held: Vec<HeldEvent>,
 }
 
@@ -62,7 +70,9 @@ type InForceCallback = Box<dyn FnOnce() + Send>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
+    /// The query is sending stored events, and live events are held back.
     Stored,
+    /// The stored events are complete, and live events are sent.
     Live,
     Cancelled,
 }
@@ -167,6 +177,7 @@ impl Subscription {
 
         let SubscriptionState { sent, last, .. } = &mut *state;
         let pushed = self.outbound.push_all(events.into_iter().map(|(offset, body)| {
+            // An event up to `last` was dispatched before the registration, so it cannot come again as a live one.
             if last.is_none_or(|last| offset > last) {
                 sent.push(Reverse(offset));
             }
@@ -204,6 +215,8 @@ impl Subscription {
         self.done(&RelayMessage::ChangesEnd(&self.id, end), Some(end))
     }
 
+    /// Sends the message that ends the stored events, and switches to live events. Returns `false` if the
+    /// subscription has ended or was replaced.
     fn done(&self, message: &RelayMessage<'_>, complete_to: Option<i64>) -> bool {
         let mut state = self.lock();
         if state.phase != Phase::Stored || state.replaced {
@@ -254,6 +267,7 @@ impl Subscription {
         state.replaced || state.phase == Phase::Cancelled
     }
 
+    /// Ends this subscription, and the predecessors that it has yet to replace.
     fn end(&self, state: &mut SubscriptionState) {
         self.end_alone(state);
 
@@ -266,12 +280,15 @@ impl Subscription {
         }
     }
 
+    /// Ends only this subscription, and frees the space that its held events have reserved.
     fn end_alone(&self, state: &mut SubscriptionState) {
         state.phase = Phase::Cancelled;
         let (frames, bytes) = measure(std::mem::take(&mut state.held).into_iter().map(|held| held.frame));
         self.outbound.release(frames, bytes);
     }
 
+    /// Builds an event's frame. `live` says that the body is shared with other connections, and is already counted
+    /// in the memory budget.
     fn frame(&self, offset: Option<i64>, body: Bytes, live: bool) -> Frame {
         let head = match offset.filter(|_| self.has_offsets) {
             None => Arc::clone(&self.head),
@@ -339,6 +356,8 @@ impl Sink for Subscription {
         }
 
         let frame = self.frame(offset, event.clone(), true);
+        // Send the event at once, or reserve space and hold it back. Both fail if the connection's buffer is closed
+        // or full.
         let taken = if state.phase == Phase::Live && self.unflushed.is_none() {
             self.outbound.push(frame)
         } else {

@@ -1,4 +1,12 @@
 //! The events that a client has published and whose `OK` is not queued yet (LIVE-18).
+//!
+//! A client must get the `OK` for its own event before any of its subscriptions delivers that event. So the
+//! connection *announces* the event before it is stored. Each outgoing frame that carries it is then kept in this
+//! structure until the `OK`, its *answer*, is queued.
+//!
+//! A *head* is the text before the event in a frame, such as `["EVENT","id",`, and so identifies the subscription.
+//! The frames of a subscription to changes also have the event's offset in their heads, so `wait` searches by
+//! prefix.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -17,6 +25,7 @@ pub(crate) struct Unanswered {
     subscriptions: BTreeMap<Arc<str>, WaitingFrames>,
 }
 
+/// The number of waiting frames with one head.
 #[derive(Default)]
 struct WaitingFrames {
     frames: usize,
@@ -24,6 +33,7 @@ struct WaitingFrames {
     until: Option<oneshot::Sender<()>>,
 }
 
+/// An announced event, with the frames that carry it.
 #[derive(Default)]
 struct Announced {
     /// The number of answers to come. A client may send an event twice.

@@ -1,4 +1,9 @@
 //! Reads the fields of a stored event from its canonical bytes, without parsing them.
+//!
+//! The canonical form is `{"id":"…","pubkey":"…","created_at":N,"kind":N,"tags":[…],"content":"…","sig":"…"}`,
+//! without white space and with one spelling of each string. The id, the key and the start of `created_at` are at
+//! fixed offsets. The stored form of an event in a room (a NIP-29 group) has one more field at the end, its
+//! *audience*.
 
 use std::borrow::Cow;
 
@@ -35,7 +40,7 @@ impl<'a> Canonical<'a> {
         layout::has_own_id(self.0)
     }
 
-    /// Returns the owner (STORE-W06), like [`crate::Event::owner`].
+    /// Returns the key that may delete the event: a gift wrap's recipient, or else the author (STORE-W06).
     pub fn owner(&self) -> PublicKey {
         if self.kind() != kind::GIFT_WRAP {
             return self.pubkey();
@@ -133,6 +138,7 @@ impl<'a> TagReader<'a> {
         if values.len() > SEARCHED_VALUES {
             return self.any(is_match);
         }
+        // Parse the first tags. If more follow, which a comma shows, search the remaining bytes for each value.
         self.by_ref().take(PARSED_TAGS).any(is_match)
             || self.rest.starts_with(b",") && values.iter().any(|value| self.search(letter, value))
     }
@@ -170,6 +176,7 @@ impl<'a> TagReader<'a> {
         Some(string)
     }
 
+    /// Consumes `byte` if it comes next, and returns whether it did.
     fn skip(&mut self, byte: u8) -> bool {
         let rest = self.rest.strip_prefix(&[byte]);
         self.rest = rest.unwrap_or(self.rest);
@@ -224,6 +231,8 @@ impl EventFields for Canonical<'_> {
     }
 
     fn any_tag(&self, test: &mut dyn FnMut(char, &str) -> bool) -> bool {
+        // An addressable event has exactly one `d` tag, its identifier, so its literal `d` tags are skipped below.
+        // A replaceable event has an empty `d` tag in addition to its own (STORE-F05).
         let kind = self.kind();
         let addressable = kind::is_addressable(kind);
         if addressable && test('d', &self.identifier()) || kind::is_replaceable(kind) && test('d', "") {

@@ -1,4 +1,8 @@
 //! `HyperLogLog` registers for counting distinct authors across several relays (NIP-45).
+//!
+//! Public keys are random, so eight bytes of a key serve as its hash. The first byte selects one of 256 registers,
+//! which keeps the longest run of leading zero bits seen in the other seven. A client estimates the count from
+//! these maxima. A *mark* is one author's register number and value, packed into two bytes.
 
 use std::fmt;
 
@@ -13,7 +17,7 @@ use crate::{Filter, PublicKey, hex};
 /// exactly one value of one tag.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DistinctAuthors {
-    /// The first byte of a key that counts.
+    /// The index of the first of the eight bytes that are read from each key, from 8 to 23.
     offset: usize,
     registers: Box<[u8; 256]>,
 }
@@ -64,6 +68,7 @@ impl DistinctAuthors {
 /// The high byte selects a register. The low byte is one more than the leading zero bits of the key's next seven bytes.
 fn mark(offset: usize, author: PublicKey) -> u16 {
     let bytes: [u8; 8] = *author.0[offset..].first_chunk().expect("an offset is at most 23");
+    // The shift drops the register's byte, and `0xff` caps the count at 56.
     let zeros = (u64::from_be_bytes(bytes) << 8 | 0xff).leading_zeros();
     u16::from_be_bytes([bytes[0], zeros.to_le_bytes()[0] + 1])
 }
@@ -83,8 +88,9 @@ impl fmt::Debug for DistinctAuthors {
     }
 }
 
-/// The offset of the bytes of an author's key that count for a tag value. It depends on the hexadecimal digit at position
-/// 32 of the id or key that the value names, or else of the value's hash.
+/// Returns the index at which keys are read for a tag value. NIP-45 defines it as 8 plus the hexadecimal digit at
+/// position 32 of the id or key that the value names. For any other value, the digit comes from its SHA-256, where
+/// it is the high half of byte 16.
 fn offset(value: &str) -> usize {
     let is_hex = |text: &&str| text.len() == 64 && hex::decode::<32>(text.as_bytes()).is_some();
     // An address is `kind:key:d`.

@@ -8,6 +8,7 @@ pub(crate) enum Piece<'a> {
     Escaped(char),
 }
 
+// Each constant repeats one byte eight times, so that `plain_run` can test eight bytes in one `u64`.
 const ONES: u64 = u64::from_ne_bytes([0x01; 8]);
 const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
 const QUOTES: u64 = u64::from_ne_bytes([b'"'; 8]);
@@ -60,6 +61,7 @@ pub(crate) fn unicode(bytes: &[u8]) -> Option<(char, usize)> {
         return Some((char, 6));
     }
 
+    // `first` is a surrogate. A low surrogate must follow, and each of the two supplies ten bits (UTF-16).
     let second = unit(6).filter(|second| (0xdc00..0xe000).contains(second))?;
     // If `first` is a low surrogate, the result is above `char::MAX`, and is rejected.
     char::from_u32(0x1_0000 + (first.checked_sub(0xd800)? << 10) + (second - 0xdc00)).map(|char| (char, 12))

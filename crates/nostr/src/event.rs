@@ -1,4 +1,7 @@
 //! An event. It is parsed once, and its canonical JSON is kept as one shared slice.
+//!
+//! The *canonical JSON* is the one serialisation that is stored and sent: fields in a fixed order, no white space,
+//! and one spelling of each string. It ends with the content and the signature, which are read from it on demand.
 
 use std::{
     borrow::Cow,
@@ -73,10 +76,12 @@ pub struct Event {
     /// The start of the content in `json`, at its opening quote.
     content_start: usize,
     tags: TagTexts,
+    /// The room (NIP-29 group) to which a store has assigned the event. It is not part of `json`.
     audience: Option<Box<audience::Audience>>,
 }
 
 /// The elements of all tags, unescaped and joined.
+/// For `[["e","ab"],["t"]]`, `text` is `eabt`, `elements` is `[1, 3, 4]`, and `tags` is `[2, 3]`.
 #[derive(Clone, Default)]
 struct TagTexts {
     text: Box<str>,
@@ -155,6 +160,7 @@ impl Event {
 
     /// The content, unescaped.
     pub fn content(&self) -> Cow<'_, str> {
+        // `CONTENT_FROM_END` bytes follow the closing quote. The `+ 1` and `- 1` leave out the two quotes.
         let raw = &self.json[self.content_start + 1..self.json.len() - CONTENT_FROM_END - 1];
         let raw = std::str::from_utf8(raw).expect("canonical JSON is UTF-8 and was cut at quotes");
         if memchr::memchr(b'\\', raw.as_bytes()).is_none() {
@@ -297,6 +303,7 @@ impl<'a> Tag<'a> {
     /// Returns element `n`. The name is element 0.
     pub fn get(&self, n: usize) -> Option<&'a str> {
         let TagTexts { text, elements, tags } = &self.event.tags;
+        // Both lists hold ends, so a tag or an element starts where its predecessor ends.
         let first = self
             .index
             .checked_sub(1)

@@ -1,4 +1,8 @@
 //! Filters (NIP-01, plus `&x` as proposed in nostr-protocol/nips#2252) and the single matcher for them (STORE-F13).
+//!
+//! A condition `#x` needs a tag named `x` with any one of its values, and `&x` needs such a tag for each value. A
+//! tag name that is not one ASCII letter is *long*. The module `long_tags` encodes a condition on it with the name
+//! `TagCondition::LONG`, and with the real name in front of each value, which `plain` removes again.
 
 use std::{fmt, sync::Arc};
 
@@ -274,6 +278,8 @@ impl Filter {
             return event.has_indexed_tag(condition.name, &condition.values);
         }
 
+        // An alternative is a value that `&x` does not require. The condition holds if the event has an
+        // alternative, or if the condition has values and none of them is an alternative.
         let is_alternative = |value: &str| {
             self.tags_all
                 .iter()
@@ -286,6 +292,7 @@ impl Filter {
 }
 
 impl TagCondition {
+    /// Returns the index of a tag's value in `values`, if the tag has this condition's name.
     fn find(&self, name: char, value: &str) -> Option<usize> {
         if name != self.name {
             return None;
@@ -295,6 +302,7 @@ impl TagCondition {
             .ok()
     }
 
+    /// Returns `true` if the event has a tag for every value. An empty list matches nothing.
     fn matches_all_values(&self, event: &impl EventFields) -> bool {
         // One walk over the tags serves all requested values.
         let mut missing = self.values.len();
@@ -302,6 +310,7 @@ impl TagCondition {
         missing > 0
             && self.any_tag(event, &mut |name, value| {
                 if let Some(index) = self.find(name, value) {
+                    // A value counts only the first time that it is seen.
                     missing -= usize::from(!std::mem::replace(&mut seen[index], true));
                 }
                 missing == 0

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{escape, hex, ids::EventId};
 
-/// The id's digits.
+/// The id's 64 digits, which follow the 7 bytes of `{"id":"`.
 pub(crate) const ID: Range<usize> = 7..71;
 /// The pubkey's digits.
 pub(crate) const PUBKEY: Range<usize> = 83..147;
@@ -20,14 +20,15 @@ pub(crate) const CREATED_AT: usize = 162;
 pub(crate) const BEFORE_KIND: &str = ",\"kind\":";
 pub(crate) const BEFORE_TAGS: &str = ",\"tags\":";
 pub(crate) const BEFORE_CONTENT: &str = ",\"content\":";
-/// The distance from the signature's first digit to the end of the JSON.
+/// The distance from the signature's first digit to the end of the JSON: 128 digits and `"}`.
 pub(crate) const SIG_FROM_END: usize = 130;
-/// The number of bytes after the content's closing quote.
+/// The number of bytes after the content's closing quote: the 8 of `,"sig":"`, and `SIG_FROM_END`.
 pub(crate) const CONTENT_FROM_END: usize = 138;
 
 /// Canonical JSON that is being written. The caller writes the tags and the content.
 pub(crate) struct Draft {
     pub(crate) json: Vec<u8>,
+    /// This field and the next two are the offsets in `json` right after each value.
     created_at_end: usize,
     kind_end: usize,
     tags_end: usize,
@@ -107,6 +108,7 @@ impl Draft {
     pub(crate) fn id(&self) -> EventId {
         let json = &self.json;
         hash([
+            // The key, with its quotes.
             &json[PUBKEY.start - 1..=PUBKEY.end],
             &json[CREATED_AT..self.created_at_end],
             &json[self.created_at_end + BEFORE_KIND.len()..self.kind_end],
@@ -129,6 +131,7 @@ impl Draft {
     }
 }
 
+/// Computes an id (NIP-01) from the JSON texts of the key, `created_at`, the kind, the tags and the content.
 fn hash(fields: [&[u8]; 5]) -> EventId {
     let mut hash = Sha256::new();
     hash.update(b"[0");
@@ -142,6 +145,7 @@ fn hash(fields: [&[u8]; 5]) -> EventId {
 
 /// Returns `true` if the bytes have the canonical layout, and the id is the hash of the other fields.
 pub(crate) fn has_own_id(json: &[u8]) -> bool {
+    /// Returns the bytes before the first `key`, and advances `rest` past that key.
     fn take_until<'j>(rest: &mut &'j [u8], key: &str) -> Option<&'j [u8]> {
         let (field, after) = rest.split_at(memchr::memmem::find(rest, key.as_bytes())?);
         *rest = &after[key.len()..];

@@ -3,6 +3,9 @@
 //! They compare fingerprints of time ranges, and split the ranges that differ until each has few enough ids to
 //! list. Both sides answer each message with [`Set::answer`], which is stateless. The items of a large set are
 //! loaded on demand: see [`Step`].
+//!
+//! An *item* is the time and id of an event. A set is divided into *runs* of neighbouring items, and a run is the
+//! unit of loading.
 
 mod answer;
 mod items;
@@ -15,7 +18,7 @@ pub use items::{Item, Sum};
 pub use oldest::Oldest;
 pub use set::{RUN, Set, cut};
 
-/// The smallest limit of a message, in bytes.
+/// The lowest allowed limit on the size of a message, in bytes.
 pub const MESSAGE_MIN: usize = 4096;
 
 /// The reason why a message of the other side was not understood.

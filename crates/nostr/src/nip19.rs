@@ -125,6 +125,8 @@ pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
     // Clients copy them as links (NIP-21).
     let text = text.strip_prefix("nostr:").unwrap_or(text);
     let (prefix, _) = text.rsplit_once('1')?;
+    // A bech32 string is a prefix, `1`, and data. `in_fields` is true if the data is a list of type-length-value
+    // fields, and false if it is the bare 32 bytes.
     let (entity, in_fields) = match prefix {
         "note" => (Entity::Event, false),
         "nevent" => (Entity::Event, true),
@@ -181,7 +183,7 @@ fn cause(text: &str, entity: Entity) -> Option<String> {
         .then(|| "its checksum does not match; check for a typo".to_owned())
 }
 
-/// The number of characters after `npub1` or `note1`.
+/// The number of characters after `npub1` or `note1`: 32 bytes at five bits per character, and the checksum.
 const FIXED_LENGTH: usize = 52 + Bech32::CHECKSUM_LENGTH;
 
 /// The text, if its checksum matches.
@@ -189,7 +191,8 @@ fn checked(text: &str) -> Option<CheckedHrpstring<'_>> {
     CheckedHrpstring::new::<UnlimitedBech32>(text).ok()
 }
 
-/// The value of the first field with type 0: the id or the key.
+/// Returns the id or the key, which is the value of the first field with type 0. Each field is a type byte, a
+/// length byte and a value.
 fn first_field(mut fields: &[u8]) -> Option<&[u8]> {
     while let [kind, length, rest @ ..] = fields {
         let (value, others) = rest.split_at_checked(usize::from(*length))?;

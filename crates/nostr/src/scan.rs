@@ -1,4 +1,7 @@
 //! A strict JSON scanner (RFC 8259). It returns slices of its input, and never recurses.
+//!
+//! The parsers of events, filters and messages are built on it. The *canonical spelling* of a value is the single
+//! form in which Esker stores and sends it.
 
 use std::{borrow::Cow, collections::HashSet};
 
@@ -6,7 +9,7 @@ pub(crate) use esker_support::text::cut;
 
 use crate::escape::{self, Piece};
 
-/// The deepest nesting of a skipped value.
+/// The deepest nesting of a skipped value. `Scanner::skip` keeps one bit of a `u64` for each level.
 pub(crate) const MAX_DEPTH: u32 = 64;
 
 /// A syntax error.
@@ -24,6 +27,7 @@ type Result<T> = std::result::Result<T, ScanError>;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RawStr<'a> {
     pub(crate) raw: &'a str,
+    /// True if `raw` contains an escape.
     pub(crate) escaped: bool,
 }
 
@@ -111,6 +115,7 @@ impl<'a> Scanner<'a> {
     #[inline]
     pub(crate) fn peek(&mut self) -> Option<u8> {
         match self.byte() {
+            // No white space is above the space character, so one comparison settles the common case.
             Some(..=b' ') => self.peek_after_space(),
             byte => byte,
         }
@@ -150,6 +155,9 @@ impl<'a> Scanner<'a> {
     }
 
     /// True if the list or object has another member. Reads the comma before it, or the closing bracket.
+    ///
+    /// `close` is that bracket. `first` must be true before the first member, which has no comma; this call clears
+    /// it.
     #[inline]
     pub(crate) fn more(&mut self, close: u8, first: &mut bool) -> Result<bool> {
         let next = self.peek();
@@ -208,6 +216,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Checks and skips the escape whose backslash is the next byte.
     fn escape(&mut self) -> Result<()> {
         match self.text.as_bytes().get(self.at + 1) {
             Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't') => self.at += 2,
@@ -225,6 +234,7 @@ impl<'a> Scanner<'a> {
 
     /// Reads an integer in canonical spelling: no fraction, no exponent, no leading zero, no `-0`.
     pub(crate) fn integer(&mut self) -> Result<&'a str> {
+        // Skip white space, which `number` does not do.
         self.peek();
         let start = self.at;
         let number = self.number()?;

@@ -57,6 +57,7 @@ impl<'de> Deserialize<'de> for Event {
 /// The fields of a filter, before any check. Unlike a map, it keeps a repeated field for the parser to refuse.
 struct UncheckedFilter(Vec<(String, FilterValue)>);
 
+/// The value of one field of a filter.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum FilterValue {
@@ -98,6 +99,7 @@ impl<'de> de::Visitor<'de> for FilterVisitor {
                 "since" | "until" => FilterValue::Time(map.next_value()?),
                 "limit" => FilterValue::Limit(map.next_value()?),
                 "search" => FilterValue::Search(map.next_value()?),
+                // `#x` asks for any of the values of the tag `x`, and `&x` for all of them.
                 tag if tag.starts_with(['#', '&']) => FilterValue::Strings(map.next_value()?),
                 unknown => {
                     let error = FilterError::Unknown(scan::cut(unknown, 32).to_owned());
@@ -114,6 +116,7 @@ impl<'de> de::Visitor<'de> for FilterVisitor {
 /// so either is an error: leaving it out would widen the filter.
 impl Serialize for Filter {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // A reader is set inside the relay, and hides other people's private events.
         if self.reader.is_some() {
             return Err(S::Error::custom("a filter with a reader cannot be serialised"));
         }

@@ -74,7 +74,8 @@ pub fn author(rng: &mut Rng) -> PublicKey {
     PublicKey([u8::try_from(rng.below(4)).expect("it is small"); 32])
 }
 
-/// Kinds of each range and its ends, with the common and special ones most often.
+/// Returns a kind: a common one, one with special rules (5 deletes, 62 vanishes, 1059 is a gift wrap), or one at an
+/// end of NIP-01's replaceable, ephemeral and addressable ranges.
 pub fn kind(rng: &mut Rng) -> u16 {
     const KINDS: [u16; 22] = [
         0,
@@ -103,9 +104,10 @@ pub fn kind(rng: &mut Rng) -> u16 {
     *rng.pick(&KINDS)
 }
 
-/// The time of an event. Most are few and close together, to produce ties and meet bounds; some are the ends of the
-/// range.
+/// Returns a time for an event. Most times fall within the same ten seconds, so that events tie and hit the bounds
+/// of filters. One in eight is an edge case.
 pub fn created_at(rng: &mut Rng) -> i64 {
+    // The epoch, the limits of 32-bit integers, the year 2100, and JavaScript's largest safe integer.
     const EDGES: [i64; 6] = [0, 1, 1 << 31, 1 << 32, 4_102_444_800, (1 << 53) - 1];
     if rng.one_in(8) {
         *rng.pick(&EDGES)
@@ -247,10 +249,12 @@ pub fn filter(rng: &mut Rng, known: &[Event]) -> Filter {
         filter.limit = Some(rng.below(6) as u64);
     }
 
+    // A filter that names a tag without an index matches nothing, so this is rare.
     filter.unindexed_tag = rng.one_in(40);
     filter
 }
 
+/// Returns one or two tag conditions with different names.
 fn conditions(rng: &mut Rng) -> Vec<TagCondition> {
     let mut conditions: Vec<TagCondition> = Vec::new();
     for _ in 0..=rng.below(2) {
@@ -280,9 +284,11 @@ pub fn naive_match(filter: &Filter, event: &Event) -> bool {
         }
     }
 
+    // A replaceable event counts as having an empty `d` tag.
     if matches!(event.kind(), 0 | 3 | 10_000..20_000) {
         pairs.push(("d".to_owned(), String::new()));
     }
+    // An addressable event counts as having exactly one `d` tag: its first, or an empty one.
     if (30_000..40_000).contains(&event.kind()) {
         let d = pairs
             .iter()
@@ -315,6 +321,8 @@ pub fn naive_match(filter: &Filter, event: &Event) -> bool {
         return false;
     }
 
+    // An `#x` condition needs one of its values. Values that `&x` names too are ignored, and so is a condition that
+    // has only such values.
     for condition in &filter.tags {
         let same_name = filter.tags_all.iter().find(|all| all.name == condition.name);
         let repeated =
@@ -325,6 +333,7 @@ pub fn naive_match(filter: &Filter, event: &Event) -> bool {
             return false;
         }
     }
+    // An `&x` condition needs all of its values.
     for condition in &filter.tags_all {
         if condition.values.is_empty() || !condition.values.iter().all(|value| has(condition, value)) {
             return false;

@@ -28,5 +28,7 @@ pub fn without_secret_keys(text: &str) -> String {
 
 /// True if a text has something that begins like a secret key, and is as long as one.
 pub fn has_secret_key(text: &str) -> bool {
+    // A key has 58 characters after `nsec1`, which shrink to the three bytes of `…`. The threshold is slightly
+    // lower than that saving, so a key that lacks a few characters counts too.
     text.len() > without_secret_keys(text).len() + 50
 }

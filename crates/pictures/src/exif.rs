@@ -2,6 +2,10 @@
 //!
 //! Only the first directory is read. A general parser also follows the pointers to other directories, which can overlap and
 //! so take far more memory than the file.
+//!
+//! A block has the TIFF format: four bytes that give the byte order, and the offset of the first *directory*. A
+//! directory is a 16-bit count followed by entries. An entry has a tag (2 bytes), a type (2), a count (4) and a
+//! value (4).
 
 use bytes::Buf as _;
 
@@ -16,6 +20,7 @@ const ENTRY_BYTES: usize = 12;
 /// Returns a new block with only the orientation, or `None` if the picture is upright or has no readable orientation.
 pub(crate) fn orientation_only(block: &[u8]) -> Option<Vec<u8>> {
     let block = block.strip_prefix(PREFIX).unwrap_or(block);
+    // Orientation 1 is upright. 2 to 8 are the rotations and reflections.
     let orientation = read_orientation(block).filter(|value| (2..=8).contains(value))?;
     let parts: [&[u8]; 4] = [
         // Big-endian, with a directory of one entry at offset 8.
@@ -27,7 +32,7 @@ pub(crate) fn orientation_only(block: &[u8]) -> Option<Vec<u8>> {
         &[0; 4],
     ];
     let reduced = parts.concat();
-    // No valid block with an orientation is shorter.
+    // The output must never grow. An original that is shorter than this minimal block is invalid anyway.
     (reduced.len() <= block.len()).then_some(reduced)
 }
 
@@ -39,6 +44,7 @@ fn read_orientation(block: &[u8]) -> Option<u8> {
         _ => return None,
     };
 
+    // Reads a whole slice as one unsigned number in the block's byte order.
     let number = |mut bytes: &[u8]| {
         let width = bytes.len();
         let value = if is_big_endian {

@@ -1,4 +1,11 @@
-//! JPEG: segments and scans, up to the end of the first image. Secondary images, gain maps and videos follow that end.
+//! Removes the metadata from a JPEG, by copying only the segments that are needed to show it.
+//!
+//! A *segment* is `0xff`, a marker byte, a 16-bit length, and contents. The file starts with the marker `SOI` and
+//! the first image ends with `EOI`. A frame header (`SOF0` and so on) gives the dimensions. Each `SOS` segment is
+//! followed by a *scan*: compressed pixels that run to the next marker. Metadata is in the `APP0` to `APP15`
+//! segments and in comments (`COM`).
+//!
+//! Secondary images, gain maps and videos follow the first `EOI`, and are dropped.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use img_parts::jpeg::markers::{
@@ -13,7 +20,9 @@ pub(crate) const SIGNATURE: &[u8] = &[0xff, SOI, 0xff];
 /// The size of the fixed fields of a JFIF or Adobe segment. Decoders choose the colour space by these segments.
 const FIXED_FIELD_BYTES: usize = 12;
 
+/// Writes `picture`, which starts with `SIGNATURE`, to `output` without its metadata.
 pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> {
+    // Skip `SOI`, and cut off the metadata that Samsung's cameras append.
     let segments = &picture[2..];
     let before_trailer = samsung::without_trailer(segments);
     let mut rest = before_trailer.unwrap_or(segments);
@@ -39,6 +48,7 @@ pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> 
                 has_frame = true;
                 write_segment(output, marker, &[contents]);
             }
+            // Tables and parameters that decoding needs.
             DAC | DHT | DNL | DQT | DRI => write_segment(output, marker, &[contents]),
             SOS if !has_frame => return Err(Error::Malformed),
             SOS => {
@@ -86,6 +96,7 @@ fn take_until_marker<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Error> {
         .ok_or(Error::Malformed)
 }
 
+/// Takes a segment's length and contents, and returns the contents. Returns `None` if the length is invalid.
 fn take_contents<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     // The length includes its own two bytes.
     let length = rest.try_get_u16().ok()?.checked_sub(2)?;

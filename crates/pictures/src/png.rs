@@ -1,4 +1,8 @@
-//! PNG and animated PNG: chunks with checksums, up to `IEND`.
+//! Removes the metadata from a PNG or an animated PNG, by copying only the allowed chunks, up to the end chunk
+//! `IEND`.
+//!
+//! Each chunk has a four-letter kind and a checksum. `IHDR` is the header, and `IDAT` has the pixels. Of the EXIF
+//! data in `eXIf`, only the orientation is kept.
 
 use bytes::Bytes;
 use img_parts::png::PngChunk;
@@ -7,7 +11,8 @@ use crate::{Error, exif};
 
 pub(crate) const SIGNATURE: &[u8] = b"\x89PNG\r\n\x1a\n";
 
-/// The allow-list: returns the largest valid size of a chunk that affects how the picture looks.
+/// Returns the largest valid size of a chunk's contents, in bytes, or `None` if the chunk is not on the allow-list.
+/// The list has the chunks that affect how the picture looks.
 fn allowed_size(kind: [u8; 4]) -> Option<usize> {
     Some(match &kind {
         b"IEND" => 0,
@@ -27,6 +32,7 @@ fn allowed_size(kind: [u8; 4]) -> Option<usize> {
     })
 }
 
+/// Writes `picture`, which starts with `SIGNATURE`, to `output` without its metadata.
 pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> {
     let mut rest = picture.slice(SIGNATURE.len()..);
     let mut has_exif = false;

@@ -1,4 +1,11 @@
-//! WebP: the chunks inside one RIFF chunk. Each frame of an animation contains further chunks.
+//! Removes the metadata from a WebP picture, by copying only the chunks that are needed to show it.
+//!
+//! A *chunk* is a four-letter kind, a 32-bit length, and contents. The file is one `RIFF` chunk that contains the
+//! others. `VP8` and `VP8L` have pixels, `ALPH` transparency, and `ICCP` a colour profile. `VP8X` begins the
+//! extended format, the only one with metadata. `ANIM` has the parameters of an animation, and each `ANMF` is a
+//! frame with further chunks inside.
+//!
+//! The functions that return an `Option` return `None` for a malformed file.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use img_parts::webp::{
@@ -25,6 +32,7 @@ pub(crate) fn has_signature(head: &[u8]) -> bool {
     head.starts_with(b"RIFF") && head.get(8..12) == Some(b"WEBP")
 }
 
+/// Writes `picture` without its metadata to `output`, which must be empty.
 pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> {
     copy_picture(picture, output).ok_or(Error::Malformed)
 }
@@ -40,6 +48,7 @@ fn copy_picture(mut picture: &[u8], output: &mut Vec<u8>) -> Option<()> {
         CHUNK_VP8 | CHUNK_VP8L => write_chunk(output, kind, contents),
         CHUNK_VP8X => {
             write_chunk(output, kind, contents.get(..VP8X_BYTES)?);
+            // `copy_extended` sets the EXIF flag again if it keeps an orientation.
             output[FLAGS_OFFSET] &= !(EXIF_FLAG | XMP_FLAG);
             copy_extended(rest, output)?;
         }
@@ -73,6 +82,7 @@ fn copy_extended(mut rest: &[u8], output: &mut Vec<u8>) -> Option<()> {
     has_pixels.then_some(())
 }
 
+/// Copies the contents of an `ANMF` chunk: its fixed fields, pixels and transparency.
 fn copy_frame(mut rest: &[u8], output: &mut Vec<u8>) -> Option<()> {
     let start = output.len();
     write_chunk(output, CHUNK_ANMF, rest.split_off(..ANMF_BYTES)?);

@@ -1,4 +1,12 @@
 //! The settings of a relay as the commands of the program `esker` see and change them, whether or not a relay runs.
+//!
+//! A relay has two stores: one for events, and a coordination `Store` that holds its settings. A *change* is one
+//! numbered edit of the settings, which overrides the configuration. It sets an *entry*, such as a public key,
+//! under a *subject*, such as the authors. Commands act as `Operator::Local`.
+//!
+//! A change commits at once, but its effect on stored events follows later. A ban moves events into the
+//! *quarantine*, where they are hidden until they are restored, or *purged* (deleted for good). The *leader*, one
+//! elected node, *carries out* this work.
 
 mod error;
 mod members;
@@ -77,7 +85,8 @@ fn node(events: Arc<dyn EventStore>, coordination: Store, rules: Rules) -> Arc<N
     )
 }
 
-/// Begins to copy a relay into another store. With `takes_apps`, the queues, streams and schedules of apps move too.
+/// Begins to copy a relay into another store. `source` and `target` are each an event store and a coordination
+/// store. With `takes_apps`, the queues, streams and schedules of applications are copied too.
 pub async fn copy_store(
     source: (Arc<dyn EventStore>, Store),
     target: (Arc<dyn EventStore>, Store),
@@ -106,9 +115,11 @@ impl Administration {
     pub async fn preview(&self, change: Change) -> Result<u64, ChangeError> {
         let change = self.node.check(Operator::Local, change).await?;
         match Target::of(&change).filter(|_| change.denies()) {
+            // A ban. Without a limit (`None`), the count is always known.
             Some(target) => Ok(moderation::count(&self.node, &[target], None)
                 .await?
                 .unwrap_or_default()),
+            // A purge. Its entry is the number of the change whose events are in the quarantine.
             None if change.subject == Subject::Quarantine => {
                 Ok(moderation::count_held(&self.node, &[change.entry.parse().unwrap_or_default()]).await?)
             }
@@ -126,8 +137,8 @@ impl Administration {
         self.node.change(Operator::Local, change).await
     }
 
-    /// Takes back that an entry is allowed, or that it is banned, and returns the number of that change.
-    /// Returns `None` if there is no such decision.
+    /// Removes an entry's allowance, or its ban if `allowed` is false. Returns the number of that change, or `None`
+    /// if there was nothing to remove.
     pub async fn lift(&self, entry: Change, allowed: bool) -> Result<Option<i64>, ChangeError> {
         self.node.lift(Operator::Local, entry, allowed).await
     }
@@ -159,6 +170,8 @@ impl Administration {
     pub async fn carry_out(&self, number: i64) -> Result<(), CommandError> {
         let Self { node, leadership } = self;
         let moderation = Moderation(node);
+        // Whichever ends first: a leader has done the work, following the settings fails, or this command has
+        // become the leader and done the work itself.
         let done = tokio::select! {
             biased;
             () = node.carried_out(number) => Ok(()),
@@ -173,7 +186,8 @@ impl Administration {
         done
     }
 
-    /// Lets a relay lead at once after an interrupted [`carry_out`](Self::carry_out).
+    /// Gives up the leadership after an interrupted [`carry_out`](Self::carry_out), so that a relay can lead at
+    /// once.
     pub async fn resign(&self) {
         self.leadership.resign().await;
     }
@@ -226,7 +240,7 @@ impl Administration {
         changes.map(|made| self.listed(made)).collect()
     }
 
-    /// The numbers of the changes whose events are not moved yet.
+    /// The numbers of the changes that are not carried out yet.
     pub fn pending(&self) -> Vec<i64> {
         self.node.settings().stored.pending.keys().copied().collect()
     }
@@ -235,13 +249,15 @@ impl Administration {
     /// With `only_count`, it only counts the events that it would remove.
     pub async fn prune(&self, only_count: bool) -> Result<Pruned, CommandError> {
         let pruned = self.node.prune_once(only_count).await?;
+        // While the store is full, purge removed events from the quarantine, the oldest removal first.
         while !only_count && let Some(purge) = self.node.reclaim_space().await? {
             self.carry_out(purge).await?;
         }
         Ok(pruned)
     }
 
-    /// Checks every part of the relay's state.
+    /// Checks each kind of the relay's stored state, such as its keys, settings and rooms. With `repair`, it also
+    /// repairs the problems that it can.
     pub async fn check(&self, repair: bool) -> Result<Vec<Problem>, CommandError> {
         self.node.refresh().await?;
         let mut problems = Vec::new();
@@ -261,7 +277,7 @@ impl Administration {
         Ok(crate::media::check(&self.node, storage, how).await?)
     }
 
-    /// True if an item belongs to a part of the relay's state.
+    /// True if a stream, queue, lock, secret or blob belongs to the relay's own state.
     pub fn owns(&self, item: Item<'_>) -> bool {
         self.node.owns(item)
     }

@@ -1,4 +1,8 @@
 //! Communities: the relay's members with their invites (NIP-43), and its rooms (NIP-29).
+//!
+//! These functions list what both features add to a relay. A *service* is a background task. A *policy* accepts or
+//! refuses an incoming event. A *handler* decides about an event inside the transaction that stores it, so it can
+//! also change state.
 
 mod lists;
 pub(crate) mod members;

@@ -64,7 +64,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// All reasons, in order.
+    /// All reasons, in the order of their declaration, which is also the order of their counters.
     pub const ALL: [Self; 25] = [
         Self::Malformed,
         Self::Signature,
@@ -183,16 +183,17 @@ pub struct Counters {
     pub reconciliations: Counter,
     /// Queries, counts and reconciliations that failed in the store.
     pub queries_failed: Counter,
-    /// The warning about them.
+    /// Limits how often failed queries are logged.
     pub(crate) query_warning: Warning,
-    /// The warning about events that the store failed to insert.
+    /// Limits how often failed inserts are logged.
     pub(crate) insert_warning: Warning,
     /// Connections closed because the relay could not reach its store.
     pub(crate) cut_off: Counter,
-    /// The warning about clients that speak TLS to the plain port.
+    /// Limits how often clients that speak TLS to the plain port are logged.
     pub(crate) tls_warning: Warning,
     /// Events removed because they had expired.
     pub expired: Counter,
+    /// The refused events, indexed by `Refusal`.
     refused: [Counter; Refusal::ALL.len()],
     /// The accepted events of each kind.
     pub(crate) by_kind: ByKind,

@@ -1,8 +1,10 @@
-//! Items that only the program `esker` needs. They keep working for programs that use them (REL-01).
+//! Deprecated public items. Only the program `esker` needs them, but they keep working for other programs that
+//! already use them (REL-01).
 
 use esker_coord_api::Store;
 use esker_events_api::Clock;
 
+/// The name of the stream that stores the relay's settings.
 #[doc(hidden)]
 #[deprecated(note = "internal to the program `esker`")]
 pub const SETTINGS_STREAM: &str = crate::node::SETTINGS_STREAM;
@@ -11,6 +13,8 @@ pub const SETTINGS_STREAM: &str = crate::node::SETTINGS_STREAM;
 #[deprecated(note = "set `Config::retention`, or run `esker prune`")]
 pub type Pruning = crate::services::retention::Pruning;
 
+/// Returns the path of a link that signs an operator in to the web console. It retries every second until the
+/// relay's key can be read.
 #[doc(hidden)]
 #[deprecated(note = "run `esker admin`")]
 pub async fn sign_in_path(store: &Store, clock: Clock) -> String {

@@ -1,4 +1,9 @@
-//! The one list of the relay's state, and the optional features behind the core's traits (RELAY-100).
+//! Plugs the relay's features, such as members, rooms and hooks, into a node (RELAY-100).
+//!
+//! The node's core knows these features only through traits. `visibility` decides which events a reader sees, and
+//! `membership` handles invites and the lists of members. A *part* is one kind of the relay's stored state, which
+//! knows how it is loaded, checked and copied. `parts` is the only list of them, so checks, copies and restores
+//! cover exactly these, in this order.
 
 use std::sync::Arc;
 
@@ -10,7 +15,7 @@ use crate::{
     state::{AccessState, Keys, LeaderState, RetentionState, SettingsStream, VanishProgress},
 };
 
-/// The extensions of a node with these hooks.
+/// Returns the features of a node. `hooks` are its configured hooks, which turn matching events into jobs.
 pub(crate) fn extensions(hooks: &[Hook]) -> Extensions {
     let rooms = Arc::new(Rooms::default());
     Extensions {

@@ -1,4 +1,11 @@
 //! Handlers: code that decides about events inside a write turn (RELAY-51).
+//!
+//! A *write turn* is a transaction in which a caller reads, decides and writes, while all other writers wait. A
+//! *policy*, by contrast, accepts or refuses an event before any transaction. A *mirror* copies events from another
+//! relay. A *hook* runs a program for stored events, and that program may print new events. A *room* is what NIP-29
+//! calls a group. A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
+//!
+//! Within `Handlers`, a handler is identified by its index in the list.
 
 use std::{borrow::Cow, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -102,8 +109,9 @@ impl Handlers {
         })
     }
 
-    /// Begins a turn for one handler, or for any of them. If an application's handler may run, it gets the limits of an
-    /// application's turn (RELAY-214).
+    /// Begins a turn for one handler, or with `None` for any of them. If an application's handler may run, the turn
+    /// gets the limits of an application's turn (RELAY-214), and otherwise the shorter ones of the relay's own
+    /// code.
     pub(crate) async fn begin(&self, handler: Option<usize>) -> Result<Turn<'_>, TurnError> {
         let is_built_in = match handler {
             Some(handler) => handler < self.built_in,
@@ -126,6 +134,8 @@ impl Handlers {
             }
 
             let node = &handlers.node;
+            // The rules of rooms can decide about a mirrored event without a turn. They return `None` for any other
+            // event, which is refused.
             let admitted = node.extensions.visibility.admits(node, offered.event);
             let admitted = admitted.unwrap_or_else(|| Err(PrefixedReason::blocked(CLIENTS_ONLY)));
             Answer::of(Refusal::Policy, admitted)
@@ -192,6 +202,7 @@ impl Handlers {
         let node = &*self.node;
         let mut answers = Vec::new();
 
+        // First refuse the replies that the room of their parent does not accept.
         let mut is_admitted = vec![true; events.len()];
         for (index, event) in events.iter().enumerate() {
             let admitted = node
@@ -213,6 +224,8 @@ impl Handlers {
                 .filter(|index| is_admitted[*index] && handler_of[*index] == handler)
                 .collect();
             for batch in indexes.chunks(handler.map_or(usize::MAX, |handler| self.batch(handler))) {
+                // Mark the replies that the store must hide while their parent is missing, because it may be
+                // private.
                 let marked_events = batch
                     .iter()
                     .map(|index| node.mark_reply(Arc::clone(&events[*index])));

@@ -4,6 +4,10 @@
 //! 2. Each node has a worker for each program and web hook. It delivers the jobs through `program.rs` or `web.rs`.
 //!
 //! The events that a program prints are its *answers*. `chains.rs` keeps hooks from answering each other forever.
+//!
+//! The *change log* has the stored events in commit order. A *room* is what NIP-29 calls a group. A *guard*
+//! (`Visibility`) is the test that hides a room's events from a reader. An event's *audience* is the room under
+//! which the store files it: the room in its `h` tag, or else the room of the event that it answers.
 
 mod chains;
 mod filters;
@@ -36,7 +40,8 @@ use crate::{
 /// The seconds after which a delivery that a stopped node had begun is tried again.
 const CLAIM_SECS: i64 = 15;
 
-/// The longest wait between two checks for a hook's first job, in case the wake for that job is lost.
+/// The longest wait between two checks for a hook's first job. The queue signals a new job, but that signal may be
+/// lost.
 const FIRST_JOB_PAUSE: Duration = Duration::from_mins(1);
 
 /// Turns each stored event that matches a filter into a job. Add it with [`Builder::hook`](crate::Builder::hook). It needs both
@@ -50,11 +55,13 @@ pub struct Hook {
     name: String,
     filter: Filter,
     target: HookTarget,
+    /// The keys that sign a program's answers. They are set by `signing`, or loaded from the store at the start.
     keys: OnceCell<Keys>,
     concurrency: usize,
     timeout: Duration,
     attempts: u32,
     max_chain: u32,
+    /// Opens the connections of a web hook.
     connector: Connector,
 }
 
@@ -63,9 +70,11 @@ type Hooks = Arc<[Arc<Hook>]>;
 /// Where a hook's events go.
 #[derive(Clone)]
 enum HookTarget {
+    /// A shell command.
     Program(String),
     /// The error says what is wrong with the URL or the secret. [`Hook::check`] reports it.
     Web(Result<Endpoint, String>),
+    /// The name of a queue that the application's own workers serve.
     Queue(String),
 }
 
@@ -273,7 +282,7 @@ pub(crate) fn services(
     Ok(follower.into_iter().chain(workers).collect())
 }
 
-/// Delivers a hook's jobs, without end.
+/// Delivers a hook's jobs, without end. `all` has all hooks of the relay.
 async fn work(hook: Arc<Hook>, all: Hooks, handlers: Arc<Handlers>) -> Result<(), ServiceError> {
     tracing::info!("the hook `{}` {}", hook.name, hook.describe());
     let queue = hook.jobs(&handlers.node)?;

@@ -60,8 +60,11 @@ use crate::{
 /// The first bytes of a TLS handshake.
 const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
 
-/// Serves an HTTP connection. A request goes to the relay of its host, and an upgraded WebSocket continues in a
-/// task of its own. Both the request and the response have a timeout, so no client can hold an unused connection.
+/// Serves an HTTP connection. A request goes to the relay of its host, and an upgraded WebSocket continues in a task of
+/// its own. Both the request and the response have a timeout, so no client can hold an unused connection.
+///
+/// `relay` supplies the limits, the counters and the phase of a shutdown. `permit` counts the connection against the
+/// limits on connections.
 pub(crate) async fn serve(
     relay: Arc<Relay>,
     hosts: Arc<Hosts>,
@@ -69,17 +72,21 @@ pub(crate) async fn serve(
     client: Client,
     permit: ConnectionPermit,
 ) {
+    // The account counts this connection's memory. It is revoked to close the connection when memory is short.
     let account = Arc::clone(permit.account());
     let progress = Arc::new(ProgressTimer::new());
+    // `Socket` is an `Either`, whose right side is a TLS stream.
     let is_encrypted = matches!(stream, Socket::Right(_));
     let peer = Peer {
         is_encrypted,
         client: Arc::new(client),
         permit: Arc::new(permit),
+        // `routes.rs` decides for each request whether the client is on the relay's own network.
         is_inside: false,
         progress: Arc::clone(&progress),
     };
 
+    // These flags tell the code below whether any request has arrived, and whether the latest one was an upload.
     let has_request = Arc::new(AtomicBool::new(false));
     let has_upload = Arc::new(AtomicBool::new(false));
     let service_has_request = Arc::clone(&has_request);
@@ -105,6 +112,7 @@ pub(crate) async fn serve(
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
 
+    // A shutdown begins with `Draining`, in which a running request may finish, and cuts it off at `Ended`.
     let exchange = async {
         tokio::select! {
             ended = &mut connection => ended,
@@ -132,6 +140,7 @@ pub(crate) async fn serve(
         () = account.revoked() => relay.node.counters.over_memory.increment(),
     }
 
+    // A connection that became a WebSocket has no parts left.
     let Some(parts) = connection.into_parts() else {
         return;
     };

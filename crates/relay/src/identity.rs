@@ -52,11 +52,12 @@ impl Signer {
     }
 }
 
-/// The secret with this name, unless the store has none yet. This only reads.
+/// Returns the secret with this name, or `None` if the store has none. Unlike `Signer::load`, it never creates one.
 pub(crate) async fn stored_secret(store: &Store, name: &str) -> Result<Option<Vec<u8>>, Error> {
     let Some(tables) = engine(store).tables() else {
         return Ok(None);
     };
+    // Scan the table of secrets page by page. Each row has a name and then a value.
     let mut after = Table::Secrets.cursor(None);
     loop {
         let rows = tables.read(Table::Secrets, String::new(), after).await?;

@@ -1,4 +1,5 @@
-//! The kinds of reports, of rooms (NIP-29) and of the relay's members (NIP-43).
+//! The numbers of the event kinds for reports, for rooms and for the relay's members (NIP-43). A *room* is what NIP-29
+//! calls a group.
 
 use std::ops::RangeInclusive;
 
@@ -9,6 +10,7 @@ pub(crate) const REPORT: u16 = 1984;
 /// The receipt of a zap (NIP-57), which the recipient's wallet signs.
 pub(crate) const ZAP_RECEIPT: u16 = 9735;
 
+// The events with which clients manage, join and leave a room (NIP-29).
 pub(crate) const PUT_USER: u16 = 9000;
 pub(crate) const REMOVE_USER: u16 = 9001;
 pub(crate) const EDIT_METADATA: u16 = 9002;
@@ -24,6 +26,7 @@ pub(crate) const ROOM_CONTROL: RangeInclusive<u16> = PUT_USER..=LEAVE_ROOM;
 /// The kind in which Esker records each change of its rooms. No client gets it or may send it.
 pub const ROOM_RECORD: u16 = 9029;
 
+// The events in which the relay describes a room (NIP-29).
 pub(crate) const ROOM_METADATA: u16 = 39000;
 pub(crate) const ROOM_ADMINS: u16 = 39001;
 pub(crate) const ROOM_MEMBERS: u16 = 39002;
@@ -34,6 +37,7 @@ pub(crate) const ROOM_LISTS: RangeInclusive<u16> = ROOM_METADATA..=ROOM_PINS;
 /// The keys to which clients offer to create a room (nips#2076).
 pub(crate) const ROOM_CREATORS: u16 = 19004;
 
+// Membership of the relay itself (NIP-43). Clients send `JOIN` and `LEAVE`, and the relay signs the other kinds.
 pub(crate) const MEMBER_ADDED: u16 = 8000;
 pub(crate) const MEMBER_REMOVED: u16 = 8001;
 pub(crate) const MEMBERS: u16 = 13534;
@@ -42,13 +46,14 @@ pub(crate) const INVITE: u16 = 28935;
 pub(crate) const LEAVE: u16 = 28936;
 pub(crate) const ROLE: u16 = 33534;
 
-/// True for a kind of which the relay keeps one version up to date.
+/// Returns `true` for a *list*: a replaceable event in which the relay describes its members or a room.
 pub(crate) fn is_list(kind: u16) -> bool {
     ROOM_LISTS.contains(&kind) || matches!(kind, ROOM_CREATORS | MEMBERS | ROLE)
 }
 
 /// Returns a filter that matches the same events, except for the records of rooms.
 pub fn without_records(mut filter: Filter) -> Filter {
+    // A filter returns events of a private kind only to its reader's keys. This reader has none.
     filter.reader = Some(Reader {
         private_kinds: [ROOM_RECORD].into_iter().collect(),
         keys: SortedList::default(),

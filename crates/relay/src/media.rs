@@ -8,6 +8,11 @@
 //!   `heartbeat.rs` tells it which uploads a crash has ended.
 //! - `part.rs`, `recovery.rs`, `check.rs` and `mirror.rs` handle files in copies, restores, checks and backups.
 //! - `page.rs` is the console's page for files.
+//!
+//! Blossom is the HTTP protocol with which Nostr clients upload and fetch files by their SHA-256. A *token* is a signed
+//! event that authorises such a request. A *reservation* is the share of the quotas that a running upload holds.
+//!
+//! This file has the state that the modules share, and the files' line of the health report.
 
 mod cache;
 mod catalog;
@@ -93,6 +98,7 @@ pub(crate) struct Media {
     storage: Storage,
     /// The usage as it was last read, for the health report.
     usage: Mutex<Usage>,
+    /// The storage's latest failure, until it is known to be over.
     failure: Mutex<Option<StorageFailure>>,
     /// The hashes of the files that could not be read.
     unreadable: Mutex<BTreeSet<String>>,
@@ -100,6 +106,7 @@ pub(crate) struct Media {
     running_reservations: Mutex<BTreeSet<String>>,
     /// The names of uploads that ended without releasing their reservations.
     dropped_reservations: Mutex<BTreeSet<String>>,
+    /// The pictures that wait for the removal of their metadata.
     cleaning: CleaningQueue,
     refusals: RefusalCounts,
 }
@@ -140,7 +147,8 @@ impl Media {
         })
     }
 
-    /// Notes a failure of the storage, and returns the refusal for the client, which does not name the cause.
+    /// Notes a failure of the storage, and returns the refusal for the client, which does not name the cause. `action`
+    /// is the verb for the message. The verbs `read` and `write` also classify the failure.
     fn failed(&self, action: &str, error: &std::io::Error) -> FileRefusal {
         let text = format!("cannot {action} a file in {}: {error}", self.storage);
         let refusal = FileRefusal::of_storage(error);
@@ -159,7 +167,7 @@ impl Media {
         refusal
     }
 
-    /// Notes a file that cannot be read, so that its repair ends the alarm.
+    /// Notes a failure to read a file. `maintenance.rs` retries the file, and clears the failure once it is readable.
     fn failed_to_read(&self, hash: &str, error: &std::io::Error) -> FileRefusal {
         self.unreadable.lock().insert(hash.to_owned());
         self.failed("read", error)
@@ -197,6 +205,7 @@ impl Media {
         let usage = self.usage.lock().clone();
         let failure = self.failure.lock().clone();
         let found = format!("{} in {}", bytes(usage.bytes), counted(usage.files, "file"));
+        // More than 90% of the limit is used.
         let is_nearly_full = self
             .options
             .total_bytes

@@ -3,6 +3,10 @@
 //! Each mirror runs a [`Synchronisation`] on the leader. A *screen* decides about each event in one
 //! direction: downloads pass the relay's own policies, and uploads include only what the other relay may
 //! read.
+//!
+//! The *leader* is the one node (process) of the relay that runs such background work. A *pass* is one traversal of all
+//! events that match a mirror's filter. An event is *declined* if this relay's own rules keep it from being
+//! transferred. A *room* is a NIP-29 group, and only its members may read a private one.
 
 mod panel;
 
@@ -31,6 +35,7 @@ use crate::{
 const RULES_REMEDY: &str = "to copy the declined events, admit their authors with `esker allow`, \
     fetch a missing room with `esker room move-in`, or change the rule that declined them, and restart the relay; \
     `esker sync` copies strangers' events once, without admitting their authors";
+/// The reason why a mirror uploads nothing from a relay that only its members may read.
 const MEMBERS_ONLY: &str =
     "only members may read this relay; to send its events anyway, set `for_member = true` for the mirror";
 
@@ -125,6 +130,7 @@ struct MirrorHandle {
     /// The other relay's URL, without any secret in it.
     url: String,
     status: watch::Receiver<Status>,
+    /// Points to `MirrorTask::running`.
     running: Weak<()>,
 }
 
@@ -136,8 +142,8 @@ impl MirrorHandle {
     }
 }
 
-/// Creates the services of these mirrors. Call this before anything else observes the store, so that mirrors
-/// know an ephemeral event before others get it.
+/// Creates the services of these mirrors. Call this before anything else observes the store, so that the mirrors
+/// record an ephemeral event as seen before any other observer passes it on.
 pub(crate) fn services(
     node: &Arc<Node>,
     policies: &Arc<Policies>,
@@ -177,6 +183,8 @@ pub(crate) fn services(
 
 /// The sync positions of mirrors and of `esker sync`. They refer to offsets of their own store, so they are
 /// not copied, and a copy of the store makes a new pass instead.
+///
+/// As a `Part`, one kind of the relay's stored state, it claims the named values that hold these positions.
 pub(crate) struct SyncPositions;
 
 impl Part for SyncPositions {
@@ -193,12 +201,14 @@ impl Part for SyncPositions {
 #[derive(Clone)]
 struct MirrorTask {
     mirror: Mirror,
+    /// Opens the connections to the other relay.
     connector: Connector,
     /// The screens for downloads and for uploads.
     screens: (Screen, Screen),
     /// The ephemeral events that this relay has seen, shared by all mirrors.
     ephemeral: Arc<Seen>,
     status: watch::Sender<Status>,
+    /// Keeps the observer registered that fills `ephemeral`.
     _observing: Arc<Observing>,
     /// Its reference count tells the [`MirrorHandle`] whether the mirror runs on this node.
     running: Arc<()>,
@@ -233,7 +243,7 @@ fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
                 return (Health::Failing, format!("sends nothing ({reason}); {}", *status));
             }
 
-            // An incomplete status names its own remedies.
+            // The text of a status that is not up to date already includes its own advice.
             let text = if status.is_up_to_date() && status.declined_events() > 0 {
                 format!("{direction}; {}; {RULES_REMEDY}", *status)
             } else {
@@ -254,7 +264,8 @@ fn health(status: &Status) -> Health {
 }
 
 impl MirrorTask {
-    /// Returns when the mirror has declined private events, and a new private room may take them.
+    /// Returns when this relay gains a private room after the mirror has declined events as private. They may belong to
+    /// that room, so a new pass is due.
     async fn wait_for_private_room(&self, node: &Node) {
         let rule = &node.extensions.visibility;
         let mut changes = rule.changes();
@@ -291,6 +302,8 @@ impl MirrorTask {
 
             let rule = &node.extensions.visibility;
             let mut changes = rule.changes();
+
+            // True if the store may have events that not everybody sees. `public_view` then hides them.
             let guards = rule.is_active(&node.settings());
             let (store, filter) = node.public_view(filter.clone());
             let is_closed = self.mirror.is_closed(&node.settings());
@@ -322,6 +335,8 @@ impl MirrorTask {
                     || rule.is_active(settings) != guards
                     || self.mirror.is_closed(settings) != is_closed
             };
+
+            // The mirror never ends by itself. Each other branch drops it, and the loop builds a new one.
             tokio::select! {
                 never = Box::pin(mirror.follow(vec![filter])) => match never {},
                 _ = node.wait_for(is_outdated) => {}
@@ -377,6 +392,7 @@ fn upload_screen(node: &Arc<Node>, mirror: &Mirror) -> Screen {
     })
 }
 
+/// Converts a verdict into the result of a screen, with a reason that is short and safe to print.
 fn result_of(verdict: Verdict) -> Result<(), String> {
     match verdict {
         Verdict::Accept => Ok(()),

@@ -2,6 +2,11 @@
 //!
 //! Several processes can serve one relay from a shared store. Each is a *node*, and has an immutable snapshot of the
 //! settings. It builds the next snapshot aside and swaps it in whole, so a decision never sees half of a change.
+//!
+//! A snapshot combines the configuration, the changes that operators make at run time, and the members of groups. The
+//! rest of the relay's stored state is divided into *parts*, each of which knows how to load, check and copy itself.
+//! The *quarantine* holds removed events, such as those of a ban, until they are restored or deleted. A *write turn* is
+//! a transaction in which the caller reads, decides and writes while other writers wait.
 
 mod arrivals;
 mod changes;
@@ -62,19 +67,23 @@ pub struct Node {
     pub(crate) clock: Clock,
     pub(crate) counters: Arc<Counters>,
     pub(crate) extensions: Extensions,
+    /// The latest stored events, in which the console looks for spam.
     pub(crate) arrivals: Arc<Arrivals>,
+    /// The current snapshot.
     settings: ArcSwap<Settings>,
     /// Locked while the next snapshot is built. It notifies its receivers once that snapshot is in place.
     swapped: Mutex<watch::Sender<()>>,
     /// Each change that an operator makes is an event of this stream, which every node reads from its beginning.
     pub(crate) stream: Stream,
-    /// Locked while the stream is read.
+    /// How far this node has read `stream`. Locked while it reads.
     reading: tokio::sync::Mutex<StreamPosition>,
     /// Locked while events come back from the quarantine.
     restoring: tokio::sync::Mutex<()>,
     /// Locked while contact lists are read, so that an older result cannot replace a newer one.
     resolving: tokio::sync::Mutex<()>,
+    /// The single-use tokens, such as sign-in links, that have been used.
     tokens: Mutex<UsedTokens>,
+    /// Signs with the relay's own key, which is loaded on first use.
     signer: OnceCell<Signer>,
     /// The last answer of [`is_full`](Self::is_full).
     was_full: AtomicBool,
@@ -88,6 +97,7 @@ impl Node {
         mut settings: Settings,
         extensions: Extensions,
     ) -> Arc<Self> {
+        // Start without operators' changes. The annex is the invites' own state within the settings.
         settings.stored = Arc::new(Stored::new(extensions.membership.annex()));
         Arc::new(Self {
             store,
@@ -126,12 +136,13 @@ impl Node {
     /// Begins a write turn: events, own state and jobs commit together (STORE-T01). It passes no write policy and no handler.
     /// Both stores must be on one database handle, as `esker_events::open_with_coordination` opens them.
     pub async fn begin(&self) -> Result<Turn<'_>, TurnError> {
-        // Creating the key is a write of its own.
+        // Load the key first. Creating it is a separate write, which would have to wait for the turn.
         self.own_signer().await?;
         Turn::begin(&*self.store, &self.coordination).await
     }
 
-    /// As [`begin`](Self::begin), for the relay's own code. If this node goes silent, the others soon write again (DB-39).
+    /// As [`begin`](Self::begin), for the relay's own code. If this node goes silent during the turn, the other nodes
+    /// can soon write again (DB-39).
     pub(crate) async fn begin_short(&self) -> Result<Turn<'_>, TurnError> {
         self.own_signer().await?;
         esker_events_turn::internal::begin_short(&*self.store, &self.coordination).await
@@ -179,6 +190,7 @@ impl Node {
         Ok(blob.and_then(|blob| serde_json::from_slice(&blob).ok()))
     }
 
+    /// Saves a named JSON value, which `blob` reads.
     pub(crate) async fn save_blob(
         &self,
         name: &str,
@@ -198,7 +210,8 @@ impl Node {
         is_full
     }
 
-    /// The last answer of [`is_full`](Self::is_full). Within a turn, asking again could wait for that turn.
+    /// The last answer of [`is_full`](Self::is_full), for use within a write turn, where asking the store again could
+    /// wait for that same turn.
     pub(crate) fn was_full(&self) -> bool {
         self.was_full.load(Relaxed)
     }
@@ -225,7 +238,7 @@ impl Node {
         Ok(())
     }
 
-    /// The damaged events that this node's store has skipped.
+    /// The damaged events that this node's store has skipped: the offset and the first bytes of each.
     pub(crate) async fn damaged(&self) -> Result<Vec<(i64, Bytes)>, esker_events_api::Error> {
         match self.store.quarantine() {
             Some(quarantine) => quarantine.damaged().await,

@@ -1,5 +1,9 @@
 //! Policies: rules that accept or refuse incoming events, in one ordered list with two stages, and rules for
 //! reading.
+//!
+//! The two stages lie before and after the signature check. A policy either decides at once, or returns a *lookup*:
+//! asynchronous work that the event waits for before the remaining policies are asked. A *signer* is a remote signer,
+//! whose short-lived messages have a rate limit of their own, like those of wallets.
 
 mod admission;
 mod demands;
@@ -259,6 +263,7 @@ impl Policies {
         }
     }
 
+    /// Asks the policies of a stage from the index `first` on, up to the first refusal or lookup.
     fn check_from(&self, stage: Stage, first: usize, offered: &OfferedEvent<'_>) -> PolicyProgress {
         let policies = match stage {
             Stage::BeforeSignature => &self.before_signature,
@@ -279,7 +284,8 @@ impl Policies {
                 Answer::refuse(Refusal::Policy, reason)
             });
 
-            // A refused request to delete or vanish gets a second chance, which takes a lookup (RELAY-36).
+            // A refused request to delete or vanish is accepted after all if it would remove stored events. Finding
+            // that out takes a lookup that reads the store (RELAY-36).
             let (verdict, reads_store) = match answer {
                 Answer::Decided(Verdict::Accept) => continue,
                 Answer::Decided(refused) => match waiver(&self.node, offered.event, &refused) {

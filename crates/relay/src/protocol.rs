@@ -41,16 +41,20 @@ pub(crate) enum Phase {
 pub(crate) struct Relay {
     pub(crate) node: Arc<Node>,
     pub(crate) limits: Limits,
+    /// Delivers new events to the subscriptions that match them.
     pub(crate) dispatcher: Dispatcher,
+    /// Checks and stores incoming events.
     ingest: Ingest,
     #[cfg(feature = "media")]
     pub(crate) policies: Arc<Policies>,
+    /// Shares the store's readers fairly among the connections.
     pub(crate) query_permits: Arc<QueryPermits>,
     read_policies: Vec<Arc<dyn ReadPolicy>>,
     pub(crate) slow_queries: SlowQueries,
     pub(crate) phase: watch::Sender<Phase>,
-    /// Closes all connections, because the store cannot be reached.
+    /// Notified to close all connections when the store cannot be reached.
     cut_off: Notify,
+    /// Passes the store's commits to the dispatcher until it is dropped.
     _observing: Observing,
 }
 

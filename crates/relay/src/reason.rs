@@ -17,7 +17,7 @@ pub(crate) const STORE_FAILED: &str = "the relay's store has failed; try again l
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub(crate) struct PrefixedReason {
-    /// `None` for a prefix on which nothing acts.
+    /// The meaning of the text's prefix. `None` for a prefix that no code tests for, such as `blocked:`.
     pub(crate) prefix: Option<ReasonPrefix>,
     text: String,
 }
@@ -73,6 +73,7 @@ impl PrefixedReason {
         Self::new(Some(ReasonPrefix::AuthRequired), text)
     }
 
+    /// Reports that an event has too little proof of work (NIP-13).
     pub(crate) fn pow(detail: impl Display) -> Self {
         Self::new(None, format!("pow: {detail}"))
     }
@@ -122,8 +123,8 @@ fn is_from_database(error: &(dyn Error + 'static)) -> bool {
     error.downcast_ref().is_some_and(is_from_engine) || error.is::<esker_coord_api::Error>()
 }
 
-/// Returns `true` for the failures that clients may know: a store that is closed or full. The engines word the second
-/// differently.
+/// Returns `true` for the failures that clients may know: a store that is closed or full. The database engines word
+/// a full disk differently, so only the start and the end of that text are compared.
 fn is_public(cause: &str) -> bool {
     cause == StoreError::Closed.to_string() || cause.starts_with("the disk ") && cause.ends_with(" is full")
 }

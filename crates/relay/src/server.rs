@@ -1,4 +1,8 @@
 //! The server: one port with one or more relays, from their start to the end of their drain.
+//!
+//! A `Site` is one relay with its HTTP routes and background services. To *drain* is to shut down gracefully:
+//! connections answer what they have read, and then close. If several processes serve one relay, the *leader* is the
+//! one that does the background work which must run only once.
 
 mod builder;
 
@@ -60,6 +64,7 @@ impl Reloader {
     /// Applies the new configuration at once. A group keeps its members unless its `follows_of` or `steps` have changed.
     pub fn reload(&self, reloaded: Reloaded) {
         self.0.reconfigure_now(|rules| {
+            // This destructuring assignment overwrites four fields of `rules`.
             Reloaded {
                 info: rules.info,
                 lists: rules.lists,

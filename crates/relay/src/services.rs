@@ -1,4 +1,8 @@
 //! Services: named tasks that run beside the connections, and start again when they fail (RELAY-43).
+//!
+//! A *node* is one running instance of the relay. Several nodes may share a store, and elect one *leader*. Some
+//! services run on every node, and the others only on the leader. The *console* is the operators' web
+//! interface.
 
 pub(crate) mod activity;
 pub(crate) mod arrivals;
@@ -59,8 +63,10 @@ pub struct Service {
 
 #[derive(Debug, Clone, Copy)]
 enum RunState {
+    /// The service has not started, or was stopped, for example because this node is not the leader.
     Waiting,
     Running,
+    /// The service has failed, and pauses before it starts again.
     Failed,
     Finished,
 }
@@ -208,6 +214,7 @@ pub(crate) struct Services {
 }
 
 impl Services {
+    /// Runs the preparation of each service in order, and stops at the first error.
     pub(crate) async fn prepare(&self, node: &Arc<Node>) -> Result<(), ServiceError> {
         for service in &self.list {
             if let Some(preparation) = &service.preparation {
@@ -219,6 +226,7 @@ impl Services {
 
     /// Runs all services, and never returns. Each is a task, which ends when this future is dropped.
     pub(crate) async fn run(&self, node: &Arc<Node>) {
+        // Starts either the leader's services or those of every node. Dropping the returned set aborts them.
         let start = |for_leader| {
             let mut tasks = JoinSet::new();
             for service in self
@@ -242,5 +250,6 @@ impl Services {
 
 /// The service that applies the changes that operators make on other nodes.
 pub(crate) fn settings() -> Service {
+    // `follow_changes` returns only on an error. Its `Ok` type is `Infallible`, so the match has no arms.
     Service::on_every_node("settings", async |node| match node.follow_changes().await? {})
 }

@@ -61,7 +61,7 @@ use crate::{limits::Limits, url::OwnUrls};
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(crate) struct Fixed {
-    /// False in a command, whose configuration may not be the relay's.
+    /// True in a running relay. False in a command-line tool, whose configuration may not be the relay's.
     pub(crate) is_serving: bool,
     pub(crate) limits: Limits,
     pub(crate) urls: OwnUrls,
@@ -70,8 +70,10 @@ pub(crate) struct Fixed {
     /// The store's indexes, which decide the tag names that filters can use besides single letters.
     pub(crate) indexes: esker_events_api::Indexes,
     pub(crate) has_search: bool,
-    /// Policies of the embedding program may have demands that the relay cannot describe.
+    /// True if the program that embeds the relay has added its own checks of events, whose demands the relay
+    /// cannot describe.
     pub(crate) has_write_policies: bool,
+    /// The same for checks of filters.
     pub(crate) has_read_policies: bool,
 }
 

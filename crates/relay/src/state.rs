@@ -7,6 +7,10 @@
 //! - `restore.rs` carries later decisions over into a restored backup, and merges another copy.
 //! - `vanish.rs` lets the parts forget a key that has asked to vanish.
 //! - `rotation.rs` replaces the relay's key.
+//!
+//! A part is stored in named *items*, such as secrets, locks and *blobs*, which are small values in the event
+//! store. `owns` says which items are the part's. Its `Copier` runs before each page of events that a copy
+//! transfers, and again after the last one.
 
 mod access;
 mod copy;
@@ -68,6 +72,7 @@ impl Part for Keys {
 }
 
 struct KeyCopier {
+    /// True after the first call, because `before_events` runs before every page.
     is_done: bool,
 }
 
@@ -79,6 +84,7 @@ impl Copier for KeyCopier {
             }
 
             let key = stored_secret(&transfer.source.coordination, RELAY_KEY).await?;
+            // `Some(false)` means that the destination has a different key, and `None` that it has none.
             if key.is_some() && transfer.has_same_key().await? == Some(false) {
                 transfer.omit(
                     "the relay's key was not copied because the destination store has another; to keep the relay's identity, copy \
@@ -124,7 +130,8 @@ impl Copier for RetentionState {
         Box::pin(async move {
             transfer.copy_blob(Timeline::BLOB).await?;
 
-            // The last cut of the size limit names an offset, which differs in the copy.
+            // `cut` says up to which offset of the change log the size limit has removed events. The same
+            // events have other offsets in the copy.
             if let Some(mut applied) = transfer
                 .source
                 .blob::<AppliedSettings>(AppliedSettings::BLOB)

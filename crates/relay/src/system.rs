@@ -6,6 +6,8 @@ use std::io;
 
 use socket2::Socket;
 
+/// Whether Linux-only features are available. Tests set `esker_portable` to run the code paths of macOS on
+/// Linux.
 const IS_LINUX: bool = cfg!(all(target_os = "linux", not(esker_portable)));
 
 /// Lets a restarted relay listen while its old connections linger. Windows always allows that, and there the
@@ -32,5 +34,6 @@ pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
 pub(crate) fn limit_unsent(socket: &Socket, bytes: u32) {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     let _closed = socket.set_tcp_notsent_lowat(bytes);
+    // The arguments are unused on other systems.
     let _ = (socket, bytes);
 }

@@ -16,9 +16,10 @@ pub(crate) fn excerpt(text: &str, most: usize) -> String {
     elide(text, most, most, 0)
 }
 
-/// True if a text has a word or a phrase, without a letter or a digit directly before or after it. In scripts without spaces, a word
-/// may begin and end anywhere.
+/// True if a text has a word or a phrase, without a letter or a digit directly before or after it. In scripts
+/// without spaces, a word may begin and end anywhere.
 pub(crate) fn has_word(text: &str, word: &str) -> bool {
+    // True if the character `next` beside a match continues the word, whose character at that end is `edge`.
     let joins = |edge: Option<char>, next: Option<char>| {
         next.is_some_and(|next| next.is_alphanumeric() && !is_unspaced(next))
             && !edge.is_some_and(is_unspaced)
@@ -29,7 +30,8 @@ pub(crate) fn has_word(text: &str, word: &str) -> bool {
     })
 }
 
-/// True for a letter of a script that does not end each word with a space. Korean is one, since it attaches particles to words.
+/// True for a letter of a script that does not end each word with a space. Korean is one, since it attaches
+/// particles to words.
 fn is_unspaced(letter: char) -> bool {
     matches!(
         u32::from(letter),

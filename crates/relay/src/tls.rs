@@ -2,8 +2,13 @@
 //!
 //! - `certificate.rs` reads a certificate, and makes the one that answers a challenge.
 //! - `ports.rs` has the handshakes, and the port for plain HTTP.
-//! - `ordering.rs` gets certificates from an authority (ACME). `state.rs` has what the nodes share about that, and decides when.
+//! - `ordering.rs` gets certificates from an authority (ACME). `state.rs` has what the nodes share about that,
+//!   and decides when.
 //! - `rate_limits.rs` counts what the authority limits, and `failure.rs` explains why an order has failed.
+//!
+//! With ACME, the relay *orders* a certificate, and proves that it controls its host by answering a
+//! *challenge*. Of the nodes that share a store, only the *leader* orders. It saves the challenge and the
+//! certificate in a `CertificateEntry`, from which every node reads them.
 
 mod certificate;
 mod failure;
@@ -39,6 +44,7 @@ use crate::{
     url::Url,
 };
 
+/// The name of the health check, and of the service that reloads the certificate.
 const CHECK: &str = "certificate";
 
 const ACCESS_REMEDY: &str =
@@ -80,9 +86,11 @@ pub struct Authority {
 pub struct Identity {
     url: Url,
     source: CertificateSource,
+    /// The certificate for new handshakes. It is empty until the first one is loaded.
     current: ArcSwapOption<Certificate>,
     /// The reason why the last attempt to get a new certificate has failed.
     failure: Mutex<Option<Diagnosis>>,
+    /// The relay's node, which is set just before the relay serves clients.
     node: OnceLock<Arc<Node>>,
 }
 
@@ -115,6 +123,8 @@ impl Identity {
 
     /// The services that its relay must run.
     pub fn services(self: &Arc<Self>) -> Vec<Service> {
+        // One handle for each closure: the first load before the relay serves, the periodic reload, and the
+        // status.
         let [first, following, shown] = [(); 3].map(|()| Arc::clone(self));
         let follow = Service::on_every_node(CHECK, move |node| Arc::clone(&following).follow(node))
             .prepared(move |node| {
@@ -146,7 +156,8 @@ impl Identity {
         }
     }
 
-    /// Asks the leader to retry a failed order. An error is only logged, because a read-only store must not keep the relay from starting.
+    /// Asks the leader to retry a failed order. An error is only logged, because a read-only store must not
+    /// keep the relay from starting.
     async fn request_retry(&self, node: &Node) {
         let CertificateSource::Authority(authority) = &self.source else {
             return;
@@ -180,6 +191,7 @@ impl Identity {
         }
     }
 
+    /// Reads and installs the certificate's files. It does nothing if the source is an authority.
     fn read_files(&self) -> Result<(), String> {
         let CertificateSource::Files { certificate, key } = &self.source else {
             return Ok(());
@@ -205,7 +217,8 @@ impl Identity {
         })
     }
 
-    /// Serves this certificate from now on, unless clients would refuse it and accept the present one. Open connections are not affected.
+    /// Serves this certificate from now on. It fails if clients would refuse the new certificate while they
+    /// accept the present one. Open connections are not affected.
     fn install(&self, pem: &str) -> Result<(), String> {
         let current = self.current.load_full();
         let host = self.url.host();
@@ -270,13 +283,16 @@ impl Identity {
                 .current
                 .load_full()
                 .map_or(0, |current| current.not_after - node.clock.now());
+            // The pause is a twentieth of the remaining life, so that a short-lived certificate is replaced in
+            // time too.
             let pause = (left / 20).clamp(1, RECHECK_SECS);
             sleep(Duration::from_secs(pause.unsigned_abs())).await;
             self.update(&node).await?;
         }
     }
 
-    /// The key of its entry in the shared state. It names the authority, so one authority's certificate is never served for another.
+    /// The key of its entry in the shared state. It names the authority, so one authority's certificate is
+    /// never served for another.
     fn key(&self, authority: &Authority) -> String {
         format!("{} {}", authority.directory, self.url.host())
     }
@@ -332,7 +348,8 @@ impl Identity {
     }
 }
 
-/// Rates a valid certificate. Its renewal is overdue in the last sixth of its life, but not earlier than two weeks before its end.
+/// Rates a valid certificate. Its renewal is overdue in the last sixth of its life, but not earlier than two
+/// weeks before its end.
 fn rate_expiry(not_before: i64, not_after: i64, now: i64, has_failed: bool) -> (Level, String) {
     let left = not_after - now;
     let is_overdue = left < ((not_after - not_before) / 6).min(14 * 86_400);

@@ -144,8 +144,11 @@ impl OwnUrls {
         self.endpoint() == path.strip_suffix('/').unwrap_or(path)
     }
 
-    /// Checks that a client means this relay (NIP-42). Another relay could otherwise pass on the challenge of this one, and
-    /// use the answers of its own clients. Only a client on the relay's machine can mean it by a loopback address.
+    /// Checks that `named`, the `relay` tag of an `AUTH` event, means this relay (NIP-42). Without this check,
+    /// another relay could forward this relay's challenge to its own clients, and authenticate with their
+    /// answers.
+    ///
+    /// A loopback URL is accepted only if `is_local`, which says that the client is on the relay's machine.
     pub(crate) fn check_relay(&self, named: &str, is_local: bool) -> Result<(), PrefixedReason> {
         let is_own = |url: Url| {
             is_local && url.is_loopback()
@@ -163,8 +166,10 @@ impl OwnUrls {
         }
     }
 
-    /// Checks that a signed request means this path of the relay (NIP-98). `local_host` is the `Host` header of a client
-    /// on the relay's machine, where another program on another port could have asked for the signature.
+    /// Checks that `named`, the `u` tag of a signed HTTP request, means this `path` of the relay (NIP-98).
+    ///
+    /// `local_host` is the request's `Host` header if the client is on the relay's machine. A loopback URL must
+    /// then have that header's port, because a program on another port could have asked for the signature.
     pub(crate) fn check_page(&self, named: &str, path: &str, local_host: Option<&str>) -> Result<(), String> {
         let wrong = || {
             Err(format!(
@@ -178,6 +183,8 @@ impl OwnUrls {
         let is_local = |host: Url| host.is_loopback() && url.is_loopback() && host.port() == url.port();
         let is_own = local_host.and_then(Url::of_host).is_some_and(is_local)
             || self.all().any(|own| own.has_server_of(&url));
+        // A relay without a configured URL blames its configuration, unless a local client has named a loopback
+        // URL, which needs no configuration.
         match is_own {
             true if url.path == path.trim_end_matches('/') => Ok(()),
             false if self.is_empty() && !(url.is_loopback() && local_host.is_some()) => Err(UNKNOWN.into()),

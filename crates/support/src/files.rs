@@ -18,6 +18,8 @@ pub fn copy_access(file: &File, other: &Metadata) -> io::Result<()> {
     #[cfg(unix)]
     {
         use std::os::unix::fs::{MetadataExt as _, fchown};
+        // A user who may not change the owner may still be allowed to change the group. If both fail, the file
+        // keeps its own.
         let _ = fchown(file, Some(other.uid()), Some(other.gid()))
             .or_else(|_| fchown(file, None, Some(other.gid())));
     }
@@ -43,7 +45,8 @@ pub fn flush_name(path: &Path) -> io::Result<()> {
     flush_folder(std::path::absolute(path)?.parent().unwrap_or(path))
 }
 
-/// Durably creates a folder that only its owner can enter, unless it exists. On Windows, it inherits its parent's access rights.
+/// Durably creates a folder that only its owner can enter, unless it exists. On Windows, it inherits its
+/// parent's access rights.
 pub fn create_private_folder(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());

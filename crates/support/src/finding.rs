@@ -1,4 +1,4 @@
-//! One line of the health report, or of `doctor` (RELAY-107).
+//! One line of the relay's health report, or of the command `esker doctor` (RELAY-107).
 
 use serde::{Deserialize, Serialize};
 

@@ -53,6 +53,7 @@ pub fn duration(seconds: i64) -> String {
 /// Unix seconds as a date and time in UTC. Times outside the years 1 to 9999 stay numbers.
 pub fn time(seconds: i64) -> String {
     let days = seconds.div_euclid(86_400);
+    // These are 0001-01-01 and 9999-12-31, in days since 1970.
     if !(-719_162..=2_932_896).contains(&days) {
         return if seconds == i64::MAX {
             "never".to_owned()
@@ -61,8 +62,8 @@ pub fn time(seconds: i64) -> String {
         };
     }
 
-    // This is Howard Hinnant's `civil_from_days`. An era is 400 years, and years begin in March, so that the leap day is
-    // the last day of a year.
+    // This is Howard Hinnant's `civil_from_days`. An era is 400 years, and years begin in March, so that the
+    // leap day is the last day of a year.
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);
     let day_of_era = shifted.rem_euclid(146_097);

@@ -1,13 +1,15 @@
 //! URLs as messages show them. Their logins, paths and queries often carry tokens (RELAY-41).
 
-/// The scheme, host and port of a URL, which may be mistyped. An ellipsis stands for a path or a query.
+/// Returns only the scheme, host and port of a URL. The URL need not be valid. An ellipsis stands for a path or
+/// a query.
 pub fn url(url: &str) -> String {
     let scheme = url
         .find("://")
         .filter(|end| url[..*end].chars().all(char::is_alphanumeric));
     let (scheme, rest) = url.split_at(scheme.map_or(0, |end| end + "://".len()));
     let (authority, rest) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    // A password with an unescaped `/` looks like a port, and its end like a path.
+    // In `user:pass/word@host`, the login looks like a host with a port, and the rest like a path. Nothing
+    // after the scheme is then safe to show.
     if rest.contains('@') && authority.contains(':') {
         return format!("{scheme}…");
     }

@@ -51,7 +51,8 @@ pub fn cut(text: &str, characters: usize) -> &str {
         .map_or(text, |(end, _)| &text[..end])
 }
 
-/// Shortens a text of more than `most` characters to its first `head` and its last `tail`, with an ellipsis between them.
+/// Shortens a text of more than `most` characters to its first `head` and its last `tail`, with an ellipsis
+/// between them.
 pub fn elide(text: &str, most: usize, head: usize, tail: usize) -> String {
     if cut(text, most).len() == text.len() {
         return text.to_owned();

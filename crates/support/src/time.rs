@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use jiff::{Timestamp, ZonedDateTime, civil::DateTime, tz::Offset};
 
-/// The years 2001 to 2100 in Unix seconds. In a smaller unit that is taken for seconds, they are over 30,000 years away.
+/// The years 2001 to 2100 in Unix seconds. Such a time in milliseconds, if read as seconds, is over 30,000
+/// years away, so the units cannot be confused.
 const PLAUSIBLE_SECONDS: Range<i64> = 978_307_200..4_133_980_800;
 
 /// The units in which other systems count time, each with its number per second.
@@ -34,7 +35,8 @@ pub fn ensure_seconds(time: i64) -> Result<i64, TimeError> {
     Ok(time)
 }
 
-/// Parses Unix seconds, or an ISO 8601 date with an optional time of day. Without an offset or a zone, the date is in UTC.
+/// Parses Unix seconds, or an ISO 8601 date with an optional time of day. Without an offset or a zone, the date
+/// is in UTC.
 pub fn parse_time(text: &str) -> Result<i64, TimeError> {
     if let Ok(number) = text.parse() {
         return ensure_seconds(number);

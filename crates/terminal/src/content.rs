@@ -52,7 +52,7 @@ impl Format {
     fn of(head: &[u8]) -> Self {
         match head {
             [0x1f, 0x8b, ..] => Self::Compressed(Compression::Gzip),
-            // The second is a frame that is skipped, with which pzstd begins.
+            // The second pattern is Zstandard's skippable frame, with which the output of `pzstd` begins.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
                 Self::Compressed(Compression::Zstd)
             }
@@ -76,6 +76,8 @@ impl Format {
             _ if head.get(16..20) == Some(&[0xde, 0xc0, 0xef, 0xbe]) => {
                 Self::Unsupported("an LMDB database; for strfry's, run `strfry export | esker import -`")
             }
+            // A tar header is padded with zero bytes, which text that happens to have `ustar` at this offset
+            // lacks.
             _ if head.get(257..HEAD) == Some(b"ustar") && head.contains(&0) => Self::Tar,
             _ => Self::Text,
         }

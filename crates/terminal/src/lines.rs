@@ -68,10 +68,11 @@ pub fn is_existing_file(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.is_file())
 }
 
-/// Returns `true` if a file is a SQLite database, or the log or the index of one. Call this before the process opens a store:
-/// closing a descriptor of the file would drop SQLite's locks.
+/// Returns `true` if a file is a SQLite database, its write-ahead log, or its shared-memory file. Call this
+/// before the process opens a store: closing a descriptor of the file would drop SQLite's locks.
 pub fn is_database(path: &Path) -> io::Result<bool> {
     const DATABASE: &[u8] = b"SQLite format 3\0";
+    // The first bytes of a write-ahead log's magic number.
     const LOG: &[u8] = &[0x37, 0x7f, 0x06];
     if !is_existing_file(path) {
         return Ok(false);
@@ -156,7 +157,8 @@ impl Output {
     fn new(file: Box<dyn Write + Send>, compression: Option<Compression>) -> io::Result<Self> {
         Ok(match compression {
             None => Self::Plain(buffered(file)),
-            // The higher levels take ten times the memory, and signatures do not compress.
+            // Level 1 is enough. The higher levels take ten times the memory, and the events' signatures do not
+            // compress.
             Some(Compression::Xz) => Self::Xz(buffered(XzEncoder::new(file, 1))),
             Some(Compression::Bzip2) => {
                 Self::Bzip2(buffered(BzEncoder::new(file, bzip2::Compression::default())))
@@ -164,6 +166,7 @@ impl Output {
             Some(Compression::Gzip) => {
                 Self::Gzip(buffered(GzEncoder::new(file, flate2::Compression::default())))
             }
+            // Level 0 selects the default.
             Some(Compression::Zstd) => Self::Zstd(buffered(zstd::stream::write::Encoder::new(file, 0)?)),
         })
     }

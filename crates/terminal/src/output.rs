@@ -1,4 +1,7 @@
-//! Results on standard output. These are released paths; Esker itself uses `esker_support::output`.
+//! Results on standard output.
+//!
+//! These functions forward to `esker_support::output`, which Esker itself uses. They exist because a published
+//! release has them at this path.
 
 use std::{fmt::Display, io};
 

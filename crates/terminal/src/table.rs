@@ -1,4 +1,7 @@
-//! Tables and numbers. These are released paths; Esker itself uses `esker_support::table`.
+//! Tables and numbers.
+//!
+//! These functions forward to `esker_support::table`, which Esker itself uses. They exist because a published
+//! release has them at this path.
 
 use comfy_table::Table;
 use esker_support::table;

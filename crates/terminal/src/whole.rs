@@ -12,7 +12,8 @@ use std::{
 use esker_support::files;
 use tempfile::{Builder, NamedTempFile};
 
-/// A file that gets its name when it is [finished](Self::finish). Dropping it leaves nothing, and an older file stays as it is.
+/// A file that gets its name when it is [finished](Self::finish). Dropping it leaves nothing, and an older file
+/// stays as it is.
 pub struct WholeFile {
     /// `None` for a pipe or a device, which is written directly.
     unfinished: Option<NamedTempFile>,
@@ -21,11 +22,12 @@ pub struct WholeFile {
 }
 
 impl WholeFile {
-    /// Begins a file that only its owner can read, or one with the permissions of the file that it replaces. Returns the handle to
-    /// write to.
+    /// Begins a file that only its owner can read, or one with the permissions of the file that it replaces.
+    /// Returns the handle to write to.
     pub fn create(path: &Path, overwrite: bool) -> io::Result<(Self, File)> {
         let present = fs::metadata(path).ok();
         let is_file = present.as_ref().is_some_and(fs::Metadata::is_file);
+        // Resolving symbolic links makes the rename replace the file, and not a link to it.
         let path = if is_file {
             path.canonicalize()?
         } else {

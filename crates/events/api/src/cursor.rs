@@ -1,4 +1,8 @@
 //! The position at which a query continues: opaque to callers, and typed for the engines that write it.
+//!
+//! A query's result is read in pages, and each page returns a cursor for the next. An *engine* is an implementation of
+//! the store, such as the one on SQLite. An *offset* is a position in the store's change log, assigned in commit order.
+//! A filter is *open* while it can still return events.
 
 use std::{any::Any, sync::Arc};
 
@@ -63,7 +67,8 @@ impl Progress {
         Ok(progress)
     }
 
-    /// The filter, if it is the only one and names only kinds and times, so that an index can count it.
+    /// Returns the filter if it is the only one, is open, and names only kinds and times. An index can count the
+    /// matches of such a filter without reading any event.
     pub fn plain(filters: &Filters) -> Option<&Filter> {
         let [filter] = &filters[..] else { return None };
         let plain = filter.ids.is_none()
@@ -76,6 +81,7 @@ impl Progress {
     }
 
     /// True if filter `index` can still return events, in a store without search (STORE-F11, F12, S05).
+    /// In such a store, a filter with a search matches nothing.
     pub fn is_open(&self, index: usize) -> bool {
         let filter = &self.filters[index];
         self.remaining[index] > 0 && !filter.matches_nothing() && !search::searches(filter)

@@ -1,4 +1,8 @@
 //! Stored events whose bytes have changed. Readers skip and note them (STORE-K12).
+//!
+//! Each event is stored with a checksum, which readers compare with its JSON. A *handle*, one open instance of the
+//! store, remembers the damaged events by their *offsets* in the change log. They can then be listed and moved out of
+//! the store.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +14,7 @@ use esker_nostr::{Canonical, Event};
 
 /// The maximum number of damaged events that a handle remembers.
 const MAX_EVENTS: usize = 10_000;
-/// The maximum number of bytes that it keeps of each.
+/// The maximum number of bytes that a handle keeps of each damaged event.
 const MAX_BYTES: usize = 4 << 10;
 
 /// The checksum that is stored beside an event.
@@ -18,7 +22,8 @@ pub fn checksum(json: &[u8]) -> i32 {
     crc32fast::hash(json).cast_signed()
 }
 
-/// Returns `true` if these are the bytes that were stored. Older rows have no checksum, so their id stands in for it.
+/// Returns `true` if an event's JSON is unchanged. `stored` is the checksum from its row. Rows from older releases have
+/// none, so the event's id, which is a hash of its fields, is recomputed instead.
 pub fn is_intact(json: &[u8], stored: Option<i64>) -> bool {
     match stored {
         // If only the checksum is damaged, the id and the signature still prove the event.

@@ -1,4 +1,8 @@
 //! Which events a deletion request removes or blocks (NIP-09, kind 5).
+//!
+//! A deletion request *removes* the stored events that it names, and *blocks* those that arrive later, so that they are
+//! refused. An *address* is the kind, author and `d` value that all versions of a replaceable or addressable event
+//! share. An event's *owner* is its author, or the recipient of a gift wrap.
 
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 
@@ -49,8 +53,9 @@ impl Targets {
     }
 }
 
-/// True if a kind 5 by `author` may delete or block an event of this owner and kind. The author must own the
-/// event. Deletions and vanish requests are out of reach unless deletions are revocable (STORE-D05).
+/// Returns `true` if a deletion request by `author` may delete or block an event of this owner and kind. The author
+/// must own the event. Deletion requests and requests to vanish can themselves be deleted only with `revocable`, which
+/// is the option `revocable_deletions` (STORE-D05).
 pub fn may_reach(author: PublicKey, owner: PublicKey, kind: u16, revocable: bool) -> bool {
     author == owner && (revocable || !matches!(kind, kind::DELETION | kind::VANISH))
 }

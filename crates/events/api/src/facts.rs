@@ -1,5 +1,10 @@
 //! The facts about stored events that admission needs: duplicates, other versions, and requests to delete or
 //! vanish. An engine looks them up one by one, or fetches them once for a whole batch.
+//!
+//! *Admission* decides whether an incoming event is stored, and which stored events it removes. An *engine* is an
+//! implementation of the store. A *request* is a stored deletion request (kind 5) or request to vanish (kind 62), which
+//! keeps out the events that it covers. An event's *owner* is its author, or the recipient of a gift wrap. An *address*
+//! is the kind, author and `d` value that all versions of a replaceable or addressable event share.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -71,7 +76,7 @@ impl FactsRequest {
         request
     }
 
-    /// True if a stored event is part of the answer.
+    /// Returns `true` if the engine must fetch this stored event for the batch.
     pub fn includes(&self, stored: &Event) -> bool {
         if self.ids.contains(&stored.id()) {
             return true;
@@ -97,19 +102,27 @@ impl FactsRequest {
 #[derive(Debug)]
 pub struct BatchFacts<'o> {
     options: &'o Options,
+    /// The fetched events, plus those that the batch has stored so far, less those that it has removed.
     stored: HashMap<EventId, Arc<Event>>,
+    /// The time and id of the current version at each address.
     versions: HashMap<Address, Position>,
     /// The deletion and vanish requests of each author. Those that are no longer stored do not count.
     requests: HashMap<PublicKey, Vec<(EventId, Targets)>>,
+    /// The requests that are known only from their index rows.
     unreadable: Vec<Unreadable>,
 }
 
-/// A damaged request, of which only an index row is known (STORE-K13).
+/// A request whose JSON cannot be used, for example because it is damaged (STORE-K13). Its index row still keeps events
+/// out. That row has only 64-bit keys, so an incoming event is hashed in the same way and compared with them.
 #[derive(Debug, Clone, Copy)]
 pub struct Unreadable {
+    /// The store's hash key, with which `target` was computed.
     secret: Secret,
+    /// The index key of the request's author.
     author: i64,
+    /// The index key of the id or address that it names, or `None` for a request to vanish.
     target: Option<i64>,
+    /// The request's `created_at`.
     time: i64,
 }
 
@@ -142,7 +155,7 @@ impl<'o> BatchFacts<'o> {
         facts
     }
 
-    /// Lets damaged requests block too.
+    /// Adds the requests that are known only from their index rows, so that they keep events out too.
     #[must_use]
     pub fn with_unreadable(self, unreadable: Vec<Unreadable>) -> Self {
         Self { unreadable, ..self }
@@ -186,6 +199,8 @@ impl<'o> BatchFacts<'o> {
         }
     }
 
+    /// The known events that storing `event` removes, each with the reason. It gathers candidates from the effects, and
+    /// `Effects::remove` decides about each.
     fn removed_by(&self, event: &Event, effects: &Effects) -> Vec<(Arc<Event>, Reason)> {
         let Effects {
             replaced,
@@ -198,6 +213,7 @@ impl<'o> BatchFacts<'o> {
             .filter_map(|address| self.versions.get(address));
         let named = replaced.iter().chain(versions).map(|version| version.id);
         let mut ids: Vec<EventId> = named.chain(deleted.ids.iter().copied()).collect();
+        // A request to vanish names no events, so every known event is a candidate.
         if vanished.is_some() {
             ids.extend(self.stored.keys());
         }
@@ -220,6 +236,7 @@ impl<'o> BatchFacts<'o> {
         found.map(|(request, _)| request.created_at()).max()
     }
 
+    /// Like `newest`, for the requests that are known only from their index rows.
     fn newest_unreadable(&self, author: PublicKey, test: impl Fn(&Unreadable) -> bool) -> Option<i64> {
         let requests = self.unreadable.iter();
         let found = requests.filter(|request| request.author == keys::author(author) && test(request));

@@ -1,5 +1,10 @@
 //! Queries for a reader from whom a rule outside the store, such as membership of a room, hides events
 //! (STORE-F18). Pages are read from the store and then filtered by a [`Guard`].
+//!
+//! A *room* is a NIP-29 group. An event's *audience* is the room that it belongs to, and an event without one is
+//! *public*. The *stored form* of an event is its JSON together with its audience. A filter's *reach* says where the
+//! store must look: among the public events, and in which rooms. An *offset* is a position in the change log. A guard
+//! must know the changes up to a page's offset (`as_of`) before it judges that page.
 
 mod split_reader;
 mod view;
@@ -23,8 +28,8 @@ pub trait Guard: Send + Sync {
     /// Returns `true` if the reader may see the event.
     fn sees(&self, event: Canonical<'_>) -> bool;
 
-    /// The rooms, and whether the public events, that a filter must cover to find every match that the reader
-    /// may see (STORE-A04).
+    /// Returns where a filter must look to find every match that the reader may see: in which rooms, and whether among
+    /// the public events (STORE-A04).
     #[doc(hidden)]
     fn reach(&self, _filter: &Filter) -> Reach {
         Reach::ALL
@@ -39,6 +44,8 @@ pub trait Guard: Send + Sync {
 
 /// Reads an unfiltered page within the guard's reach, with the events in their stored form. Afterwards the
 /// guard knows every change up to the page's offset.
+///
+/// If `with_public` is `false`, only the events of rooms are read.
 async fn within_reach(
     store: &(impl EventStore + ?Sized),
     query: Query,
@@ -55,7 +62,8 @@ async fn within_reach(
     let page = audience::page(store, query.clone(), Reaches::clone(&assumed)).await?;
     guard.catch_up(page.as_of).await?;
 
-    // The reader may have joined a room that the page has left out.
+    // Catching up may have shown that the reader has joined a room that the page has left out. The page is then read
+    // again, as of the same offset.
     let known = reaches();
     let as_of = Some(page.as_of);
     if known == assumed {
@@ -65,6 +73,12 @@ async fn within_reach(
 }
 
 /// Reads a page of a query without searches. Hidden events do not count against the limits of its filters.
+///
+/// The store counts hidden events against a limit, but the reader must not. So each filter has two counters: `asked` is
+/// the number of events that the store may still return for this page, and `own.remaining` is the number that the
+/// reader may still get. The cursor of the next page holds `own`.
+///
+/// If `with_public` is `false`, only the events of rooms are read.
 pub(crate) async fn read(
     store: &(impl EventStore + ?Sized),
     query: Query,
@@ -74,7 +88,8 @@ pub(crate) async fn read(
     let began = Instant::now();
     let mut own = Progress::of(&query)?;
 
-    // The first page asks for no more than the limits, because most results have no hidden event.
+    // The first page asks for no more than the limits, because most results have no hidden event. A later page asks for
+    // a page's worth of extra events, to make up for hidden ones.
     let spare = query.cursor.as_ref().map_or(0, |_| query.limits.events as u64);
     let with_spare = |index| {
         if own.is_open(index) {
@@ -103,12 +118,15 @@ pub(crate) async fn read(
 
     let mut events = Vec::new();
     let mut offsets = Vec::new();
+    // True if the rest of the store's page must be discarded, and read again with the next page.
     let mut is_cut = false;
     for (offset, json) in zip(page.offsets, page.events) {
         let event = Canonical::new(&json);
         let is_seen = guard.sees(event);
+        // True if the event is visible, and some filter that it matches is still below its limit.
         let mut is_given = false;
         for (filter, (asked, remaining)) in zip(&*own.filters, zip(&mut asked, &mut own.remaining)) {
+            // With a single filter, every event of the page matches, so the comparison is skipped.
             if *asked > 0 && *remaining > 0 && (own.filters.len() == 1 || filter.matches(&event)) {
                 *asked -= 1;
                 *remaining -= u64::from(is_seen);
@@ -129,6 +147,7 @@ pub(crate) async fn read(
         }
     }
 
+    // The whole page was used, so continue at the store's own cursor, which may be beyond the page's last event.
     if let Some(next) = page.next.as_ref().filter(|_| !is_cut) {
         own.after = Progress::of(next)?.after;
     }

@@ -1,5 +1,9 @@
 //! The 64-bit keys under which engines on a database find events: made from ids, authors, tag values and addresses.
 //! Different values may share a key, so an engine compares each candidate with the event itself (STORE-F06).
+//!
+//! The tags' keys are hashed with a `Secret` of the store. An event's *audience* is the room (NIP-29 group) that it
+//! belongs to. Such an event is indexed under a time that is shifted below all others, so each index has two *halves*:
+//! the events of rooms, and the rest. A *long* tag name is one that is not a single letter.
 
 use std::hash::Hasher;
 
@@ -16,7 +20,7 @@ pub struct Key {
     pub time: i64,
     /// The id's first 64 bits, inverted.
     pub id_order: i64,
-    /// The sequence number.
+    /// The event's sequence number: its offset in the change log.
     pub seq: i64,
 }
 
@@ -37,7 +41,7 @@ impl Key {
         }
     }
 
-    /// The key by which the events of both halves of an index are ordered. It has `created_at`.
+    /// Returns the key with the event's real `created_at`, so that keys from both halves of an index can be compared.
     #[must_use]
     pub fn in_order(self) -> Self {
         let time = audience::created_at(self.time);
@@ -70,6 +74,7 @@ impl Key {
     }
 }
 
+/// Flipping this bit maps unsigned numbers to signed ones in the same order. Databases store only signed integers.
 const SIGN: u64 = 1 << 63;
 
 fn first_eight(bytes: &[u8; 32]) -> u64 {
@@ -91,6 +96,7 @@ pub(crate) fn id_prefix(id_order: i64) -> [u8; 8] {
 /// An id's key in the index that it shares with tags and authors. All ids lie in one sixteenth of the range of keys,
 /// so that lookups by id touch fewer pages.
 pub fn id(id: EventId) -> i64 {
+    // The shift leaves a value in `-2^59..2^59`. The subtraction moves that range down to begin at `i64::MIN`.
     (id_order(id) >> 4) - (15 << 59)
 }
 
@@ -151,7 +157,8 @@ impl Secret {
         u16::from_be_bytes([first, second]).max(1)
     }
 
-    /// The keys of an event's tags, each once, in order.
+    /// The keys of an event's tags with one-letter names, sorted and distinct. They include the keys for tag and author
+    /// together.
     pub fn tags(self, event: &impl EventFields) -> Vec<i64> {
         distinct(|each| self.letter_tags(event, true, each))
     }
@@ -168,6 +175,7 @@ impl Secret {
         is_wanted: impl Fn(&str) -> bool,
         each: EachTag<'_>,
     ) {
+        // The closure returns `false`, so that every tag is visited.
         event.any_long_tag(&mut |name, value| {
             if is_wanted(name) {
                 each(
@@ -180,6 +188,8 @@ impl Secret {
     }
 
     /// Calls `each` for every key of a tag whose name is a letter, and of the names of the event's audience.
+    ///
+    /// With `with_author`, a tag also gets a key together with the event's author, if `has_pair_keys` allows it.
     pub(crate) fn letter_tags(self, event: &impl EventFields, with_author: bool, each: EachTag<'_>) {
         let kind = event.kind();
         let author = event.pubkey();
@@ -188,6 +198,7 @@ impl Secret {
         let paired = with_author && has_pair_keys(kind);
         let replaceable = kind::is_replaceable(kind);
 
+        // The closure returns `false`, so that `any_tag` visits every tag.
         let mut give = |name: char, value: &str| {
             // Every replaceable event has an empty `d`, so the index by kind finds it.
             if replaceable && name == 'd' && value.is_empty() {

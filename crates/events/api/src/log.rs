@@ -1,4 +1,11 @@
 //! Reading the change log: every change since a position, in order (STORE-L01 to L03).
+//!
+//! The *change log* lists a store's accepted events and removals in commit order, and an *offset* numbers each change.
+//! An accepted event stays in the log while it is stored, but a removal only for a limited time. A *consumer* is a
+//! reader that saves its position in the store under a name.
+//!
+//! A database fail-over or a restore can lose the newest commits, which readers may have seen. The offsets then *jump*
+//! far ahead, so that none is used twice. The last offset before the jump is the *fork*, to which such readers go back.
 
 use std::{fmt, str::FromStr};
 
@@ -7,10 +14,13 @@ use crate::{BoxFuture, Change, Error, PageLimits};
 /// A position in one store's change log. A reader saves it in order to resume from there.
 ///
 /// Its text form has one or two offsets: `5f3c8a90b1d2e4f6-1204` or `5f3c8a90b1d2e4f6-1204-9000`.
+/// The parts are the epoch, the offset, and the end of the log when the reader began, if that is still ahead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LogPosition {
     epoch: u64,
     offset: i64,
+    /// The end of the log when the reader began, or `offset` if that is greater. The reader needs no removals up to
+    /// here.
     began: i64,
 }
 
@@ -113,6 +123,7 @@ impl FromStr for LogPosition {
         let parse = || {
             let mut parts = text.split('-');
             let epoch = parts.next().filter(|epoch| epoch.len() == 16)?;
+            // Parses the next part. The result is `Some(None)` if there is none, and `None` if it is malformed.
             let mut offset = || match parts.next() {
                 None => Some(None),
                 Some(digits) if digits.bytes().all(|digit| digit.is_ascii_digit()) => {
@@ -170,8 +181,8 @@ pub trait ChangeLog: Send + Sync {
         limits: PageLimits,
     ) -> BoxFuture<'_, Result<LogPage, Error>>;
 
-    /// Reads the accepted events at these offsets, which are in ascending order, until they have a number of bytes. Removed events are
-    /// omitted (STORE-L07).
+    /// Reads the accepted events at these offsets, which must be ascending. It stops once their JSON reaches `bytes`.
+    /// Removed events are omitted (STORE-L07).
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
             let end = self.end().await?;
@@ -244,7 +255,8 @@ pub trait ChangeLog: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
-    /// The next states whose names have a prefix, in the engine's order of names. There are none only at the end (STORE-L06).
+    /// Returns the next saved states whose names begin with the prefix and sort after `after`, in the engine's order of
+    /// names. The result is empty only at the end (STORE-L06).
     #[doc(hidden)]
     fn states_after(&self, _prefix: String, _after: String) -> BoxFuture<'_, Result<States, Error>> {
         Box::pin(async { Ok(Vec::new()) })

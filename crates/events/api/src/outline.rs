@@ -1,4 +1,7 @@
 //! Index-only results: a query's matches without their text, for counts and reconciliation (STORE-C03).
+//!
+//! An *outline* identifies each match by its *offset*, its position in the store's change log. Like the pages of a
+//! query, it is read in parts. A *reconciliation* (NIP-77) compares two stores by the times and ids of their events.
 
 use esker_nostr::{Canonical, DistinctAuthors, EventFields as _, Filter, negentropy::Item};
 
@@ -71,7 +74,7 @@ impl Outline {
         Ok(Self::new(&query.filters, detail).with(store.page(query).await?))
     }
 
-    /// Adds the events of a page, and continues as it does.
+    /// Adds the events of a page, and takes over the page's `as_of` and its query for the rest.
     #[doc(hidden)]
     #[must_use]
     pub fn with(mut self, page: Page) -> Self {

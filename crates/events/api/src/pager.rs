@@ -31,7 +31,9 @@ impl<T> Paged for (T, Option<Query>) {
 /// Reads a query's result one page at a time. A read that fails or is cancelled ends it.
 #[derive(Debug)]
 pub struct Pager {
+    /// The query for the next page, or `None` at the end.
     next: Option<Query>,
+    /// True if the working time of all pages adds up against the store's time limit for one query.
     has_budget: bool,
 }
 

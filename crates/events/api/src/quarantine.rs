@@ -1,4 +1,12 @@
 //! The quarantine: events that were taken out of the store and can be put back (STORE-Q01 to Q04).
+//!
+//! A relay moves the events of a ban, or of a removal that may be a mistake, into the quarantine, so that an operator
+//! can undo it. The events of one such removal form a *case*. Requests to delete or vanish apply to quarantined events
+//! too.
+//!
+//! The trait also covers two other maintenance tasks: moving damaged events out of the store, and carrying over the
+//! requests to vanish that another store has *honoured*, that is, applied because they named its relay. An *offset* is
+//! a position in the store's change log.
 
 use std::sync::Arc;
 
@@ -49,7 +57,7 @@ pub trait Quarantine: Send + Sync {
     /// Returns the events with these ids or addresses.
     fn find(&self, targets: Targets) -> BoxFuture<'_, Result<Vec<Held>, Error>>;
 
-    /// Returns `true` if it has an event of this owner up to this time.
+    /// Returns `true` if the quarantine has an event of this owner whose `created_at` is at most `until`.
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>>;
 
     /// Returns the damaged events that this handle's reads and checks have skipped, and that are still in the store: the offset and
@@ -58,8 +66,9 @@ pub trait Quarantine: Send + Sync {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// Moves the damaged events among these offsets to a table of their own, and returns how many it moved. A request keeps blocking what
-    /// it named. Run a check with repairs afterwards, for their index rows (STORE-K13).
+    /// Moves the damaged events among these offsets to a table of their own, and returns how many it moved. A damaged
+    /// request to delete or vanish keeps blocking the events that it named. Run a check with repairs afterwards, to
+    /// remove the index rows of the moved events (STORE-K13).
     fn set_aside(&self, offsets: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>> {
         let _ = offsets;
         Box::pin(async { Ok(0) })
@@ -127,12 +136,12 @@ pub struct Held {
     pub id: EventId,
     /// Its canonical JSON.
     pub json: Bytes,
-    /// The stored form: the JSON with its audience.
+    /// The stored form: the JSON together with the room (NIP-29 group) that the event belongs to, if any.
     stored: Bytes,
 }
 
 impl Held {
-    /// Describes an event.
+    /// Describes an event, given its stored form.
     pub fn new(cursor: i64, id: EventId, json: Bytes) -> Self {
         Self {
             cursor,
@@ -144,6 +153,7 @@ impl Held {
 
     /// The event, unless its JSON is damaged.
     pub fn event(&self) -> Option<Event> {
+        // Without a checksum, the event's id is recomputed instead.
         let is_intact = damage::is_intact(&self.json, None);
         Event::from_canonical(self.stored.clone())
             .ok()
@@ -151,8 +161,8 @@ impl Held {
     }
 }
 
-/// Returns `false` for deletion requests and requests to vanish. They stay in the store, which would otherwise
-/// accept the events that they block.
+/// Returns `true` if the quarantine accepts an event. Deletion requests and requests to vanish stay in the store, which
+/// would otherwise accept the events that they block.
 pub fn takes(event: &impl EventFields) -> bool {
     !matches!(event.kind(), kind::DELETION | kind::VANISH)
 }
@@ -182,6 +192,8 @@ pub struct Withdrawn {
 pub fn withdrawn(request: &Event, effects: &Effects) -> impl Iterator<Item = Withdrawn> {
     let owner = request.pubkey();
     let until = request.created_at();
+    // An event that is named by id is deleted whatever its time. An address loses its versions up to the request's
+    // time.
     let ids = effects.deleted.ids.iter().map(|id| (id.0, i64::MAX));
     let addresses = effects.deleted.addresses.iter();
     ids.chain(addresses.map(move |address| (address_key(address), until)))
@@ -205,6 +217,7 @@ pub async fn check(quarantine: &dyn Quarantine, check: Check, report: Reporter<'
                         "event {id} in the quarantine is damaged; `esker purge {case}` deletes it with the other \
                          events of change {case}"
                     );
+                    // `false` reports the problem as not repaired.
                     found(report, Part::Events, text, false);
                 }
             }

@@ -2,6 +2,9 @@
 //!
 //! An event never changes, but it may be removed. An engine either finds its key in the database before it
 //! asks here, or [forgets](Recent::forget) each removed event.
+//!
+//! An entry is a `Header` followed by the event's JSON. A `Key` identifies an event in the indexes by its time, its
+//! `id_order` (derived from the first 64 bits of the id) and its `seq` (its offset in the change log).
 
 use bytes::Bytes;
 use esker_nostr::{Canonical, EventFields, EventId};
@@ -33,8 +36,8 @@ impl Recent {
         Self(Cache::new(bytes))
     }
 
-    /// The cache that has the events. Its negative keys are free for other values, which then share the
-    /// memory as the queries need it.
+    /// The underlying cache. Events use only its non-negative keys. An engine may keep other values under the negative
+    /// ones, so that both share one memory budget.
     pub fn cache(&self) -> Cache {
         self.0.clone()
     }
@@ -56,6 +59,8 @@ impl Recent {
         })
     }
 
+    /// Decodes the entry for `id_order`, and calls `read` with its key, JSON and expiry time. The entry may belong to
+    /// another event with a similar id, so `read` must compare it.
     fn read<T>(&self, id_order: i64, read: impl FnOnce(Key, &[u8], Option<i64>) -> Option<T>) -> Option<T> {
         self.0.read(cache_key(id_order), |value| {
             let header: &Header = value.as_chunks().0.first_chunk()?;
@@ -87,7 +92,7 @@ impl Recent {
         self.0.wants_scanned(cache_key(key.id_order))
     }
 
-    /// [Offers](Cache::offer) an event that is cheap to read again.
+    /// Like `keep`, for an event that is cheap to read again. A full cache may admit it only when it is offered again.
     pub fn offer(&self, key: Key, Stored { json, expires }: &Stored) {
         self.0.offer(
             cache_key(key.id_order),
@@ -123,6 +128,7 @@ fn header(key: Key, expires: Option<i64>) -> Header {
     [key.time, key.seq, expires.is_some().into(), expires.unwrap_or(0)].map(i64::to_ne_bytes)
 }
 
+/// Clears the sign bit, because the negative keys are left to other values.
 fn cache_key(id_order: i64) -> i64 {
     id_order & i64::MAX
 }

@@ -1,4 +1,10 @@
 //! Reconciliation of all events with another store (NIP-77).
+//!
+//! Two stores exchange messages with fingerprints of ranges of events, until they know which events differ. A *step*
+//! answers one message. A fingerprint is derived from the *sum* of the ids in its range. To avoid reading every event,
+//! a store keeps a sum for each *run* of about 750 consecutive events, and a second sum for the run's *private* events,
+//! the encrypted messages. The step's *set* is this store's side of the comparison, given as sums of runs and as single
+//! *items*, each a time and an id.
 
 use esker_nostr::{
     Filter, Reader, SortedList,
@@ -20,7 +26,7 @@ pub struct Reconcile {
     pub since: Option<i64>,
     /// The last second.
     pub until: Option<i64>,
-    /// The side of this store.
+    /// Whether this store began the reconciliation or answers it.
     pub role: Role,
     /// The message of the other side. Without one, this store begins.
     pub message: Option<Vec<u8>>,
@@ -66,7 +72,8 @@ impl Reconcile {
         items
     }
 
-    /// True if this [`sum`](Self::sum) contains the events of a kind. The set must then be told which of them are hidden.
+    /// Returns `true` if `sum` includes the events of this kind. If the step leaves out such a kind, the caller must
+    /// exclude its events from the set separately.
     pub fn counts(&self, kind: u16) -> bool {
         self.has_private() || !PRIVATE.contains(&kind)
     }
@@ -92,6 +99,7 @@ impl Reconcile {
         self.with_items(items.collect())
     }
 
+    /// The answer for a set that consists of exactly these items.
     pub(crate) fn with_items(&self, items: Vec<Item>) -> Result<Answer, Error> {
         match self.step(&Set::of_items(items))? {
             Step::Done(answer) => Ok(answer),
@@ -104,6 +112,7 @@ impl Reconcile {
         Filter {
             since: self.since,
             until: self.until,
+            // A reader without keys sees no event of its private kinds, so this excludes the kinds in `without`.
             reader: Some(Reader {
                 private_kinds: self.without.clone(),
                 keys: SortedList::default(),

@@ -4,7 +4,7 @@ use crate::Position;
 
 /// True if `new` supersedes `stored`: it is newer, or at the same time its id is lower.
 pub fn supersedes(new: Position, stored: Position) -> bool {
-    // The order of results puts the winner first.
+    // A `Position` orders by `created_at` descending and then by id ascending, so the winner is the smaller one.
     new < stored
 }
 

@@ -72,6 +72,7 @@ const SCHEMES: &[&str] = &[
     "xmpp",
 ];
 
+/// Returns `true` for a NIP-50 extension such as `language:en`, which is an option and not a word to search for.
 fn is_extension(token: &str) -> bool {
     token.split_once(':').is_some_and(|(key, value)| {
         !key.is_empty()

@@ -2,6 +2,9 @@
 //!
 //! Clients page with `until`, which counts in seconds. If a limit cut a second in two, they could miss its
 //! other events. So the result of a single filter continues past its limit to the end of that second.
+//!
+//! An *offset* is a position in the store's change log. All store queries of one selection read as of the same offset
+//! (`as_of`), so they see no event that is stored in between.
 
 use std::iter::zip;
 
@@ -14,7 +17,7 @@ use crate::{Error, EventStore, Filters, Page, PageLimits, Position, Query, admis
 #[derive(Debug)]
 pub struct Selection {
     filters: Filters,
-    /// `None` at the end.
+    /// The store query for the next page, or `None` at the end.
     query: Option<Query>,
     end: SelectionEnd,
 }
@@ -22,7 +25,7 @@ pub struct Selection {
 /// The way in which a selection ends.
 #[derive(Debug)]
 enum SelectionEnd {
-    /// The result continues until its last second is complete.
+    /// For a single filter without a search: the result continues until its last second is complete.
     WholeSecond(FilterProgress),
     /// The result ends where the store's does. Several filters end at different times, so no common `until`
     /// could continue them all.
@@ -102,6 +105,7 @@ impl Selection {
             }
             SelectionEnd::WholeSecond(progress) => {
                 events.retain(|(_, event)| progress.select(position(&Canonical::new(event))));
+                // The selection ends once an event was left out. Otherwise the store query continues within its limit.
                 self.query = if progress.has_more {
                     None
                 } else if progress.asked > 0 {
@@ -168,7 +172,8 @@ impl FilterProgress {
     /// Builds the filter for the next store query. It starts at the last event's second, and so repeats the
     /// events of that second.
     fn next_filter(&mut self, filter: &Filter) -> Filter {
-        // Doubling the number of events lets a crowded second be read in few steps.
+        // Ask for the repeated events, the new ones (`ahead`), and one more that shows whether the result continues.
+        // Beyond the limit, as many new events as repeated ones are read, so a crowded second takes few queries.
         let ahead = self.left.saturating_add(self.in_second.min(self.extra));
         self.asked = self.in_second.saturating_add(ahead).saturating_add(1);
         Filter {
@@ -181,6 +186,7 @@ impl FilterProgress {
     /// Returns whether the store's next event belongs to the selection, and counts it.
     fn select(&mut self, event: Position) -> bool {
         self.asked = self.asked.saturating_sub(1);
+        // Positions sort newest first, so `event <= last` is an event that an earlier query has returned already.
         if self.has_more || self.last.is_some_and(|last| event <= last) {
             return false;
         }

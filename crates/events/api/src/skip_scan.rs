@@ -3,6 +3,10 @@
 //! An index is not ordered by offset, so the offsets of all matches (their [`Outline`]) must be read before the
 //! next match is known. Whether that is faster than reading the log is unknown beforehand. So the reader alternates
 //! between both, a page each, and never needs more than twice the pages of the better way.
+//!
+//! An *offset* is a position in the store's change log, and an *outline* is a query's result as offsets, without the
+//! events' text. `LogTail` drives the scan: it calls `next` first, and if that returns `None`, it reads a page of the
+//! log and passes it to `pick`. Once the outline is complete, `next` fetches the matches directly by their offsets.
 
 use std::mem;
 
@@ -15,6 +19,7 @@ const SPARSE: usize = 8;
 
 /// The events that a reader wants, and the offsets that the index has returned for them.
 pub(crate) struct SkipScan {
+    /// The reader's filters, without their limits and searches.
     filters: Filters,
     /// The outline that is being read, from its next part on.
     query: Option<Query>,
@@ -22,10 +27,11 @@ pub(crate) struct SkipScan {
     offsets: Vec<i64>,
     /// The offset up to which the outline gives all matches.
     up_to: i64,
+    /// True once all parts of the outline are read, so that `offsets` has every match up to `up_to`.
     is_complete: bool,
     /// True if the index is read next.
     is_due: bool,
-    /// True once an outline has taken longer than a query may.
+    /// True once an outline has exceeded the time budget of a query. From then on, only the log is read.
     is_too_slow: bool,
 }
 
@@ -50,17 +56,20 @@ impl SkipScan {
     /// Forgets the outline.
     pub(crate) fn reset(&mut self) {
         self.query = None;
+        // Drop the offsets that the reader has passed. They are at the end, because the order is descending.
         self.offsets = Vec::new();
         self.up_to = i64::MAX;
         self.is_complete = false;
         self.is_due = false;
     }
 
+    /// The bytes that the offsets take.
     pub(crate) fn memory(&self) -> usize {
         self.offsets.capacity() * size_of::<i64>()
     }
 
-    /// Keeps the wanted events of a page of the log.
+    /// Keeps the wanted events of a page of the log, and decides whether the index is read next. `is_end` says that the
+    /// page has reached the newest change.
     pub(crate) fn pick(&mut self, changes: &mut Vec<Change>, is_end: bool) {
         let read = changes
             .iter()
@@ -145,6 +154,7 @@ impl SkipScan {
             return Ok(());
         }
 
+        // A query may see commits that are not yet durable, but the reader may save its position.
         store.log().flushed(part.as_of).await?;
         self.up_to = self.up_to.min(part.as_of);
         self.offsets.extend(part.offsets);

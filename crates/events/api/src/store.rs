@@ -1,4 +1,9 @@
 //! The trait of all event stores, with its options, errors and figures.
+//!
+//! An *engine* is an implementation of the trait: on SQLite, on PostgreSQL or in memory. The *change log* lists the
+//! accepted events and the removals in commit order. The *sweep* is the periodic call of `delete_expired`. A *hidden*
+//! event is stored but left out of results, such as an expired one before the sweep. A *reconciliation* (NIP-77)
+//! compares the events of two stores by fingerprints. Rule ids (`STORE-…`) refer to `docs/contracts/event-store.md`.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -137,7 +142,8 @@ pub trait EventStore: Send + Sync + 'static {
         false
     }
 
-    /// Begins a write turn, once all other writes have ended (STORE-T01). Apps use `Events::begin`.
+    /// Begins a write turn, once all other writes have ended (STORE-T01). That is a transaction in which the caller
+    /// reads, decides and writes while other writers wait. Apps use `Events::begin`.
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
         Box::pin(async { Err(Error::Engine("this store has no write turns".into())) })
     }
@@ -150,6 +156,7 @@ pub trait EventStore: Send + Sync + 'static {
 
     /// Like [`page`](Self::page), without the events that a guard hides. They do not count against any limit (STORE-F18).
     fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
+        // `true` includes the events that belong to no room.
         Box::pin(async move { crate::guard::read(self, query, &*guard, true).await })
     }
 
@@ -265,12 +272,14 @@ pub trait EventStore: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns the quarantine, if the store has one (STORE-Q01). All of Esker's engines do.
+    /// Returns the quarantine, which keeps removed events so that they can be restored (STORE-Q01). All of Esker's
+    /// engines have one.
     fn quarantine(&self) -> Option<&dyn Quarantine> {
         None
     }
 
-    /// Returns the part that knows the rooms of events (STORE-A01). A wrapper must forward this, or replies that name no room are public.
+    /// Returns the part of the store that knows the room (NIP-29 group) of each event (STORE-A01). A wrapper must
+    /// forward this method. Otherwise a reply that only inherits its parent's room is treated as public.
     #[doc(hidden)]
     fn audiences(&self) -> Option<&dyn crate::audience::Audiences> {
         None

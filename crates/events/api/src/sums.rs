@@ -17,7 +17,7 @@ use esker_nostr::{
 
 use crate::keys::{id_order, id_prefix};
 
-/// A run with more events is cut.
+/// The most events in a run. A larger run is cut into runs of at most `RUN` events.
 pub const RUN_MAX: u64 = 1000;
 
 /// The kinds of encrypted messages, which relays send to their parties only. A run has a sum of these alone, so that a
@@ -59,7 +59,7 @@ impl RunEvents {
         self.private.sort_unstable();
     }
 
-    /// The sums of some of the events. Both lists are sorted.
+    /// The sums of `items`, which are some of these events. `self.private` must be sorted.
     fn sum(&self, items: &[Item]) -> RunSum {
         let sum = |items: &mut dyn Iterator<Item = &Item>| items.map(|item| Sum::of(item.id)).sum();
         let is_private = |item: &&Item| self.private.binary_search(item).is_ok();
@@ -83,6 +83,7 @@ impl From<Item> for RunStart {
     fn from(item: Item) -> Self {
         Self {
             time: item.time,
+            // `id_order` is greater for lower ids, so it is inverted.
             id_prefix: !id_order(item.id),
         }
     }
@@ -116,7 +117,8 @@ pub fn join(runs: impl IntoIterator<Item = (RunStart, RunSum)>) -> (Vec<(RunStar
     (grown.map(|(start, sum, _)| (start, sum)).collect(), gone)
 }
 
-/// The changes of the sums by the events of one write.
+/// The changes that one write makes to the sums. They are keyed by each event's own time and id, and the engine adds
+/// each change to the run that contains its key.
 #[derive(Debug, Default)]
 pub struct SumChanges(BTreeMap<RunStart, RunSum>);
 
@@ -152,6 +154,8 @@ impl SumChanges {
         changes.map(|(key, change)| (*key, *change))
     }
 
+    /// Records the change for an event, unless the event is in no run: it has an audience (a room), or its time is
+    /// outside the range that the runs cover.
     fn note(&mut self, event: &impl EventFields, change: Sum) {
         let item = Item::of(event);
         if (Item::START..Item::END).contains(&item) && event.audience().is_none() {
@@ -174,6 +178,7 @@ pub fn cut_run(start: RunStart, mut events: RunEvents, is_newest: bool) -> Vec<(
     let size = if is_newest {
         RUN
     } else {
+        // Use the fewest runs of at most `RUN` events, and spread the events evenly over them.
         count.div_ceil(count.div_ceil(RUN).max(1)).max(1)
     };
 

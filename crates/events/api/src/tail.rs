@@ -1,4 +1,8 @@
 //! Follows the change log: reads it page by page, and waits at its end.
+//!
+//! The *change log* lists a store's accepted events and removals in commit order. It keeps removals only for a limited
+//! time, and a database fail-over can lose its newest commits. Either leaves a *gap* for a reader, which `LogTail`
+//! bridges if it can.
 
 use std::{
     ops::Deref,
@@ -15,12 +19,15 @@ use crate::{
 /// A reader that follows a store's change log (STORE-L02). Its methods are cancel safe.
 pub struct LogTail<S = Arc<dyn EventStore>> {
     store: S,
+    /// The position after the changes that were read, or `None` at the start of the log.
     position: Option<LogPosition>,
     limits: PageLimits,
+    /// True if the reader cannot continue once the log has dropped removals that it has not read.
     needs_removals: bool,
-    /// `None` for a reader that wants every event.
+    /// Filters the changes, and skips unwanted events by means of an index. `None` for a reader that wants every event.
     skip_scan: Option<SkipScan>,
     is_at_end: bool,
+    /// Notified after each commit, to end `wait`.
     news: Arc<Notify>,
     /// The observer is added at the first wait, because a store does extra work while it has observers.
     observing: OnceLock<Observing>,

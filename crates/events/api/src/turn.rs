@@ -2,6 +2,10 @@
 //!
 //! A *write turn* is a transaction in which a caller reads, decides and writes, while other writers wait.
 //! `esker-events-turn` joins this part with the coordination store's, so that events and jobs commit together.
+//!
+//! The *coordination store* holds the job queues and streams, in the same database. It owns the turn's transaction, and
+//! *lends* it to the event store's engine for each call, as the parameter `held`. The transaction's type is erased,
+//! because it differs between databases.
 
 use std::{any::Any, sync::Arc};
 
@@ -9,7 +13,7 @@ use esker_nostr::{Event, EventId};
 
 use crate::{BoxFuture, Error, Outcome};
 
-/// The transaction of a database handle. The coordination store owns it during the turn, and commits it. A store in memory has none.
+/// The turn's database transaction, borrowed for one call. It is `None` for a store in memory.
 pub type Lent<'t> = Option<&'t mut (dyn Any + Send)>;
 
 /// A turn that has just begun, and its transaction.

@@ -1,4 +1,7 @@
 //! Requests to vanish (NIP-62, kind 62).
+//!
+//! With such a request, an author asks the named relays to delete all of the author's events up to its time. A store
+//! *honours* the request if it is one of those relays.
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 

@@ -44,7 +44,9 @@ pub enum Error {
 #[derive(Clone)]
 pub struct Events {
     store: Arc<dyn EventStore>,
+    /// Serves the live queries and subscribers from the store's changes.
     live: Arc<LiveStore>,
+    /// The optional indexes that the app asked for. They decide which long tag names its filters can use.
     pub(crate) indexes: Indexes,
 }
 
@@ -205,11 +207,13 @@ impl Events {
     ) -> Result<crate::Figures, Error> {
         let filters = self.sync_filters(filters);
         let mut sync = self.synchronisation(relay, direction);
+        // Finish the transfer even if it has failed, and report its error afterwards.
         let done = sync.run(filters).await;
         sync.finish().await?;
         done?;
 
         let status = sync.status();
+        // `waiting` counts the events that the relay has yet to accept, and `doubts` lists possible gaps in the result.
         if status.waiting > 0 || !status.doubts.is_empty() {
             return Err(esker_events_sync::Error::Refused(status.to_string()).into());
         }

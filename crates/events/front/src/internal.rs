@@ -66,8 +66,8 @@ pub const SEARCH_MEMORY: u64 = esker_events_search::MEMORY;
 #[cfg(not(feature = "search"))]
 pub const SEARCH_MEMORY: u64 = 0;
 
-/// Adds search to a store, if this build can search. The index is in this folder, or in memory. It is opened at once, or by the
-/// first search. A query may work for as long as its `budget`.
+/// Wraps a store to add full-text search. The index is in `folder`, or else in memory. With `at_once` it is opened now,
+/// and otherwise by the first search. `budget` is the time limit of a query.
 #[cfg(feature = "search")]
 pub async fn with_search(
     store: Arc<dyn EventStore>,
@@ -143,9 +143,12 @@ pub async fn rebuild_search(
 
 /// A short name for the store at a PostgreSQL URL, such as `esker-5e0c38a1f9b2d674`. It depends on the server, the database and
 /// the schema as the URL and the `PG*` variables spell them, and not on the password or other options.
+///
+/// The name identifies the store's local search index, so it must stay the same across releases.
 pub fn postgres_name(url: &str) -> String {
     let url = url.split_once("://").map_or(url, |(_, rest)| rest);
-    // A `?` can be part of the password.
+    // A `?` can be part of the password, so the query is searched for only after the `@` that ends the login. An `@`
+    // after `listener=` belongs to the URL in that option instead.
     let host = url
         .find('@')
         .filter(|at| !url[..*at].contains("listener="))
@@ -172,7 +175,7 @@ pub fn postgres_name(url: &str) -> String {
         parts.extend(query.split('&').filter(|pair| pair.starts_with(option)));
     }
 
-    // A variable counts only where the URL leaves its part open.
+    // An environment variable counts only if the URL lacks the part that the variable supplies.
     let has_database = address.split_once('/').is_some_and(|(_, name)| !name.is_empty());
     let left_out = [
         ("PGHOST", server.is_empty()),

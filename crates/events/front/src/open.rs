@@ -1,4 +1,7 @@
 //! Opens a store on the engine that a URL names.
+//!
+//! A *preset* holds the settings, optional indexes and resource sizes of an app or a relay. The parameter `of_url` is
+//! the text of the options in a SQLite URL, such as `adopt=true`.
 
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
@@ -45,6 +48,7 @@ impl Preset {
     async fn open_location(self, location: Location) -> Result<Events, Error> {
         let options = self.settings.options.clone();
         let events: Arc<dyn EventStore> = match &location {
+            // `true` creates the schema if it is missing.
             Location::Postgres(url) => open_postgres(url, options, true).await?,
             Location::Sqlite(path, of_url) => open_sqlite(path.clone(), of_url, &self).await?,
             _ => Arc::new(esker_events_memory::MemoryStore::open(options)),
@@ -72,6 +76,7 @@ impl Preset {
             events = if self.is_small {
                 with_client_search(events, folder, budget)?
             } else {
+                // `false` leaves it to the first search to open the index.
                 with_search(events, folder, budget, false).await?
             };
         }
@@ -79,6 +84,7 @@ impl Preset {
     }
 }
 
+/// Adds search to an app's store, and starts indexing in the background. The index is in `folder`, or else in memory.
 #[cfg(feature = "search")]
 fn with_client_search(
     store: Arc<dyn EventStore>,
@@ -103,6 +109,7 @@ fn with_client_search(
     Ok(store)
 }
 
+/// Parses the path or URL of a store, and refuses an unknown scheme.
 pub(crate) fn locate(store: &str) -> Result<Location, Error> {
     match (store.strip_prefix("sqlite:"), store.split_once("://")) {
         // Earlier releases did not decode the path, so an existing file with exactly this name comes first.

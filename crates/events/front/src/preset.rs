@@ -55,7 +55,9 @@ impl Default for Settings {
 #[must_use]
 pub struct Preset {
     pub(crate) settings: Settings,
+    /// The optional indexes that opening adds to the store, if it lacks them.
     pub(crate) indexes: Indexes,
+    /// True for an app, which gets fewer threads and smaller caches than a relay.
     pub(crate) is_small: bool,
 }
 

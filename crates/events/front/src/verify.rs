@@ -5,7 +5,7 @@ use std::{num::NonZero, sync::Arc, thread};
 use esker_nostr::{Event, EventError};
 use tokio::sync::oneshot;
 
-/// The number of signatures that is worth a thread. They take about a millisecond.
+/// The fewest events for which a thread is started. Verifying that many takes about a millisecond.
 const EVENTS_PER_THREAD: usize = 16;
 
 type Verified = Result<Arc<Event>, EventError>;
@@ -27,7 +27,8 @@ pub(crate) async fn verify_all(events: &[Arc<Event>]) -> Vec<Verified> {
     verified
 }
 
-/// The receiver fails if the system refuses a thread.
+/// Verifies the events on a new thread. If the thread cannot be started, the receiver fails, and the caller verifies
+/// them itself.
 fn verify_on_thread(events: &[Arc<Event>]) -> oneshot::Receiver<Vec<Verified>> {
     let events = events.to_vec();
     let (sender, answer) = oneshot::channel();

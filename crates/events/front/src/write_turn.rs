@@ -1,4 +1,8 @@
-//! Events and coordination on one database handle, for write turns (STORE-T01).
+//! Opens an event store and a coordination store that share one database handle, for write turns (STORE-T01).
+//!
+//! The *coordination store* holds job queues and streams. A *write turn* is a transaction in which a caller reads,
+//! decides and writes while other writers wait. Since both stores share the handle, its events and jobs commit
+//! together.
 
 use std::sync::Arc;
 
@@ -39,10 +43,12 @@ impl Preset {
     pub async fn open_with_coordination(self, store: &str) -> Result<(Events, Store), Error> {
         let location = locate(store)?;
         let (events, coordination) = match &location {
+            // No read replicas, and a missing schema is created.
             Location::Postgres(url) => open_postgres(url, &[], self.settings.options.clone(), true).await?,
             #[cfg(feature = "sqlite")]
             Location::Sqlite(path, of_url) => open_sqlite(path.clone(), of_url, &self).await?,
-            // This fails for a file if the build has no SQLite.
+            // Stores in memory share no database, and are opened separately. A file also gets here if the build has no
+            // SQLite, and then fails to open.
             _ => {
                 let events = self.open(store).await?;
                 return Ok((events, esker_coord::open("memory:").await.map_err(failed)?));
@@ -65,6 +71,7 @@ fn failed(error: impl std::error::Error + Send + Sync + 'static) -> StoreError {
     StoreError::Engine(Box::new(error))
 }
 
+/// Opens a SQLite file with the tables of both stores. `of_url` has the options of its URL, such as `adopt=true`.
 #[cfg(feature = "sqlite")]
 async fn open_sqlite(path: std::path::PathBuf, of_url: &str, preset: &Preset) -> Result<StorePair, Error> {
     use esker_coord::sqlite::{Database, SCHEMA, Settings as Usual, SqliteEngine};

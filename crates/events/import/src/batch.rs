@@ -1,4 +1,5 @@
-//! Commits events in batches. The store flushes one batch while it writes the next.
+//! Commits the events of an import in batches. The next batch is queued before the previous one is awaited, so the
+//! store can write one batch while it syncs the other to disk.
 
 use std::{future::ready, mem::take, sync::Arc};
 
@@ -19,7 +20,9 @@ type Origins = Vec<(Arc<str>, u64)>;
 /// Collects events into batches. At most one batch is in the store's queue while the next one fills.
 pub(crate) struct BatchWriter<'a> {
     store: &'a dyn EventStore,
+    /// Receives the outcome of each event.
     pub(crate) observer: &'a mut dyn ImportObserver,
+    /// The batch that is being filled. `origins` has an entry for each of its events.
     events: Vec<Arc<Event>>,
     origins: Origins,
     /// The previous batch, which is in the store's queue.

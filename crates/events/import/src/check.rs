@@ -1,4 +1,8 @@
 //! Checks events on all cores: their form, id and signature. Stored events skip the signature check.
+//!
+//! An import reads its *sources*, such as files, on one thread, which passes their entries to these threads in
+//! *blocks*. An *entry* is a piece of text that should be an event. The parameter `verify` says whether signatures are
+//! checked.
 
 use std::{
     io,
@@ -78,6 +82,7 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
     let mut start = 0;
     let mut verdicts: Vec<(u64, Verdict)> = Vec::with_capacity(block.lines.len());
     for (line, end) in block.lines {
+        // Each entry begins where the previous one ended.
         let parsed = end.and_then(|end| parse(&block.text[std::mem::replace(&mut start, end)..end]));
         verdicts.push((
             line,

@@ -1,4 +1,5 @@
-//! Reads the SQLite file of nostr-rs-relay.
+//! Imports events from the SQLite database of nostr-rs-relay, another relay. Its table `event` has the whole JSON of
+//! each event in the column `content`.
 
 use std::path::Path;
 

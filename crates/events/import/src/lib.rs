@@ -2,6 +2,10 @@
 //!
 //! One thread unpacks the sources (`source`) and finds their entries (`splitter`). A thread per core verifies them
 //! (`check`), and `batch` commits them in the order of the input.
+//!
+//! A *source* is a file or standard input, and an *entry* is a piece of its text that should be an event. Entries
+//! travel between the threads in *blocks*. The import receives a future for each block in input order, and awaits its
+//! verdicts.
 #![doc(hidden)]
 
 mod batch;
@@ -63,6 +67,7 @@ pub fn import<'a>(
         let mut deadline = BatchDeadline::new();
 
         let result = loop {
+            // Closing the channel stops the reading thread. The blocks that are already queued still arrive.
             if stop.is_cancelled() {
                 blocks.close();
             }

@@ -1,4 +1,7 @@
 //! Reads the input on a thread of its own, and passes blocks of entries to the checking threads.
+//!
+//! An *entry* is a piece of text that should be an event. Each block goes to the checking threads, which parse and
+//! verify blocks in any order. The receiver for its result goes into the import's queue, which keeps the input order.
 
 use std::{io, mem, sync::Arc, thread};
 
@@ -81,6 +84,7 @@ impl EntrySink for BlockBuilder {
         self.block.source = Arc::clone(&block.source);
 
         let (answer, checked) = oneshot::channel();
+        // An empty block is not sent. A closed queue or a failed send means that the import was stopped.
         let is_running = !self.items.is_closed()
             && (block.lines.is_empty()
                 || self.checkers.send((block, answer)).is_ok()

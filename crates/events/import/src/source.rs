@@ -1,4 +1,7 @@
 //! Unpacks a source of events, layer by layer, until it is text or a database (STORE-K08).
+//!
+//! A *source* is a file or standard input, and a *layer* is a compression or an archive around its content. The
+//! *entries* that are found, each a piece of text that should be an event, go to an `EntrySink`.
 
 use std::{
     cell::Cell,
@@ -21,6 +24,7 @@ use crate::{ImportError, SourceError, database, splitter};
 pub(crate) const LAYERS_MAX: u32 = 4;
 /// A source may unpack to this many times its size, plus [`UNPACKED_FREE`]. Real events shrink to a tenth at best.
 const RATIO_MAX: u64 = 1_000;
+/// The bytes that any source may unpack to, however small it is.
 const UNPACKED_FREE: u64 = 64 << 20;
 
 /// The receiver of the entries of sources. An error stops the reading.
@@ -71,6 +75,7 @@ impl ImportSource {
         }
 
         let (format, _) = content::recognise(File::open(path)?)?;
+        // Open a database or an archive once, only to find out whether it is usable.
         match format {
             Format::Sqlite => drop(database::open(path)?),
             Format::Zip => drop(open_zip(File::open(path)?)?),

@@ -25,7 +25,7 @@ use super::source::EntrySink;
 const DEPTH_MAX: usize = 32;
 /// The most bytes that are searched in a row without finding an event.
 const GAP_MAX: u64 = 64 << 20;
-/// The bytes that each invalid entry counts towards [`GAP_MAX`].
+/// The bytes that each invalid entry counts towards `GAP_MAX`, which bounds the number of reports for a junk file.
 const INVALID_COST: u64 = 256;
 /// The longest text before the JSON of a line, such as `< ` or `const data = `.
 const PREFIX_MAX: usize = 200;
@@ -59,7 +59,10 @@ struct EventKeys {
 }
 
 impl EventKeys {
-    /// An unsigned or incomplete event counts, so that it is reported and the event that it quotes is left alone.
+    /// Returns `true` if an object has `sig` and two of the other keys, or `tags`, `content` and a third.
+    ///
+    /// An unsigned or incomplete event counts, so that it is reported as invalid. As a wrapper it would be searched,
+    /// and an event that it quotes would be imported.
     fn is_event(&self) -> bool {
         let keys = [self.pubkey, self.kind, self.tags, self.content];
         let count = keys.iter().flatten().count();
@@ -69,12 +72,14 @@ impl EventKeys {
 
 /// An array or an object that is being searched.
 struct Wrapper {
+    /// The line on which it begins.
     line: u64,
     role: WrapperKind,
-    /// The number of entries before it.
+    /// The number of entries before it. While `Splitter::entries` has the same value, it contains no entry.
     entries: u64,
     /// The range of its text, if it is an object that fits into the window.
     text: Option<Range<usize>>,
+    /// True until a value other than an event is found in it.
     is_empty: bool,
 }
 
@@ -83,7 +88,7 @@ enum WrapperKind {
     /// An array that is not a protocol message.
     Array,
     Object,
-    /// A message of the protocol, and whether it is an `EVENT`.
+    /// A Nostr message such as `["EVENT", …]` or `["EOSE", …]`. The flag is `true` for `EVENT`.
     Message(bool),
 }
 
@@ -99,7 +104,8 @@ struct Splitter<'s, R, S> {
     reported: u64,
     /// The line of the damage, until the next event or the next line that is not indented.
     damaged: Option<u64>,
-    /// The value of [`Window::work`] at the last event, less [`INVALID_COST`] for each invalid entry since.
+    /// The value of `Window::work` at the last event, less `INVALID_COST` for each invalid entry since. The difference
+    /// from the current value is the effort that `GAP_MAX` limits.
     gap_start: i128,
 }
 
@@ -137,6 +143,7 @@ fn begins_json(text: &[u8]) -> bool {
 }
 
 impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
+    /// Reads the whole text. The next byte decides what is read next.
     fn run(&mut self) -> io::Result<()> {
         while let Some(byte) = self.window.peek(self.sink)? {
             if i128::from(self.window.work()) - self.gap_start > GAP_MAX.into() {
@@ -152,7 +159,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             }
 
             match byte {
-                // Also the record separator of RFC 7464.
+                // Separators are skipped without checking the syntax. `0x1e` is the record separator of RFC 7464.
                 b' ' | b'\t' | b'\r' | b'\n' | b',' | b':' | b';' | 0x1e => self.window.skip(1),
                 b'{' => self.object()?,
                 b'[' if !self.wrappers.is_empty()
@@ -187,6 +194,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         }
     }
 
+    /// Passes the next `length` bytes to the sink as an event.
     fn event(&mut self, length: usize) -> io::Result<()> {
         self.sink
             .add(self.window.line(), Ok(self.window.text(self.window.next(length))))?;
@@ -194,6 +202,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         Ok(())
     }
 
+    /// Moves past an event of this length, which ends any damage and restarts the count towards `GAP_MAX`.
     fn found_event(&mut self, length: usize) {
         self.window.skip(length);
         self.damaged = None;
@@ -237,6 +246,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         (is_first && wrapper.role == WrapperKind::Array).then_some(wrapper)
     }
 
+    /// Handles a closing bracket.
     fn close(&mut self) -> io::Result<()> {
         self.close_last()?;
         self.window.skip(1);
@@ -253,6 +263,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             return Ok(());
         };
 
+        // An event is expected directly inside a top-level array or `EVENT` message.
         let is_in_list = matches!(
             self.wrappers[..],
             [Wrapper {
@@ -266,6 +277,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
                 self.count_invalid(wrapper.line);
                 Ok(self.sink.add(wrapper.line, Ok(self.window.text(text)))?)
             }
+            // Other messages and empty arrays are not expected to have events.
             (WrapperKind::Message(false), _) => Ok(()),
             (WrapperKind::Array, _) if wrapper.is_empty => Ok(()),
             _ if self.wrappers.is_empty() => self.report(wrapper.line, "there is no event in this JSON"),
@@ -336,6 +348,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             .iter()
             .any(|start| text.starts_with(start.as_bytes()));
         let is_chatter = CHATTER.iter().any(|start| text.starts_with(start.as_bytes()));
+        // Skip to the JSON on this line, unless a quote or a NUL byte comes first.
         match (0..text.len()).find(|at| matches!(text[*at], b'"' | 0) || begins_json(&text[*at..])) {
             Some(json) if begins_json(&text[json..]) && !is_comment => self.window.skip(json),
             _ if is_chatter => self.window.skip_line(self.sink, ENTRY_MAX)?,
@@ -355,6 +368,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     /// Skips some damaged text. The damage ends at the next event, or the next line that is not indented.
     fn recover(&mut self, byte: u8, line: u64) -> io::Result<()> {
         if self.window.is_at_line_start() && !matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b'}' | b']') {
+            // The wrappers that began on the damaged line or later are abandoned.
             self.wrappers.retain(|wrapper| wrapper.line < line);
             self.damaged = None;
         } else if byte == b'{'
@@ -378,6 +392,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         Ok(())
     }
 
+    /// Counts an invalid entry, and marks its line as reported.
     fn count_invalid(&mut self, line: u64) {
         self.reported = line;
         self.entries += 1;

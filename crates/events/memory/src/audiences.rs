@@ -1,5 +1,11 @@
 //! Audiences, the rooms of events (STORE-A01 to A04). This engine has no indexes, so each lookup scans all
 //! rows.
+//!
+//! An event's *audience* is the room (NIP-29 group) that it names, or that it inherits from an event that it *answers*
+//! with a reply, reaction, zap or report. An event without one is *public*. A stored event can get its audience later,
+//! for example when its parent arrives. It is then *moved*: removed, and stored again with the audience.
+//!
+//! `Assignment` makes all decisions. This file supplies the stored events that it asks for, and carries out the moves.
 
 use std::sync::Arc;
 
@@ -24,11 +30,13 @@ impl MemoryStore {
         (batch, lacking): (Vec<Arc<Event>>, &PendingMoves),
         changes: &mut Vec<Change>,
     ) -> Vec<Arc<Event>> {
+        // The store assigns no audiences until the first batch needs them, and always does from then on.
         rows.has_audiences |= Assignment::is_needed(&batch);
         if !rows.has_audiences {
             return batch;
         }
 
+        // The targets are the events that the batch answers or deletes. A removed target still passes on its room.
         let mut assignment = Assignment::new(&batch, lacking);
         let targets = assignment.targets();
         let all = rows.all();

@@ -1,4 +1,8 @@
 //! The quarantine, as a list that every call scans.
+//!
+//! The quarantine keeps events that were taken out of the store, such as those of a banned author, until they are
+//! restored or deleted. A *case* is the number of a group of events that were removed together. Each event also has a
+//! *cursor*, an increasing number by which a case is read in pages.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,11 +18,13 @@ use crate::store::{MemoryStore, done};
 /// The events in the quarantine with their cases, by cursor.
 #[derive(Clone, Default)]
 pub(crate) struct Cases {
+    /// The case and the event at each cursor.
     held: BTreeMap<i64, (i64, Arc<Event>)>,
     last_cursor: i64,
 }
 
 impl Cases {
+    /// Adds an event to a case, and removes it from any case that it was in.
     fn put(&mut self, case: i64, event: Arc<Event>) {
         self.take(&[event.id()]);
         self.last_cursor += 1;
@@ -32,7 +38,8 @@ impl Cases {
         taken.map(|(_, (_, event))| event).collect()
     }
 
-    /// Drops the events that a request withdraws (STORE-Q03).
+    /// Drops the events that a newly stored request to delete or vanish covers (STORE-Q03). A newer version of a
+    /// replaceable event drops nothing.
     pub(crate) fn withdraw(&mut self, request: &Event, effects: &Effects, options: &Options) {
         let is_withdrawn = |held: &Event| {
             effects
@@ -42,6 +49,7 @@ impl Cases {
         self.held.retain(|_, (_, held)| !is_withdrawn(held));
     }
 
+    /// The events that pass a test of their case and the event, in cursor order.
     fn select(&self, test: impl Fn(i64, &Event) -> bool) -> impl Iterator<Item = Held> {
         let found = self
             .held

@@ -1,4 +1,9 @@
 //! The stored events in the order of results, with the lookups that admission and queries need.
+//!
+//! This is the whole state of the store in memory. *Admission* decides whether an incoming event is stored. Each insert
+//! and each removal gets the next *offset*, or sequence number, and the *change log* is the stored events and the
+//! removals in that order. An event's *audience* is the room (NIP-29 group) that it belongs to, and an event without
+//! one is *public*. A removal remembers which of the two applied, so that later replies to the event are treated alike.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -34,9 +39,13 @@ pub(crate) struct Rows {
     public_removals: BTreeSet<i64>,
     /// Removals up to this offset are forgotten.
     forgotten_to: i64,
+    /// The saved position of each named reader of the change log.
     pub(crate) consumers: HashMap<String, LogPosition>,
+    /// The opaque states that readers of the log have saved, by name.
     pub(crate) reader_states: HashMap<String, Vec<u8>>,
+    /// The quarantine: removed events that can be restored.
     pub(crate) cases: Cases,
+    /// True once the store assigns audiences to its events.
     pub(crate) has_audiences: bool,
 }
 
@@ -94,7 +103,7 @@ impl Rows {
         self.last_offset
     }
 
-    /// Removes an event, and notes the removal.
+    /// Removes an event, and logs the removal. The returned copy, for observers, also has the event's JSON.
     pub(crate) fn remove(&mut self, position: &Position, reason: Reason, now: i64) -> Option<Removal> {
         let Row { event, .. } = self.stored.remove(position)?;
         self.last_offset += 1;
@@ -133,6 +142,7 @@ impl Rows {
     }
 
     /// The changes after a position, in order.
+    /// `epoch` identifies this store's log.
     pub(crate) fn changes(&self, epoch: u64, after: Option<LogPosition>, limits: PageLimits) -> LogPage {
         let start = after.unwrap_or_else(|| LogPosition::start(epoch, self.last_offset));
         if start.epoch() != epoch || start.removals_after() > self.last_offset {
@@ -167,6 +177,7 @@ impl Rows {
         changes.truncate(fitting);
 
         let last = changes.last().and_then(Change::offset);
+        // A full page continues after its last change. The last page moves the position to the end of the log.
         let next = start.at(last.filter(|_| !is_end).unwrap_or(self.last_offset));
         LogPage::Changes {
             changes,
@@ -191,6 +202,7 @@ impl Rows {
     /// Returns the next row of a query's result, and advances the progress to it. An event counts against the
     /// limit of every unfinished filter that it matches (STORE-F07). Events that have expired by `expired_by`
     /// are left out.
+    /// `reach` limits each filter to public events or certain rooms, and an empty list limits nothing.
     pub(crate) fn next(
         &self,
         progress: &mut Progress,

@@ -1,4 +1,9 @@
-//! The event store's trait over rows behind a lock: one change at a time, and observers called in order.
+//! `MemoryStore`, the event store that keeps its rows in memory behind a lock.
+//!
+//! Changes run one at a time, and *observers*, the callbacks that receive each commit's changes, are called in that
+//! order. A *write turn* is a transaction that excludes other writers until it ends. An event's *audience* is the room
+//! (NIP-29 group) that it belongs to, which `assign_in` determines before the event is stored. The locks are taken in
+//! the order `turns`, `writing`, `rows`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -24,7 +29,7 @@ use crate::rows::Rows;
 /// An event store in memory. Clones of the `Arc` share it; when the last is dropped its events are gone.
 pub struct MemoryStore {
     pub(crate) options: Options,
-    /// The number of this store's log.
+    /// A random number that tells this store's change log from any other's.
     epoch: u64,
     /// `None` once the store is closed.
     rows: Mutex<Option<Rows>>,
@@ -52,6 +57,8 @@ impl MemoryStore {
         }
     }
 
+    /// Runs `work` with the rows locked, or fails if the store is closed. It neither waits for a write turn nor calls
+    /// observers, so `work` may change only what is not in the log, such as a consumer's position.
     pub(crate) fn read<T>(&self, work: impl FnOnce(&mut Rows) -> T) -> Result<T, Error> {
         lock(&self.rows).as_mut().map(work).ok_or(Error::Closed)
     }
@@ -70,7 +77,8 @@ impl MemoryStore {
         }
     }
 
-    /// Runs a change and calls the observers with it.
+    /// Runs `work`, and calls the observers with the changes that it has recorded. The caller holds the permit of
+    /// `turns`.
     pub(crate) fn change<T>(&self, work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T) -> Result<T, Error> {
         let _writing = lock(&self.writing);
         let mut changes = Vec::new();
@@ -85,6 +93,7 @@ impl MemoryStore {
         Ok(result)
     }
 
+    /// Decides about each event in order, carries out the decision, and returns the outcomes.
     pub(crate) fn insert_all(
         &self,
         rows: &mut Rows,
@@ -97,6 +106,7 @@ impl MemoryStore {
         let mut facts = BatchFacts::new(stored, &self.options);
 
         let mut insert = |event| {
+            // The list of removed events is incomplete for a request to vanish, so `apply` finds them itself.
             let (decision, _) = facts.decide(&event, now);
             self.apply(rows, event, decision, changes)
         };
@@ -120,6 +130,7 @@ impl MemoryStore {
             Decision::Keep(effects) => {
                 let removed = rows.removable(|stored| effects.remove(&event, stored, &self.options));
                 self.remove(rows, removed, changes);
+                // A request to delete or vanish also applies to the events in the quarantine.
                 rows.cases.withdraw(&event, &effects, &self.options);
                 let offset = Some(rows.add(event.clone()));
                 changes.push(Change::Accepted(Accepted { offset, event }));
@@ -149,6 +160,8 @@ impl MemoryStore {
         self.options.hide_expired.then(|| self.options.clock.now())
     }
 
+    /// Reads one page, with the events' audiences still attached. `reach` limits each filter to public events or
+    /// certain rooms, and an empty list limits nothing.
     pub(crate) fn page_of(&self, rows: &Rows, query: Query, reach: &[Reach]) -> Result<Page, Error> {
         let expired_by = self.expired_by();
         let mut progress = Progress::of(&query)?;
@@ -272,6 +285,7 @@ impl EventStore for MemoryStore {
         }
 
         self.write(move |rows, changes| {
+            // `None` includes the expired events that queries hide.
             let selected = select(rows, progress, None, usize::MAX);
             let erased = selected.into_iter().map(|position| (position, Reason::Erased));
             self.remove(rows, erased, changes)

@@ -1,4 +1,7 @@
 //! A write turn: it changes a copy of the rows, which replaces them at the commit.
+//!
+//! A *write turn* is a transaction in which a caller reads, decides and writes while other writers wait. Dropping it
+//! discards the copy, which rolls it back. This store has no database transaction, so it ignores the `Lent` parameters.
 
 use std::{mem::take, sync::Arc};
 
@@ -16,12 +19,17 @@ use crate::{
 
 struct Turn<'s> {
     store: &'s MemoryStore,
+    /// The turn's private copy of the store's rows.
     rows: Rows,
+    /// The changes so far, for the observers at the commit.
     changes: Vec<Change>,
+    /// The readers' states to save at the commit, by name. `None` removes a state.
     states: Vec<(String, Option<Vec<u8>>)>,
+    /// Keeps other writers waiting.
     _permit: SemaphorePermit<'s>,
 }
 
+/// Waits for other writers, and begins a turn. The unit value stands in for a database transaction.
 pub(crate) async fn begin(store: &MemoryStore) -> Result<Begun<'_>, Error> {
     let permit = store.turns.acquire().await.map_err(|_| Error::Closed)?;
     let turn = Turn {

@@ -4,6 +4,10 @@
 //! Audiences split each index into two ranges. A handle scans each index as one range until it learns that
 //! the store has audiences. Every statement that reads index keys also reports that fact, and a query that
 //! learns it repeats its round.
+//!
+//! An event without an audience is *public*. A *handle* is one process's open store, whose shared state is the
+//! `Writer`, and a *round* is one batch of statements of a query. A removal records the event's room, or that it was
+//! public, so that later replies to the event are treated alike.
 
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 
@@ -21,6 +25,7 @@ use tokio_postgres::{Row, types::Type};
 use crate::{PostgresStore, log, store::error, sums, writing::Writer};
 
 /// The newest removal from a room of each of the ids `$1`.
+/// Ordering by `seq + 0` keeps PostgreSQL from scanning the index on `seq` instead of looking up the id.
 pub(crate) const REMOVED: &str = "SELECT p.id, r.room FROM unnest($1) p (id) CROSS JOIN LATERAL (\
     SELECT room FROM {schema}.event_removals x WHERE x.id = p.id AND x.room IS NOT NULL ORDER BY x.seq + 0 DESC LIMIT 1) r";
 
@@ -72,6 +77,7 @@ impl Audiences for PostgresStore {
     }
 
     fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
+        // Events that moved into rooms have left the sums for reconciliations, so merge the runs that became short.
         self.write(move |writer| async move { writer.join_sums().await })
     }
 
@@ -116,6 +122,7 @@ impl Audiences for PostgresStore {
 
     fn count_public(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>, i64), Error>> {
         Box::pin(async move {
+            // `false` leaves out the events of rooms. The count is complete, so no query continues it.
             let (counted, as_of) = self.count_all(query.filters, false).await?;
             Ok((counted, None, as_of))
         })

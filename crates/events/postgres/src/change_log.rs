@@ -1,4 +1,9 @@
 //! The store's implementation of [`ChangeLog`] (STORE-L02, L03). The statements are in `log.rs`.
+//!
+//! The *change log* lists accepted events and removals in commit order, each at an *offset*. A *consumer* is a reader
+//! that saves its position under a name. A position's *epoch* identifies the log that it belongs to. After a fail-over
+//! or a restore has lost commits, the offsets jump ahead, so that none is used twice. `fork` then returns the position
+//! before the jump to a reader that has seen lost commits.
 
 use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
 use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};

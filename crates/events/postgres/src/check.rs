@@ -1,6 +1,10 @@
 //! The check of a store (STORE-K06): the change log, the events with their index rows, the sums and the figures.
 //!
 //! The indexes themselves belong to the server, which has `pg_amcheck` for them.
+//!
+//! The *sums* of event ids serve reconciliations (NIP-77), and the *figures* are the statistics for each kind. A check
+//! reads in snapshots, which block nobody. A repair takes the *write lock*, the row lock that serialises all writes to
+//! the store. `BY_INDEX` has the planner settings that favour index scans.
 
 mod figures;
 mod index;
@@ -15,11 +19,13 @@ use crate::{
     writing::{LOCK, Writer},
 };
 
-/// Makes every relay discard its cached index rows (`heads.rs`). It also takes an offset, so that those rows are not
-/// read again from a replica that lacks the repair.
+/// Starts a new *era*, which makes every relay discard its cached index rows (`heads.rs`). A repair needs this because
+/// it changes rows without an entry in the change log. The statement also advances the log's offset, so that a replica
+/// that lacks the repair counts as behind, and the rows are not read from it again.
 const NEW_ERA: &str = "WITH log AS (UPDATE {schema}.event_log SET last_offset = last_offset + 1) \
     INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT (one) DO UPDATE SET number = DEFAULT";
 
+/// Runs all parts of the check. `compare` covers the events, their index rows and the sums.
 pub(crate) async fn check(writer: &Writer, check: Check, report: Reporter<'_>) -> Result<(), Error> {
     log::check(writer, check.repair, report).await.map_err(error)?;
     compare(&index::CheckedTables(writer), check, report).await?;

@@ -17,7 +17,9 @@ use crate::writing::Writer;
 const REWIND: &str = "SELECT {schema}.rewind() FROM {schema}.event_log \
     WHERE last_offset < $1 AND timeline = {schema}.timeline()";
 
-/// Lets the offsets jump ahead, once for each timeline.
+/// Lets the offsets jump ahead if the server is on a new timeline, and records the jump. The SQL function `resumed`
+/// gives the new offset: the current time in microseconds, which is above every lost offset. Returns the last offset
+/// before the jump, or no row if there was no jump.
 const RESUME: &str = "WITH fork AS (INSERT INTO {schema}.event_forks \
     SELECT last_offset, {schema}.resumed(greatest(last_offset, $1)) \
     FROM {schema}.event_log WHERE timeline <> {schema}.timeline() FOR UPDATE \
@@ -49,6 +51,7 @@ impl Writer {
         let Ok(forks) = self.database.read(FORK, &[(&seen, Type::INT8)]).await else {
             return;
         };
+        // `reported_loss` has the offset of the last warning, so that it is not repeated.
         if let Some(fork) = forks.first()
             && self.reported_loss.swap(seen, Relaxed) != seen
         {

@@ -1,6 +1,10 @@
 //! The reads that are not queries: duplicates, statistics, counts that need no event, and authors without a relay list.
 //!
 //! The *figures* are the number and size of the events of each kind, which each write updates in `event_kinds`.
+//!
+//! `has_audiences` is true once the store has events of *rooms* (NIP-29 groups). Their `time` is shifted below that of
+//! all other, *public* events, which splits each index into two *halves*. `created_at` undoes the shift. In SQL,
+//! `time + 0` selects the index by time alone, which is defined on that expression.
 
 use std::{collections::HashSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -40,6 +44,7 @@ const TIMES_AND_SIZE: &str = "SELECT ARRAY[(SELECT min(time + 0) FROM {schema}.e
 
 /// The start of one event's JSON for each author who has an event other than a gift wrap, but no relay list. A skip
 /// scan finds the authors by the first 64 bits of their keys, and the JSON supplies the whole key.
+/// Kind 1059 is a gift wrap, and kind 10002 a relay list.
 const WITHOUT_OUTBOX: &str = "
     WITH RECURSIVE authors AS (
         (SELECT author FROM {schema}.events ORDER BY author LIMIT 1)
@@ -71,7 +76,8 @@ pub(crate) async fn is_read_only(database: &Database) -> Result<bool, Error> {
     Ok(rows.first().is_some_and(|row| row.get(0)))
 }
 
-/// Those of the ids whose events are stored. Callers acknowledge them, so this waits for the standbys as a commit does (DB-27).
+/// Returns those of the ids whose events are stored and intact. Callers tell clients that these events are safe, so
+/// this waits for the synchronous standbys, as a commit does (DB-27).
 pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<EventId>, Error> {
     let Writer {
         database,
@@ -85,7 +91,8 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
     let keys: Vec<i64> = ids.iter().map(|id| id_order(*id)).collect();
     let rows = read_promptly(database, Planner::ByIndex, &sql, &[(&keys, Type::INT8_ARRAY)]).await?;
 
-    // An event is visible before the standbys have it if its writer's wait was cancelled.
+    // An event is visible before the standbys have it if its writer's wait was cancelled. Column 3 says whether the
+    // server has such standbys, and `replicated` is the offset up to which they are known to have every event.
     let newest = rows
         .iter()
         .filter(|row| row.get(3))
@@ -138,7 +145,7 @@ pub(crate) async fn stats(database: &Database) -> Result<Stats, Error> {
     })
 }
 
-/// The part of a statement that changes the figures of each kind, if any change.
+/// An SQL statement that adds these changes to the figures, for use in a `WITH` clause. `None` if nothing changes.
 pub(crate) fn add(changes: &KindChanges, parameters: &mut Parameters<'_>) -> Option<String> {
     changes.iter().next()?;
     let kinds = parameters.kinds(changes.iter().map(|(kind, _)| kind));
@@ -167,6 +174,9 @@ pub(crate) async fn authors_missing_outbox(database: &Database) -> Result<Vec<Pu
 ///
 /// Events that expire by `expired_by` are hidden. An index would count them, so this returns `None` while such an
 /// event waits for the sweep.
+/// The sweep is the periodic removal of expired events.
+///
+/// `with_rooms` includes the events of rooms, and `limit` is the statement's time limit.
 pub(crate) async fn count(
     database: &Database,
     (filter, with_rooms): (&Filter, bool),

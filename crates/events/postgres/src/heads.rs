@@ -9,6 +9,10 @@
 //! - it was read in the current generation, and the log has been followed at least up to that read;
 //! - its path has had no new event since;
 //! - none of the events taken from it has been removed since.
+//!
+//! An *offset* is a position in the change log. A *value* is the 64-bit key of an id, an author or a tag. A `Key`
+//! identifies an event in an index, and a greater key is newer. Scans run from the newest key down, so a head's *end*
+//! is its lower bound.
 
 use std::{
     collections::{BinaryHeap, binary_heap::PeekMut},
@@ -43,12 +47,12 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    /// The paths that an event is on.
+    /// The paths that an event is on. An author or a tag has one path for the event's kind, and one for any kind.
     fn all_of(event: &Event, secret: Secret) -> impl Iterator<Item = Self> {
         let kind = event.kind();
         let tags = rows::tags(event, secret)
             .into_iter()
-            // Any of these may have an index by the time that a query asks for it.
+            // Tags with long names are indexed only on request, which may happen before a query asks for them.
             .chain(secret.long_tags(event, |_| true))
             .map(|tag| (HeadIndex::Tags, tag));
         let with_kinds = tags.chain([(HeadIndex::Authors, keys::author(event.pubkey()))]);
@@ -64,7 +68,7 @@ impl Path {
             .map(|(index, value, kind)| Self { index, value, kind })
     }
 
-    /// The path's hash in [`LastChanges`].
+    /// The path's hash in `LastChanges`. Adding 1 distinguishes kind 0 from any kind.
     fn number(self) -> i64 {
         self.value ^ self.kind.map_or(0, |kind| i64::from(kind) + 1)
     }
@@ -87,7 +91,8 @@ impl StoreVersion {
     }
 }
 
-/// A time and an [`id_order`].
+/// An event's time and its `id_order`, which breaks ties by the first 64 bits of the id. Greater keys come first in
+/// results.
 pub(crate) type SortKey = (i64, i64);
 
 /// The end of a scan that has found everything.
@@ -104,7 +109,7 @@ pub(crate) struct Head {
     pub(crate) read: StoreVersion,
     /// The keys, newest first.
     pub(crate) keys: Arc<[Key]>,
-    /// The path may have further keys from this one on.
+    /// The path may have further keys at or below this one. It is `EXHAUSTED` if `keys` has them all.
     pub(crate) end: SortKey,
 }
 
@@ -112,12 +117,16 @@ pub(crate) struct Head {
 pub(crate) struct HeadRequest {
     pub(crate) index: HeadIndex,
     pub(crate) values: Vec<i64>,
-    /// In ascending order.
+    /// The kinds in ascending order. `None` stands for any kind.
     pub(crate) kinds: Vec<Option<u16>>,
+    /// The greatest sort key that is wanted.
     pub(crate) from: SortKey,
+    /// The earliest time that is wanted.
     pub(crate) since: i64,
+    /// The most keys to return. It is at least 1.
     pub(crate) limit: usize,
     /// True if each path has at most one event, and neither the limit nor `since` leaves one out.
+    /// The loader then fetches the events' JSON together with the heads.
     pub(crate) wants_every_event: bool,
 }
 
@@ -146,7 +155,7 @@ pub(crate) enum CacheMiss {
         depth: usize,
         end: SortKey,
     },
-    /// The request begins below the end of a head, or takes too many steps.
+    /// The cache should not be used: the request begins below the end of a head, or exceeds `MAX_STEPS`.
     Unsuited,
 }
 
@@ -174,6 +183,7 @@ impl LastChanges {
 
 /// The changes of the log up to a version.
 struct Invalidations {
+    /// The version up to which the log was followed.
     to: StoreVersion,
     /// The new events of paths, for each index.
     added: [LastChanges; 4],
@@ -219,12 +229,15 @@ impl Invalidations {
     }
 
     /// Merges the heads, newest first and without duplicates. A head that yields a removed event is a miss.
+    ///
+    /// Each key that is looked at uses up one of `steps`.
     fn newest(
         &self,
         heads: &[(Path, &Head)],
         request: &HeadRequest,
         steps: &mut usize,
     ) -> Result<Vec<Key>, CacheMiss> {
+        // The heap has each head's next key, with the index of that head and the key's position in it.
         let entry = |number: usize, position: usize| {
             let key = heads[number].1.keys.get(position)?;
             (key.time >= request.since).then_some((*key, number, position))
@@ -269,7 +282,8 @@ impl Head {
     }
 }
 
-/// The keys that a query may look at without yielding. An event with many tags is in many heads.
+/// The most keys that one merge looks at, because it cannot yield to other tasks. An event with many tags is in many
+/// heads, so the requests' limits do not bound that number.
 const MAX_STEPS: usize = 20_000;
 
 /// The bytes that a value takes beside its heads.
@@ -289,6 +303,7 @@ impl Weighter<(HeadIndex, i64), HeadsByKind> for HeadWeighter {
     fn weight(&self, _: &(HeadIndex, i64), heads: &HeadsByKind) -> u64 {
         let keys = heads.iter().filter(|(_, head)| !head.keys.is_empty());
         let keys: usize = keys
+            // An `Arc` allocates two reference counts before the keys.
             .map(|(_, head)| 2 * size_of::<usize>() + size_of_val(&*head.keys))
             .sum();
         ENTRY_BYTES + (size_of_val(&**heads) + keys) as u64
@@ -297,8 +312,9 @@ impl Weighter<(HeadIndex, i64), HeadsByKind> for HeadWeighter {
 
 /// The heads of one handle.
 pub(crate) struct HeadCache {
+    /// The heads of each index and value. Outdated ones stay until they are replaced or evicted.
     known: Cache<(HeadIndex, i64), HeadsByKind, HeadWeighter>,
-    /// `None` until a query needs heads.
+    /// The changes that invalidate heads. `None` until a query needs heads, and after a gap in the changes.
     log: RwLock<Option<Invalidations>>,
     /// The size of each table of changes.
     buckets: usize,
@@ -310,6 +326,7 @@ impl HeadCache {
     pub(crate) fn new(bytes: u64, secret: Secret) -> Self {
         let count = |size: u64| usize::try_from(bytes / size).unwrap_or(usize::MAX).max(1);
         Self {
+            // The first argument only estimates the number of entries.
             known: Cache::with_weighter(count(2 * ENTRY_BYTES), bytes - bytes / 8, HeadWeighter),
             log: RwLock::default(),
             buckets: count(8 * 5 * size_of::<i64>() as u64),
@@ -356,7 +373,8 @@ impl HeadCache {
         self.known.insert((index, value), heads.into());
     }
 
-    /// Answers each request from the cache, all as of the returned version.
+    /// Answers each request from the cache. All answers are as of the returned version, which is `None` if the log is
+    /// not being followed.
     pub(crate) fn merge(
         &self,
         requests: &[HeadRequest],
@@ -402,6 +420,8 @@ impl HeadCache {
         request: &HeadRequest,
         steps: &mut usize,
     ) -> Result<Vec<Key>, CacheMiss> {
+        // Look up the heads. A request that begins below the end of one of them is too deep in the result for the
+        // cache.
         let mut known = Vec::with_capacity(request.values.len());
         for &value in &request.values {
             let heads = self.known.get(&(request.index, value)).unwrap_or_default();
@@ -414,6 +434,7 @@ impl HeadCache {
             known.push((value, heads));
         }
 
+        // Keep the valid heads. A path that is known to be empty needs no merging.
         let mut heads = Vec::new();
         let mut unknown = Vec::new();
         let mut last_added = log.last_added(request).into_iter();
@@ -437,6 +458,7 @@ impl HeadCache {
         }
 
         let keys = log.newest(&heads, request, steps)?;
+        // The result ends at its last key if it has reached the limit, and otherwise just below `since`.
         let before_since = request
             .since
             .checked_sub(1)

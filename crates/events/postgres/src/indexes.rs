@@ -3,6 +3,10 @@
 //!
 //! The column `event_log.indexes` holds the *states*: which optional indexes exist, and how far back each is built.
 //! They change only under the write lock, in the same transaction as the index rows.
+//!
+//! A state is an offset in the change log: the events up to that offset still lack the index's rows.
+//! `IndexStates::unbuilt` is the highest such offset, or 0 once all indexes are complete. A *long* name is one that is
+//! not a single letter.
 
 use esker_db_postgres::{Error, HeldTransaction};
 use esker_events_api::{Indexes, indexes::IndexStates};
@@ -18,6 +22,7 @@ use crate::{
 
 const READ: &str = "SELECT indexes, last_offset FROM {schema}.event_log";
 const WRITE: &str = "UPDATE {schema}.event_log SET indexes = $1";
+/// The next events to index: the newest ones up to the offset `$1`.
 const UNBUILT: &str =
     "SELECT seq, json, checksum FROM {schema}.events WHERE seq <= $1 ORDER BY seq DESC LIMIT 500";
 
@@ -51,6 +56,7 @@ impl Writer {
 
     /// Records which optional indexes are wanted. It builds nothing.
     pub(crate) async fn choose_indexes(&self, wanted: Indexes) -> Result<(), Error> {
+        // The index of tags with their authors is not optional on PostgreSQL, so it has no state.
         let wanted = wanted.author_tags(false);
 
         // Most opens change nothing, and need not wait for the lock.
@@ -72,8 +78,12 @@ impl Writer {
                 .query(UNBUILT, &[(&before.unbuilt(), Type::INT8)])
                 .await?;
             let events = stored::events(&found, &self.damage)?;
+            // The events down to the last one found are indexed after this step. If none was found, the build is
+            // complete.
             let after = before.built_after(found.last().map_or(0, |row| row.get::<_, i64>(0) - 1));
 
+            // Insert the rows that each event has under the new states but not under the old. The flag `false` concerns
+            // only a row of requests to vanish, which is the same under both.
             let mut added = Vec::new();
             for (seq, event) in &events {
                 let existing = rows::of(event, *seq, (self.secret, &before), false);

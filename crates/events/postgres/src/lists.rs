@@ -1,6 +1,9 @@
 //! The table `event_lists`, in which a replaceable event has one row for all of its tags. A contact list has
 //! hundreds, and a row for each would take half of the time of all writes. The server deletes the row with
 //! its event.
+//!
+//! Such a row is called a *list*. Its array `entries` has a 64-bit hash, or *key*, for each tag. `seq` is the event's
+//! offset in the change log, and `time` and `id_order` are its sort key.
 
 use esker_events_api::keys::{Key, Secret};
 use esker_nostr::{Event, EventFields as _, kind};
@@ -16,7 +19,8 @@ pub(crate) fn entries(event: &Event, secret: Secret) -> Vec<i64> {
     tags.map(|tag| tag ^ i64::from(event.kind())).collect()
 }
 
-/// The sum of the last 32 bits of each entry, which is all that older rows have.
+/// A checksum of a list, by which the store's check compares it. It adds up the low 32 bits of each entry as signed
+/// numbers, because rows from older releases have only those bits.
 pub(crate) fn sum(entries: &[i64]) -> i64 {
     entries.iter().map(|entry| entry << 32 >> 32).sum()
 }
@@ -33,6 +37,7 @@ pub(crate) fn insert<'e>(
     let mut pubkeys = Vec::new();
     let length = |all: &Vec<i64>| i64::try_from(all.len()).unwrap_or(i64::MAX);
     for (seq, event) in events {
+        // SQL arrays count from 1, and a range includes both ends. An event without entries gets no row.
         let first = length(&all) + 1;
         all.extend(entries(event, secret));
         if first <= length(&all) {

@@ -1,4 +1,12 @@
 //! The change log: the events themselves, and a row for each removal. One counter numbers both.
+//!
+//! That number is the change's *offset*, in the column `seq`. The counter is in the only row of `event_log`. The
+//! *epoch* identifies the log, so that a position from another store is recognised. Old removals are *forgotten*, and a
+//! reader that still needs them must start again. After a fail-over, the log is *resumed*: its offsets *jump* ahead,
+//! past any that were lost (`fail_over.rs`).
+//!
+//! A *consumer* is a reader that saves its position under a name. *Observers* are the callbacks in this process that
+//! receive each commit's changes.
 
 use std::time::Duration;
 
@@ -27,6 +35,8 @@ const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text A
     UNION ALL (SELECT seq, id, reason, NULL::bytea, NULL::int FROM {schema}.event_removals \
     WHERE seq > coalesce($2, l.last_offset) AND seq <= $3 ORDER BY seq LIMIT $4)";
 
+/// A further fragment for `next_changes`: the ephemeral events, which an unlogged table passes to other relays'
+/// observers.
 const EPHEMERAL: &str = "UNION ALL (SELECT seq, NULL::bytea, NULL::text, json, NULL::int FROM {schema}.ephemeral_events \
     WHERE seq > $1 AND seq <= $3 ORDER BY seq LIMIT $4)";
 
@@ -53,7 +63,7 @@ const ACCEPTED_AT: &str = "SELECT seq, json, checksum FROM (SELECT k.seq, e.json
 
 const POSITION_OF: &str = "SELECT position FROM {schema}.event_consumers WHERE name = $1";
 
-/// The row is locked before the saved position is compared.
+/// Saves a position, unless the saved one is in the same log and not earlier. The row is locked before the comparison.
 const SAVE_POSITION: &str = "INSERT INTO {schema}.event_consumers (name, epoch, last_offset, position) VALUES ($1, $2, $3, $4) \
     ON CONFLICT (name) DO UPDATE SET epoch = excluded.epoch, last_offset = excluded.last_offset, position = excluded.position \
     WHERE event_consumers.epoch <> excluded.epoch OR event_consumers.last_offset < excluded.last_offset";
@@ -100,7 +110,7 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
 /// Reads the log's state. After a fail-over, it first resumes the log, so that no reader is ahead of its end.
 pub(crate) async fn state(database: &Database) -> Result<LogState, Error> {
     let mut rows = read_row(database, STATE).await?;
-    // A role that may only read leaves this to the next write.
+    // Column 4 reports a fail-over. Resuming fails for a role that may only read, and the next write then does it.
     if only_row(&rows)?.get(4) && fail_over::resume(database, 0).await.is_ok() {
         rows = read_row(database, STATE).await?;
     }
@@ -122,7 +132,8 @@ pub(crate) struct ChangePage {
     pub(crate) up_to: i64,
 }
 
-/// Reads the next changes up to an offset. Without `removals_after`, removals are left out.
+/// Reads the events after the offset `after` and the removals after `removals_after`, up to `until`. Without
+/// `removals_after`, removals are left out. `changes_sql` is the fragment for `next_changes`.
 async fn read_changes(
     Writer { database, damage, .. }: &Writer,
     changes_sql: &str,
@@ -151,11 +162,13 @@ async fn read_changes(
         .await?;
 
     let state = LogState::of(&rows)?;
+    // Column 3 is `seq`, which is null in the row that has only the state.
     let found = rows.iter().filter(|row| row.get::<_, Option<i64>>(3).is_some());
     let changes = found
         .filter_map(|row| change(row, damage))
         .collect::<Result<Vec<_>, _>>()?;
 
+    // A page that has reached a limit is complete only up to its last row.
     let is_full = rows.len() >= limits.events.max(1) || json_bytes(&rows) >= limits.bytes.max(1);
     let last = rows.last().and_then(|row| row.get("seq"));
     Ok(ChangePage {
@@ -176,6 +189,7 @@ fn json_bytes(rows: &[Row]) -> usize {
 /// Decodes a change, or returns `None` if it is damaged. Reporting a removal's damaged id or unknown reason
 /// is left to the store's check.
 fn change(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
+    // The columns are those of `next_changes`. Only a removal has a reason.
     let Some(reason) = row.get(5) else {
         return accepted(row, damage);
     };
@@ -187,6 +201,7 @@ fn change(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
     })))
 }
 
+/// Decodes an accepted event, or returns `None` if it is damaged. An ephemeral event is reported without an offset.
 fn accepted(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
     Some(stored::parse(stored::intact(row, damage)?).map(|event| {
         let offset = (!kind::is_ephemeral(event.kind())).then(|| row.get("seq"));
@@ -277,6 +292,7 @@ pub(crate) async fn accepted_at(
 
         // Damaged events do not count towards `bytes`, so another query makes up for them.
         bytes_left = bytes_left.saturating_sub(intact.iter().map(Change::json_bytes).sum());
+        // `last` is `None`, which ends the loop, unless some event was damaged and bytes are left.
         let last = rows
             .last()
             .filter(|_| intact.len() < rows.len() && bytes_left > 0);

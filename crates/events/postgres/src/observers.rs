@@ -1,4 +1,12 @@
 //! Delivers the commits of other processes to this one's observers and caches, in offset order.
+//!
+//! Several relays share one database, and each follows its change log, in which an *offset* numbers each change.
+//! *Observers* are callbacks that receive the changes. A *wake* is a notification without data that says to read the
+//! log again. The *head cache* (`heads`) has index rows, which new changes invalidate. After a fail-over, the offsets
+//! jump ahead to `resumed_at`, past any that were lost.
+//!
+//! The *known offset* is the newest one that was delivered. This process's own writes hold its lock too, which keeps
+//! all deliveries in order.
 
 use std::{sync::Weak, time::Duration};
 
@@ -32,6 +40,7 @@ impl Writer {
             state = log::state(&self.database).await?;
         }
 
+        // The offsets have jumped since the last delivery, so delivered events may have been lost.
         if seen < state.resumed_at {
             self.warn_if_lost(seen).await;
         }
@@ -50,7 +59,8 @@ impl Writer {
     /// Delivers the next page of changes up to `until`, and advances `known`, the newest delivered offset.
     pub(crate) async fn deliver_next(&self, known: &mut i64, until: i64) -> Result<(), Error> {
         if !self.has_observers() && self.heads.followed().is_none() {
-            // A query may have started the head cache just now, which must learn of the skipped changes.
+            // Nobody needs the changes, so they are skipped. If a query has started the head cache just now, the empty
+            // range at `until` shows the cache that it has missed changes.
             self.update_caches(until, until, &[]);
             *known = until;
             return Ok(());
@@ -63,6 +73,7 @@ impl Writer {
         }
 
         *known = next.up_to;
+        // Tell the tasks that wait for the lock that its holder is not stuck.
         self.note_progress();
         self.update_caches(next.after, next.up_to, &next.changes);
         self.call_observers(&next.changes);

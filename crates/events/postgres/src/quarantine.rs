@@ -2,6 +2,11 @@
 //!
 //! The quarantine keeps the events of bans and sudden removals until they are restored or deleted. It is one table
 //! that no query reads, and its events are grouped into numbered *cases*. `writing/quarantine_rows.rs` changes it.
+//!
+//! A *sudden removal* is one that ageing does not explain, so a setting or the clock may be wrong. A *cursor* numbers
+//! the quarantined events, for reading a case in pages, and `seq` is an event's offset in the change log. A request to
+//! vanish is *honoured* if the store applies it. `check::begin` with `true` begins a transaction that holds the store's
+//! write lock.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,6 +37,7 @@ const EXPIRED: &str = "SELECT seq, json, checksum FROM {schema}.events WHERE exp
 /// The requests to vanish that this store has honoured. Only they have a row whose target is [`EVERYTHING`].
 const HONOURED: &str = "SELECT seq FROM {schema}.event_requests WHERE target = $1";
 
+/// Adds that row for the request to vanish at the offset `$4`, if the request is still stored.
 const HONOUR: &str = "INSERT INTO {schema}.event_requests (author, target, time, seq) \
     SELECT $1, $2, $3, seq FROM {schema}.events WHERE seq = $4 ON CONFLICT DO NOTHING";
 
@@ -39,6 +45,7 @@ const ALREADY_SET_ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE s
 
 const AT_OFFSETS: &str = "SELECT seq, json, checksum FROM {schema}.events WHERE seq = ANY ($1)";
 
+/// Moves the events at the offsets `$1` to the table `damaged_events`, and returns a row for each.
 const SET_ASIDE: &str = "WITH moved AS (DELETE FROM {schema}.events WHERE seq = ANY ($1) RETURNING seq, json) \
     INSERT INTO {schema}.damaged_events SELECT * FROM moved RETURNING 1";
 
@@ -57,6 +64,7 @@ const FIND: &str = "SELECT DISTINCT ON (cursor) cursor, id, json FROM (\
 const HAS_EVENTS: &str = "SELECT FROM {schema}.event_quarantine WHERE owner = $1 AND time <= $2 LIMIT 1";
 
 impl PostgresStore {
+    /// Runs a query without a time limit of its own, with planner settings that favour index scans.
     async fn read_by_index(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         let rows = self
             .database()
@@ -134,6 +142,8 @@ impl Quarantine for PostgresStore {
 
     fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
         Box::pin(async move {
+            // `damage` has the damaged events that this process has met. Drop those that any process has set aside
+            // since.
             let damage = &self.writer.damage;
             let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
             if !offsets.is_empty() {

@@ -11,6 +11,14 @@
 //!
 //! Every scan has a limit, so the scans of a round stop at different sort keys. A round returns events only
 //! as far as the scans of all unfinished filters have read. Otherwise the cursor could skip an event.
+//!
+//! An *offset* (`seq`) is a position in the change log. A *plan* is a set of index scans that together find all matches
+//! of a filter. A *path* is the range of an index under one author, tag or id and one kind, and its *head* is its
+//! newest rows, which are cached. A *feed scan* serves a filter with many authors by reading the newest events of each
+//! kind, instead of seeking to each author. Each index has two *halves*: one for the events of rooms (NIP-29 groups),
+//! which are said to have an *audience*, and one for the other, *public* events.
+//!
+//! Scans run from the greatest sort key down. A `Source` runs the statements, and its result columns count from 1.
 
 mod counting;
 mod head_loader;
@@ -81,9 +89,11 @@ pub(crate) struct Round {
 /// Runs one query round by round, and adapts the size of its statements to the share of candidates that
 /// match.
 pub(crate) struct QueryExecutor<'w> {
+    /// The cursor: the position that was reached, and the number of events that each filter may still return.
     pub(crate) progress: Progress,
     /// For each filter, whether it covers public events, and which rooms.
     pub(crate) reach: Reaches,
+    /// The state that all calls on this store share, such as its database and its caches.
     writer: &'w Writer,
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
@@ -114,6 +124,7 @@ const MAX_PATHS: usize = 8192;
 /// If the server has to scan other paths anyway, using the heads only pays for more paths than this.
 const FEW_PATHS: usize = 32;
 
+/// A query for the newest offset, without the `SELECT` that `Source::select` adds.
 const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
 
 impl<'w> QueryExecutor<'w> {
@@ -149,6 +160,7 @@ impl<'w> QueryExecutor<'w> {
         let mut round = Round::default();
         let knew_audiences = self.writer.knows_audiences();
         let Some(candidates) = self.candidates(source, wanted).await? else {
+            // No filter can match, but even an empty result must report its offset.
             if self.progress.as_of.is_none() {
                 let newest = source.select(NEWEST_OFFSET, &Parameters::default()).await?;
                 self.progress.as_of = newest.first().map(|row| row.get(1));
@@ -163,21 +175,23 @@ impl<'w> QueryExecutor<'w> {
             return Ok(round);
         }
 
+        // A replica that supplies the texts must have all changes up to this offset.
         source.needs(candidates.newest_offset);
         let texts = self.texts(source, &candidates.keys, wanted).await?;
         let before = self.progress.after;
         let read = texts.len();
         round.more = !self.take_matches(&candidates, texts, wanted, &mut round.events);
 
-        // A feed scan that stops early leaves candidates for the next round, which says nothing about how
-        // many of them match.
+        // If fewer than half of the candidates were returned, read more next time. A feed scan that stops early leaves
+        // candidates for the next round, which says nothing about how many of them match.
         if round.events.len() * 2 < read && !candidates.used_feed_scan {
             self.overfetch = self.overfetch.saturating_mul(4).min(MAX_CANDIDATES);
         }
 
         self.spare = SPARE_CANDIDATES;
 
-        // A stuck feed scan needs no higher limit, because the next round scans by author instead.
+        // A round that has not moved the cursor is stuck among candidates with one sort key, and needs higher limits. A
+        // stuck feed scan does not, because the next round scans by author instead.
         let is_stuck = round.more && self.progress.after == before && !self.tries_feed_scan;
         self.tries_feed_scan &= !round.more || round.events.len() >= wanted.events;
         self.tie_factor = if is_stuck {
@@ -196,7 +210,7 @@ impl<'w> QueryExecutor<'w> {
         halves
     }
 
-    /// A number of candidates or bytes, larger while few candidates match.
+    /// Scales a number of candidates or bytes by `overfetch`, up to `most`, and then by `tie_factor`.
     fn scaled(&self, number: usize, most: usize) -> usize {
         let number = number.saturating_mul(self.overfetch).clamp(1, most);
         number.saturating_mul(self.tie_factor)
@@ -224,13 +238,15 @@ impl<'w> QueryExecutor<'w> {
 
             for &half in self.halves(index) {
                 let Some(range) = range.within(half) else { continue };
+                // If the reader sees only some rooms, the planner gets those rooms as a further tag condition.
                 let narrowed = Reach::at(&self.reach, index).narrowed(filter, half);
                 let scans = self
                     .cheapest_plan(source, narrowed.as_ref().unwrap_or(filter), range)
                     .await?;
 
-                // A head holds a path's first rows, and public rows come first. So heads serve the rooms'
-                // half only for paths that have no public rows.
+                // A head holds a path's first rows, and public rows come first. So heads serve the rooms' half only if
+                // the scan has no public rows to get past: it goes by the reader's rooms alone, by ids, or by the room
+                // tag `h`.
                 let starts_at_head = half != Half::Rooms
                     || narrowed.is_some()
                         && filter.authors.is_none()
@@ -257,6 +273,7 @@ impl<'w> QueryExecutor<'w> {
             ..Candidates::default()
         };
         let requests = self.head_requests(source, &mut parts);
+        // The head cache answers the first scans if it can, and the server runs the rest.
         let mut rest = &parts[..];
         if !requests.is_empty() {
             let found = head_loader::keys(self.writer, source, &requests).await?;
@@ -397,7 +414,8 @@ impl<'w> QueryExecutor<'w> {
         Ok(plans.swap_remove(best))
     }
 
-    /// Appends the matching candidates to `events`, in order. Returns `true` if the result is complete.
+    /// Appends the matching candidates to `events`, in order, and advances the progress. `texts` has the JSON of the
+    /// first candidates. Returns `true` if the result is complete.
     fn take_matches(
         &mut self,
         candidates: &Candidates,
@@ -412,8 +430,10 @@ impl<'w> QueryExecutor<'w> {
             ..
         } = candidates;
         let as_of = *self.progress.as_of.get_or_insert(*newest_offset);
+        // The first candidate whose text was not fetched.
         let next = keys.get(texts.len());
         let mut texts = texts.into_iter();
+        // The filters that are still unfinished.
         let mut open: Vec<usize> = (0..ends.len()).filter(|filter| ends[*filter].is_some()).collect();
         let mut bytes = 0;
 
@@ -443,6 +463,7 @@ impl<'w> QueryExecutor<'w> {
                 let event = Canonical::new(&json);
                 let is_matching = |filter: &usize| self.progress.filters[*filter].matches(&event);
                 let matching: Vec<usize> = open.iter().copied().filter(is_matching).collect();
+                // An earlier round or page has covered this event.
                 let is_given = self.progress.after.is_some_and(|after| position(&event) <= after);
                 if matching.is_empty() || is_given {
                     continue;
@@ -466,6 +487,7 @@ impl<'w> QueryExecutor<'w> {
         open.iter().all(|filter| ends[*filter] == Some(EXHAUSTED))
     }
 
+    /// Returns `true` unless the event was stored after the query began, or is hidden as expired.
     fn is_visible(&self, key: Key, stored: &Stored, as_of: i64) -> bool {
         let is_hidden = self
             .expired_by
@@ -477,8 +499,10 @@ impl<'w> QueryExecutor<'w> {
 
 /// A scan for one of the filters.
 struct FilterScan {
+    /// The index of the filter in the query.
     filter: usize,
     scan: IndexScan,
+    /// True if the head cache can answer the scan.
     has_heads: bool,
     range: Range,
     limit: usize,

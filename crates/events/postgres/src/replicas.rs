@@ -4,6 +4,9 @@
 //! A task checks each replica twice a second. That check only decides which replicas are worth asking. For
 //! correctness, each statement itself verifies that its server has the primary's log up to the needed offset. If a
 //! replica fails or is behind, the primary answers.
+//!
+//! The *log* is the store's change log, and an *offset* is a position in it. After a fail-over, its offsets *jump*
+//! ahead, past those of any lost commits.
 
 use std::{
     pin::pin,
@@ -37,13 +40,17 @@ const CHECKS_BEHIND: u32 = 10;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(20);
 const CATCH_UP_POLL: Duration = Duration::from_millis(1);
 
+/// Selects a `LogEnd`, and whether the server is a standby. The table's OID is mixed into the epoch (`#` is XOR), so
+/// that a restored dump counts as another log.
 const END: &str =
     "SELECT epoch # tableoid::bigint, last_offset, resumed_at, pg_is_in_recovery() FROM {schema}.event_log";
 
 /// The end of a log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogEnd {
+    /// Identifies the log. Offsets are comparable only within one epoch.
     pub(crate) epoch: i64,
+    /// The newest offset.
     pub(crate) offset: i64,
     /// The offset to which the log jumped after the last fail-over. It differs on a standby of another primary.
     pub(crate) resumed_at: i64,
@@ -53,21 +60,24 @@ pub(crate) struct LogEnd {
 #[derive(Default)]
 pub(crate) struct Replicas {
     list: RwLock<Vec<Arc<Replica>>>,
+    /// The counter for the round robin.
     next_index: AtomicUsize,
-    /// The statements of queries that they have answered.
+    /// The number of statements that replicas have answered for queries.
     pub(crate) reads: Counter,
 }
 
+/// One standby, and what its health checks and queries have learned about it.
 pub(crate) struct Replica {
     /// `None` while it cannot be used.
     database: watch::Sender<Option<Database>>,
     /// The replica's newest offset at the last check.
     reached: AtomicI64,
-    /// The offset for which a query has waited in vain. No other waits until the replica has reached it.
+    /// The offset for which a query has waited in vain. Queries avoid the replica until it has reached that offset.
     missed: AtomicI64,
 }
 
 impl Replicas {
+    /// Registers a replica with the store's shared state, and spawns the task that connects to it and checks it.
     pub(crate) fn add(writer: &Arc<Writer>, url: String) {
         let replica = Arc::new(Replica {
             database: watch::Sender::new(None),
@@ -155,6 +165,7 @@ impl Replica {
         Ok(())
     }
 
+    /// Reads the end of the replica's log and whether it is a standby, and updates `reached`.
     async fn read_end(&self, database: &Database) -> Result<(LogEnd, bool), Error> {
         let found = end_of(database).await?;
         self.reached.store(found.0.offset, Relaxed);
@@ -162,6 +173,8 @@ impl Replica {
     }
 
     /// Connects, and keeps track of whether the replica can be used, until the store is dropped or closed.
+    ///
+    /// `number` identifies the replica in log messages.
     async fn watch(self: Arc<Self>, number: usize, url: String, writer: Weak<Writer>) {
         let mut was_fine = None;
         let mut checks_behind = 0_u32;
@@ -185,6 +198,7 @@ impl Replica {
                 backoff.pause()
             };
 
+            // Log only when the replica changes between usable and unusable.
             let behind = || (checks_behind >= CHECKS_BEHIND).then(|| "it is behind the primary".to_owned());
             let problem = examined.err().or_else(behind);
             if was_fine.replace(problem.is_none()) != Some(problem.is_none()) {
@@ -218,6 +232,7 @@ impl Replica {
         let own = own.map_err(|_| format!("it has not answered for {CHECK_TIMEOUT:?}"))?;
         let (own, is_standby) = own.map_err(|error| error.to_string())?;
 
+        // The primary has another log if its epoch differs, or if the replica has seen a later jump than the primary.
         let is_other = |(end, _): (LogEnd, bool)| end.epoch != own.epoch || end.resumed_at < own.resumed_at;
         if !is_standby || end_of(&primary).await.is_ok_and(is_other) {
             return Err("it is not a physical standby of the store's server".to_owned());

@@ -1,5 +1,10 @@
 //! The tables that index events by their tags and by the targets of their deletion requests. Inserts,
 //! removals and checks all derive an event's rows here, so that they agree.
+//!
+//! `event_tags` has a row for each indexed tag of an event. `event_requests` has a row for each event or address
+//! (*target*) that a deletion request names. Tags, authors and targets are stored as 64-bit keys. `id_order` is made
+//! from an id's first 8 bytes, and `seq` is the event's offset in the change log. A `number` parameter is an index into
+//! `TABLES`.
 
 use esker_events_api::{
     check::IndexRow,
@@ -25,6 +30,8 @@ pub(crate) const WITH_ID: &str =
 pub(crate) const AT_ADDRESS: &str = "(SELECT * FROM {schema}.events WHERE address = p.value OFFSET 0)";
 
 /// A query for the `seq` and the first bytes of the events whose `id_order` is among `$1`.
+///
+/// The first 100 bytes of the JSON include the whole id.
 pub(crate) fn with_ids() -> String {
     format!(
         "SELECT x.seq, substring(x.json FOR 100) FROM unnest($1) p (value) CROSS JOIN LATERAL {WITH_ID} x"
@@ -49,6 +56,7 @@ pub(crate) const TABLES: [Table; 2] = [
     },
 ];
 
+/// The index of `event_requests` in `TABLES`. That of `event_tags` is 0.
 pub(crate) const REQUESTS: usize = 1;
 
 /// A check value that tells apart authors whose index keys collide.
@@ -70,7 +78,8 @@ pub(crate) fn tags(event: &Event, secret: Secret) -> Vec<i64> {
     }
 }
 
-/// The rows of an event. A request to vanish has one more if it is honoured.
+/// Returns the index rows of an event. `indexes` tells which tags with long names are indexed. `is_honoured` is true
+/// for a request to vanish (NIP-62) that applies to this relay, which gets a row with the target `EVERYTHING`.
 pub(crate) fn of(
     event: &Event,
     seq: i64,
@@ -122,13 +131,14 @@ impl Table {
         Some((rows_of(&columns), self.columns.join(", ")))
     }
 
+    /// The SQL condition that the table's row `x` equals the given row `r` in every column.
     fn equal(&self) -> String {
         let equal = self.columns.iter().map(|name| format!("x.{name} = r.{name}"));
         equal.collect::<Vec<_>>().join(" AND ")
     }
 }
 
-/// The parts of a statement that insert the rows.
+/// Builds one `INSERT` for each table that has some of the rows. The caller combines them in one statement.
 pub(crate) fn insert(rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Vec<String> {
     let insert = |(number, table): (usize, &Table)| {
         let (rows, names) = table.unnest(number, rows, parameters)?;

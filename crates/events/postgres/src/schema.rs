@@ -1,4 +1,7 @@
 //! The tables of the event store.
+//!
+//! `tables` creates a new store: `tables.sql` has the tables of version 5, and the later upgrades follow it. `upgrades`
+//! brings an existing store up to date, with one entry for each step from version 1 on.
 
 use esker_db_postgres::Schema;
 
@@ -20,7 +23,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/15_to_16.sql")
     ),
     upgrades: &[
-        // It deletes tags, so it needs their replica identity already.
+        // The first upgrade deletes rows of tags, which a published table allows only with a replica identity. So the
+        // script that sets the identity runs here too.
         concat!(
             include_str!("upgrades/10_to_11.sql"),
             include_str!("upgrades/1_to_2.sql")

@@ -1,4 +1,11 @@
 //! [`PostgresStore`], which implements [`EventStore`]. Each call is a few statements on the database handle.
+//!
+//! The work is done in `writing` and `queries`. This file runs a query's *rounds* (a few statements each) until a page
+//! is full, and enforces its *budget*: the server time that all its pages may take together.
+//!
+//! An *offset* is a position in the change log. A query ignores the events above the offset `as_of`, which its first
+//! round fixes. An `Outline` is an index-only result: the matches without their JSON. `Reaches` says for each filter
+//! whether it covers public events, and which rooms (NIP-29 groups). Its default covers all events.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -33,7 +40,9 @@ use crate::{
 /// An event store on one Postgres schema, for many relays; clones share it.
 #[derive(Clone)]
 pub struct PostgresStore {
+    /// The state that writes and queries share: the database handle, the options, the caches and the observers.
     pub(crate) writer: Arc<Writer>,
+    /// Combines concurrent inserts into one transaction.
     inserts: Arc<Batcher<Insert>>,
 }
 
@@ -63,7 +72,10 @@ impl PostgresStore {
     fn on_boxed(database: Database, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             let interval = database.options().safety_interval;
-            // Commits from here on wake the follower.
+
+            // Listen before reading the newest offset, so that every later commit wakes the task `observers::follow`.
+            // That task delivers other processes' commits to the observers, and also polls at `interval` in case a wake
+            // is lost.
             let wakes = database.listen(observers::channel()).await.map_err(error)?;
             let newest_offset = log::end(&database).await.map_err(error)?.offset();
             let secret = figures::secret(&database).await.map_err(error)?;
@@ -185,6 +197,8 @@ impl PostgresStore {
         }
     }
 
+    /// Reads one part of an index-only result. If the indexes alone cannot answer the query, it reads a page of whole
+    /// events instead.
     pub(crate) async fn read_outline(
         &self,
         query: Query,
@@ -192,6 +206,8 @@ impl PostgresStore {
         detail: Detail,
     ) -> Result<Outline, Error> {
         let mut left = self.writer.options.query_budget.saturating_sub(query.spent);
+
+        // Fails if the earlier pages have used up the budget.
         self.within_budget(Ok(()), left, &query.filters).await?;
 
         let mut executor = self.executor(Progress::of(&query)?, Reaches::clone(&reach));
@@ -359,6 +375,7 @@ impl EventStore for PostgresStore {
     }
 
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
+        // `true` includes the events of rooms.
         Box::pin(async move { Ok(self.count_all(filters, true).await?.0) })
     }
 
@@ -375,6 +392,8 @@ impl EventStore for PostgresStore {
             };
             self.outline_all((filters, Reaches::default()), Detail::Positions, each)
                 .await?;
+
+            // One position more than `max` tells the caller that the result is too large.
             positions.truncate(max.saturating_add(1));
             Ok(positions)
         })
@@ -412,9 +431,14 @@ impl EventStore for PostgresStore {
         Box::pin(async move {
             let rows = self.database().read(trial, &[]).await.map_err(error)?;
             let row = log::only_row(&rows).map_err(error)?;
+
+            // Fail if another store has replaced the tables, or if this process's writes are stuck on a silent
+            // connection.
             self.writer.check_secret(row.get(0)).map_err(error)?;
             self.writer.check_turn().await.map_err(error)?;
 
+            // With synchronous replication, commits hang while the standbys are down. A recent commit shows that they
+            // are up.
             let waits_for_standby: bool = row.get(1);
             let confirmed_at = *self
                 .writer

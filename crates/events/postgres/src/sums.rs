@@ -5,6 +5,14 @@
 //!
 //! The statement that writes a batch also adds its changes to the sums, and returns the runs that have become too
 //! large. The next write splits them.
+//!
+//! Events are ordered by time and id. A run begins at its `RunStart` (a time and the first 64 bits of an id), and ends
+//! where the next begins. Each run has a count and a total of all its events, and another pair for only its `PRIVATE`
+//! kinds (encrypted messages), so that a reconciliation can leave those out. Events of rooms (NIP-29 groups) are in no
+//! run. They are indexed under negative times.
+//!
+//! The statements read only the first 200 bytes of an event's JSON, which include its id and time. Totals are `numeric`
+//! on the server, and travel as decimal text.
 
 use esker_db_postgres::{Database, Error, HeldTransaction};
 use esker_events_api::{
@@ -26,6 +34,7 @@ const RUNS_FROM: &str = "SELECT time, id_prefix, events, total::text, private_ev
     WHERE (time, id_prefix) >= ($1, $2) ORDER BY time, id_prefix LIMIT 21";
 const RUNS_PER_CHECK: usize = 20;
 
+/// Selects the events outside rooms that have expired by `$1`.
 const EXPIRED: &str =
     "SELECT kind, substring(json FOR 200) FROM {schema}.events WHERE expires <= $1 AND time >= 0";
 
@@ -53,6 +62,8 @@ const BETWEEN: &str = "SELECT r.number, e.kind, e.json FROM unnest($1, $2, $3, $
 const MODULUS: &str = "115792089237316195423570985008687907853269984665640564039457584007913129639936";
 
 /// Builds the part of a statement that adds `changes` to the sums, and returns the changed runs.
+///
+/// Each change `c` goes to the last run `r` that starts at or before it. Returns `None` without changes.
 pub(crate) fn update(changes: &SumChanges, parameters: &mut Parameters<'_>) -> Option<String> {
     let changes: Vec<_> = changes.iter().collect();
     (!changes.is_empty()).then(|| {
@@ -90,6 +101,8 @@ pub(crate) fn returning(part: &str) -> String {
 }
 
 /// The runs that a statement has made too large.
+///
+/// `rows` is the statement's result, which has the two columns of `returning` only if sums have changed.
 pub(crate) fn too_large(rows: &[Row]) -> Vec<RunStart> {
     let Some(row) = rows.first().filter(|row| row.len() == 2) else {
         return Vec::new();
@@ -142,6 +155,8 @@ pub(crate) async fn cut(transaction: &mut HeldTransaction, runs: &[RunStart]) ->
             id_prefix: row.get(column + 1),
         })
     };
+
+    // A run's start and the next run's start. The newest run has no end.
     let bounds = |row: &Row| Some((start(row, 0)?, start(row, 2)));
     let runs: Vec<_> = found.iter().filter_map(bounds).collect();
     if runs.is_empty() {
@@ -201,6 +216,8 @@ pub(crate) async fn check(
     let found = transaction.query(RUNS_FROM, &bounds).await?;
     let mut runs: Vec<_> = found.iter().map(read_run).collect();
     let next = (runs.len() > RUNS_PER_CHECK).then(|| runs.remove(RUNS_PER_CHECK).0);
+
+    // If the row of the first run is missing, its events are compared with an empty sum.
     if start == FIRST && runs.first().is_none_or(|(first, _)| *first != FIRST) {
         runs.insert(0, (FIRST, RunSum::default()));
     }
@@ -245,6 +262,7 @@ async fn read_events(
     transaction: &mut HeldTransaction,
     ranges: &[(RunStart, RunStart)],
 ) -> Result<Vec<RunEvents>, Error> {
+    // An `id_order` is the bitwise complement of an id prefix.
     let column = |value: fn(&(RunStart, RunStart)) -> i64| ranges.iter().map(value).collect();
     let mut parameters = Parameters::default();
     parameters.bigints(column(|(start, _)| start.time));
@@ -274,6 +292,8 @@ fn read_item(row: &Row, column: usize) -> Item {
 
 /// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums
 /// lack. Events that expire at `expired_by` or before are hidden.
+///
+/// `step` has the peer's message and the conditions on the events that are compared.
 pub(crate) async fn answer(
     database: &Database,
     step: &Reconcile,
@@ -282,6 +302,8 @@ pub(crate) async fn answer(
 ) -> Result<Result<Answer, NegentropyError>, Error> {
     let mut snapshot = database.snapshot_with(BY_INDEX).await?;
 
+    // Collect the events that the sums include but the reconciliation must not: expired ones, and those of the kinds in
+    // `step.without`.
     let mut hidden = Vec::new();
     if let Some(now) = expired_by {
         let expired = snapshot.query(EXPIRED, &[(&now, Type::INT8)]).await?;
@@ -312,6 +334,7 @@ pub(crate) async fn answer(
         .with(others)
         .within(step.since, step.until);
 
+    // A step either answers the message, or names the runs whose events it needs first.
     let answer = loop {
         match step.step(&set) {
             Ok(Step::Done(answer)) => break Ok(answer),
@@ -356,6 +379,7 @@ fn decimal(sum: &Sum) -> String {
         groups.push(remainder);
     }
 
+    // The leading zero makes a number of an empty list too.
     let groups = groups.iter().rev().map(|group| format!("{group:0DIGITS$}"));
     format!("0{}", groups.collect::<String>())
 }

@@ -7,6 +7,10 @@
 //! 4. Update the caches and call the observers.
 //!
 //! Because of the lock, each decision sees all earlier commits, and offsets increase in commit order.
+//!
+//! An *offset* is a position in the store's change log. *Observers* are callbacks that get every change in that order.
+//! The *facts* of new events are the stored events that decide whether they are admitted, such as duplicates and
+//! deletion requests. An *audience* is the room (NIP-29 group) to which the store assigns an event.
 
 mod audience_assignment;
 mod batch;
@@ -56,8 +60,11 @@ pub(crate) struct Writer {
     pub(crate) database: Database,
     pub(crate) replicas: Replicas,
     pub(crate) options: Options,
+    /// The store's key for the hashes in its indexes.
     pub(crate) secret: Secret,
+    /// The cache of the JSON of recently read or written events.
     pub(crate) recent: Recent,
+    /// The events that reads have found to be damaged.
     pub(crate) damage: Damage,
     /// The standbys that commits wait for have everything up to this offset (DB-27).
     pub(crate) replicated: AtomicI64,
@@ -65,11 +72,15 @@ pub(crate) struct Writer {
     pub(crate) confirmed_at: RwLock<Option<Instant>>,
     /// The last offset whose loss in a fail-over was logged.
     pub(crate) reported_loss: AtomicI64,
+    /// True once this handle has learned that the store assigns audiences.
     pub(crate) has_audiences: AtomicBool,
+    /// The cache of the newest index rows (*heads*) of authors, tags and ids.
     pub(crate) heads: HeadCache,
+    /// Combines the concurrent reads of the store's version, with which queries validate cached heads.
     pub(crate) version_requests: Batcher<VersionRequest>,
+    /// Combines the concurrent reads of the primary's state, with which queries choose a replica.
     pub(crate) route_requests: Batcher<RouteRequest>,
-    /// False without memory for heads, and on a read-only server other than a standby.
+    /// Whether queries use the head cache. False without memory for it, and on a read-only server other than a standby.
     pub(crate) uses_heads: bool,
     /// Held by the query that brings the head cache up to date, so that others do not repeat its work.
     pub(crate) catching_up: Mutex<()>,
@@ -77,6 +88,7 @@ pub(crate) struct Writer {
     /// The newest offset that was delivered to the observers. A write turn holds this lock from before it
     /// begins until its changes are delivered, so that observers see commits in order.
     known_offset: Mutex<i64>,
+    /// Lets health checks detect a turn whose connection has gone silent.
     watch: TurnWatch,
     /// The runs of [id sums](crate::sums) that the last write made too large. The next write splits them.
     large_runs: RwLock<Vec<RunStart>>,
@@ -84,6 +96,10 @@ pub(crate) struct Writer {
 
 /// Takes the write lock of all processes. Events must be read by a later statement, because one that waits
 /// for a lock does not see what was committed meanwhile.
+///
+/// The columns are: 0 the newest offset, 1 whether a fail-over or a restore has happened since the log last grew, 2 the
+/// states of the optional indexes, 3 the secret, 4 whether commits wait for a standby, 5 whether the store assigns
+/// audiences, 6 the offset to which the log last jumped.
 pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes, secret, \
     {schema}.waits_for_standby(), has_audiences, resumed_at FROM {schema}.event_log FOR UPDATE";
 
@@ -103,12 +119,14 @@ struct WriteTurn<'w, T = HeldTransaction> {
     first_facts: Option<Vec<Row>>,
     /// The changes that the transaction has written already.
     written: Vec<Change>,
+    /// The changes that are not written yet.
     batch: Batch<'w>,
     /// True if there is something to commit even without a change of the stored events.
     must_commit: bool,
     has_audiences: bool,
     /// True if a standby may lack what the turn has read, so that even a duplicate must wait for a commit.
     is_ahead_of_standby: bool,
+    /// The lock on `Writer::known_offset`, which also excludes this process's other turns.
     known_offset: MutexGuard<'w, i64>,
 }
 
@@ -120,6 +138,7 @@ impl Writer {
         newest_offset: i64,
         is_read_only: bool,
     ) -> Self {
+        // Heads get a quarter of the cache memory, and events the rest.
         let head_bytes = options.cached_bytes / 4;
         Self {
             recent: Recent::new(options.cached_bytes - head_bytes),
@@ -173,7 +192,8 @@ impl Writer {
                 break (transaction, log, answers.next());
             }
 
-            // A fail-over or a restore may have lost commits, whose offsets must not be used again.
+            // A fail-over or a restore may have lost commits, whose offsets must not be used again. `resume` makes the
+            // offsets jump past them, and the turn then begins anew.
             transaction.rollback().await?;
             Box::pin(fail_over::resume(&self.database, *known_offset)).await?;
         };
@@ -278,6 +298,7 @@ impl WriteTurn<'_> {
 
     /// Writes the batch, commits, and tells the observers.
     async fn commit(self) -> Result<(), Error> {
+        // Take the transaction out of the turn, because committing consumes it.
         let (turn, mut transaction) = self.with(());
         match turn.batch.statement() {
             Some((sql, parameters)) => {
@@ -292,6 +313,8 @@ impl WriteTurn<'_> {
                 };
                 turn.writer.note_large_runs(&rows);
             }
+
+            // Nothing has changed, and no standby has to confirm what the turn has read.
             None if turn.written.is_empty() && !turn.must_commit && !turn.is_ahead_of_standby => {
                 return transaction.rollback().await;
             }
@@ -353,6 +376,7 @@ impl<'w, T> WriteTurn<'w, T> {
             database.wake_others(observers::channel());
         }
 
+        // The log has jumped since the last delivery, so changes that the observers got may have been lost.
         if *self.known_offset < self.resumed_at {
             Box::pin(self.writer.warn_if_lost(*self.known_offset)).await;
         }

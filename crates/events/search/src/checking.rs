@@ -2,6 +2,9 @@
 //!
 //! The index must have exactly the searchable events that the store had at the position of its last commit. The
 //! store may change during the check, so later changes are ignored.
+//!
+//! The index is a tantivy index that follows the store's change log. Each commit records its *position* in that log: an
+//! offset, and an *epoch* that identifies the log.
 
 use std::{collections::HashSet, path::Path, sync::Arc};
 
@@ -22,9 +25,10 @@ use crate::{
 /// The number of changes, or of documents, that are read at once.
 const AT_ONCE: usize = 2_000;
 
-/// The remedies that are appended to a finding.
+/// The usual remedy, which is appended to a finding.
 const REINDEX: &str = "; stop the relay and run `esker reindex`";
-/// The change log has no removal for an event that is set aside, so the index keeps it. The index is right again once the event is back.
+/// The remedy for indexed events that are not stored. They may have been *set aside*: moved out of the store as
+/// damaged, without a removal in the change log. The index is right again once they are back.
 const MERGE_OR_REINDEX: &str = "; searches skip them. If they were set aside as damaged, bring them back with \
     `esker restore --merge`; otherwise stop the relay and run `esker reindex`";
 
@@ -94,6 +98,7 @@ async fn compare(
     let newest = index.clone();
     let (searcher, state) = blocking(move || newest.newest()).await?;
 
+    // An index without a commit, or in the middle of a rebuild, has nothing to compare.
     let Some(CommitState {
         at,
         is_rebuilding: false,
@@ -213,8 +218,9 @@ async fn count_extra(store: &dyn EventStore, searcher: Searcher, at: LogPosition
         }
     }
 
-    // An event that was removed after `at` is rightly in the index. The log has the removals of vanished events
-    // only once they are finished.
+    // An event that was removed after `at` is rightly in the index, so the later removals are subtracted. A request to
+    // vanish hides events before it logs their removals, so those must be finished first. If that fails, or the log
+    // cannot be read from `at`, nothing can be proven, and the result is 0.
     if extra.is_empty() || store.finish_removals().await.is_err() {
         return Ok(0);
     }

@@ -1,4 +1,7 @@
-//! The index in its folder: opening it, reading its newest state, and taking its write lock.
+//! The tantivy index for full-text search: opening its folder, reading its newest state, and taking its write lock.
+//!
+//! The index is derived from the store's change log, so a damaged one is deleted and rebuilt. Several processes may
+//! read one folder, and the one with the write lock updates it.
 
 use std::{fs, io, path::Path, str::FromStr};
 
@@ -89,6 +92,7 @@ impl EventIndex {
         })
     }
 
+    /// Opens or creates the index in an existing folder. Unlike `open`, it never removes an unreadable one.
     pub(crate) fn open_files(folder: &Path) -> tantivy::Result<Self> {
         let (fields, schema) = Fields::new();
         let index = Index::open_or_create(MmapDirectory::open(folder)?, schema)?;
@@ -171,6 +175,8 @@ impl EventIndex {
     }
 
     /// Takes the index's write lock. Returns `None` while another process holds it.
+    ///
+    /// `memory` is the writer's budget in bytes.
     pub(crate) fn writer(&self, memory: usize) -> Result<Option<Writer>, Error> {
         let options = IndexWriterOptions::builder()
             .memory_budget_per_thread(memory)
@@ -189,6 +195,8 @@ impl EventIndex {
 /// Removes the files of an index. Fails without removing any if the folder also has other files.
 fn remove_files(folder: &Path) -> io::Result<()> {
     let entries: Vec<_> = fs::read_dir(folder)?.collect::<Result<_, _>>()?;
+
+    // The name of a segment's file is its id of 32 hex digits, and an extension.
     let is_ours = |name: &str| {
         let segment = name.split_once('.').is_some_and(|(id, _)| id.len() == 32);
         segment || FILES.iter().any(|beginning| name.starts_with(beginning))

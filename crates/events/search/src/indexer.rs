@@ -3,6 +3,10 @@
 //! Commits to the index's folder are slow, so one task makes them in the background, and lags behind the
 //! store. When somebody searches, the other indexes the remaining changes in memory. A [`Snapshot`] combines
 //! both parts.
+//!
+//! `keep_folder` is the first task, and `keep_newest` the second. "The folder" means the main index, even if that is in
+//! memory. Several processes may share it, and only the one that holds its write lock has a `Writer`. A position in the
+//! log is an offset, and an *epoch* that identifies the log.
 
 use std::{
     convert::Infallible,
@@ -54,9 +58,9 @@ pub const MEMORY: u64 = (FOLDER_MEMORY + NEWEST_MEMORY) as u64;
 /// The way in which the index learns of commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IndexerMode {
-    /// It observes the store.
+    /// For a relay: the index observes the store.
     Server,
-    /// Inserts and searches wake it. An observer would make an idle store poll (STORE-I04).
+    /// For an app: inserts and searches wake the index. An observer would make an idle store poll (STORE-I04).
     Client,
 }
 
@@ -64,6 +68,7 @@ pub(crate) enum IndexerMode {
 pub(crate) struct Snapshot {
     /// The folder, and the newest events.
     pub(crate) searchers: [Searcher; 2],
+    /// The position in the log up to which both parts together are complete.
     at: LogPosition,
 }
 
@@ -88,11 +93,12 @@ pub(crate) struct Indexer {
     /// `None` if the index is in memory.
     path: Option<PathBuf>,
     folder: RwLock<EventIndex>,
-    /// Notified when a search finds the folder behind the log, or damaged, and after a client's inserts.
+    /// Wakes `keep_folder`: when a search finds the folder behind the log or damaged, and after a client's inserts.
     pub(crate) news: Notify,
     mode: IndexerMode,
-    /// Notified when a search needs the newest events.
+    /// Wakes `keep_newest`, when a search needs a newer snapshot.
     pub(crate) wanted: Notify,
+    /// The latest snapshot, on which searches wait. `None` before the first, and after the folder was reopened.
     pub(crate) newest: watch::Sender<Option<Arc<Snapshot>>>,
 }
 
@@ -106,6 +112,8 @@ struct NewestEvents {
 
 impl Indexer {
     /// Opens the index in a folder, or in memory if there is none or it cannot be used.
+    ///
+    /// Also returns the index's writer, unless another process holds the write lock.
     pub(crate) async fn open(
         store: Arc<dyn EventStore>,
         path: Option<PathBuf>,
@@ -135,8 +143,8 @@ impl Indexer {
             }
         };
 
-        // An index that is ahead of the store shows lost commits, whose offsets must not be reused. That call fails
-        // on a read-only store, which assigns no offsets.
+        // An index that is ahead of the store shows lost commits. `resume_after` makes the store skip their offsets. It
+        // fails on a read-only store, which assigns no offsets.
         if let Ok(Some(state)) = folder.state()
             && let Err(error) = store.log().resume_after(state.at).await
         {
@@ -203,6 +211,8 @@ impl Indexer {
         }
     }
 
+    /// Reopens the folder, and tries to take its write lock. The open index is replaced if this process gets the lock,
+    /// or if the old index is unreadable.
     async fn open_again(&self) -> Result<Option<Writer>, Error> {
         let Some(path) = self.path.clone() else {
             return self.folder().writer(FOLDER_MEMORY);
@@ -229,7 +239,7 @@ impl Indexer {
                     () = self.news.notified() => {}
                 },
                 IndexerMode::Client if writer.at() == before => self.while_open(self.idle()).await?,
-                // Another process may still be writing.
+                // The log has advanced, and another process may still be writing, so read again after the pause.
                 IndexerMode::Client => {}
             }
             self.while_open(sleep(PAUSE)).await?;
@@ -278,6 +288,8 @@ impl Indexer {
                     Some(newest) => newest,
                     None => NewestEvents::after(at)?,
                 };
+
+                // False if the log cannot continue at the folder's position, so that the folder must be rebuilt first.
                 let is_complete = loop {
                     let (writer, step) = following.writer.read(&mut tail(&*self.store)).await?;
                     following.writer = writer;

@@ -43,7 +43,7 @@ fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::Engine(Box::new(error))
 }
 
-/// Runs work that takes long where it holds up nobody.
+/// Runs blocking work on tokio's blocking pool, so that it does not stall async tasks.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

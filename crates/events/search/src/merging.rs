@@ -1,4 +1,6 @@
 //! Chooses the segments to merge. A merge takes memory for each of its documents, so segments stop growing (STORE-S08).
+//!
+//! Each commit to the tantivy search index adds a segment, and merges combine small segments into larger ones.
 
 use tantivy::{
     SegmentMeta,
@@ -20,6 +22,8 @@ pub(crate) struct BoundedMerges;
 impl MergePolicy for BoundedMerges {
     fn compute_merge_candidates(&self, segments: &[SegmentMeta]) -> Vec<MergeCandidate> {
         let mut similar = LogMergePolicy::default();
+
+        // A segment with more than half of the limit is not merged for its size again.
         similar.set_max_docs_before_merge(MOST_DOCUMENTS as usize / 2);
         similar.set_min_layer_size(SMALLEST_LEVEL);
         similar.set_del_docs_ratio_before_merge(MOST_REMOVED);

@@ -5,6 +5,9 @@
 //!
 //! The index only proposes candidates. Each is read from the store with the filter's other conditions, so a
 //! stale index never returns a removed event.
+//!
+//! A `Rank` is an event's sort key in the result, and smaller ranks come first. An *offset* is a position in the
+//! store's change log. The index has two *halves*: the public events, and the events of rooms (NIP-29 groups).
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -40,6 +43,7 @@ const READ_AT_ONCE: usize = 512;
 /// The progress of a query, which its cursor keeps.
 #[derive(Clone)]
 pub(crate) struct SearchCursor {
+    /// The state of the index that all pages of the query read.
     snapshot: Arc<Snapshot>,
     sources: Vec<HitSource>,
     /// The ids returned so far. They are kept only if an event can occur twice with different ranks.
@@ -65,8 +69,9 @@ enum HitOrigin {
 /// The rest of the filters without a search, as the store answers them.
 #[derive(Clone)]
 struct StoreSource {
+    /// The query for the next events, or `None` at the end.
     next: Option<Query>,
-    /// The query that gave the last events.
+    /// The query that gave the last events. `put_back` repeats it if some of them were not returned.
     last: Option<Query>,
 }
 
@@ -74,10 +79,11 @@ struct StoreSource {
 #[derive(Clone)]
 struct IndexSource {
     query: Arc<IndexQuery>,
-    /// The other conditions.
+    /// The filter without its search and limit, which the store checks.
     filter: Filter,
     /// The number of events that its limit still allows.
     remaining: u64,
+    /// The candidates of the last fetch from the index, in order.
     candidates: Arc<[Rank]>,
     /// The number of `candidates` that were read from the store.
     read: usize,
@@ -107,10 +113,14 @@ impl SearchCursor {
         let mut has_both_halves = false;
         for filter in filters.iter().filter(|filter| searches(filter)) {
             let search = Expression::parse(filter.search.as_deref().unwrap_or_default())?;
+
+            // A filter without a usable search, or one that cannot match, contributes nothing.
             let Some(search) = search.filter(|_| !filter.matches_nothing()) else {
                 continue;
             };
 
+            // Each half gets its own filter, which is narrowed to the reader's rooms. The closure tells whether the
+            // index has any events of rooms.
             let reach = reach(filter);
             let halves = reach.halves(|| snapshot.has_term(&fields.of_rooms()))?.iter();
             let halves: Vec<_> = halves
@@ -236,6 +246,7 @@ impl SearchCursor {
 
     /// Records a hit, and returns `false` if its event was returned before.
     fn is_new(&mut self, found: &Hit) -> bool {
+        // Copies of an event with the same rank follow each other. `returned` catches those with different ranks.
         let is_last = self.last.replace(found.rank) == Some(found.rank);
         let returned = self.returned.as_mut();
         !is_last && returned.is_none_or(|returned| returned.insert(found.rank.position.id))
@@ -286,6 +297,8 @@ impl HitSource {
                     offset,
                     json,
                 });
+
+                // A repeated query also yields events that an earlier page has returned.
                 self.ready.extend(found.filter(|found| Some(found.rank) > last));
             }
             HitOrigin::Index(searched) => {

@@ -3,6 +3,9 @@
 //! The query counts a pattern's occurrences in each document of a segment, and scores the counts with BM25. A short
 //! prefix matches very many words. To bound the memory, their posting lists are read one after the other, and
 //! word positions are loaded for one slice of documents at a time.
+//!
+//! `^` anchors a phrase at the start of the text, and `NEAR` matches phrases within a distance of each other. A
+//! *posting list* has the documents that contain one word, with the word's positions in each.
 
 use std::{io, iter::zip, ops::Range};
 
@@ -30,7 +33,8 @@ pub(crate) struct PatternQuery {
 }
 
 impl PatternQuery {
-    /// `mark` is prepended to each word: [`OF_ROOM`](crate::schema::OF_ROOM) for the events of rooms, or nothing.
+    /// `mark` is prepended to each word. The events of rooms (NIP-29 groups) are indexed with
+    /// [`OF_ROOM`](crate::schema::OF_ROOM) before each word, and public events with nothing.
     pub(crate) fn new(pattern: &Pattern, field: Field, mark: &str) -> Self {
         let mut words: Vec<_> = pattern.words().collect();
         words.sort_by_key(|word| (word.is_prefix, &word.text));
@@ -69,6 +73,7 @@ impl PatternQuery {
         let lists = self.words.iter().map(|(_, term)| PostingLists::of(index, term));
         let mut lists = lists.collect::<io::Result<Vec<_>>>()?;
         for (start, counts) in zip((0..).step_by(SLICE as usize), counts.chunks_mut(SLICE as usize)) {
+            // The occurrences of each of `self.words` in this slice.
             let mut found: Vec<WordPositions> = Vec::new();
             for lists in &mut lists {
                 found.push(lists.positions(index, start..start + SLICE, found.last())?);
@@ -77,6 +82,8 @@ impl PatternQuery {
             // The last word was read only in the documents that have all other words.
             for of_document in found[found.len() - 1].chunk_by(|one, next| one.0 == next.0) {
                 let document = of_document[0].0;
+
+                // Returns a word's positions in this document.
                 let positions = |word: &Word| {
                     let of_word = zip(&self.words, &found).find(|(known, _)| known.0 == *word);
                     of_word
@@ -155,6 +162,7 @@ fn for_each_list(
     term: &Term,
     mut visit: impl FnMut(&TermInfo) -> io::Result<()>,
 ) -> io::Result<()> {
+    // A prefix's term ends with `ANY_END`, so its words sort between the bare prefix and the term itself.
     let last = term.serialized_value_bytes();
     let Some(first) = last.strip_suffix(ANY_END.as_bytes()) else {
         return index.get_term_info(term)?.as_ref().map_or(Ok(()), visit);
@@ -185,6 +193,7 @@ impl Query for PatternQuery {
             EnableScoring::Enabled {
                 statistics_provider, ..
             } => Bm25Weight::for_terms(statistics_provider, &terms)?,
+            // The scores are not used, so any statistics will do.
             EnableScoring::Disabled { .. } => Bm25Weight::for_one_term(1, 1, 1.0),
         };
         Ok(Box::new(PatternWeight(self.clone(), relevance)))
@@ -219,7 +228,9 @@ impl Weight for PatternWeight {
 
 /// The documents of a segment that have a pattern.
 struct PatternScorer {
+    /// The pattern's occurrences in each document, by document id. 0 means no match.
     counts: Vec<u8>,
+    /// The current document, or `TERMINATED`.
     document: DocId,
     lengths: FieldNormReader,
     relevance: Bm25Weight,

@@ -1,4 +1,10 @@
 //! Translates a filter with a search into tantivy queries.
+//!
+//! The index has two *halves*: the public events, and the events of rooms (NIP-29 groups), whose words are indexed with
+//! the prefix `OF_ROOM`. `Half::Whole` means that the index has no events of rooms. A profile's *names* are indexed
+//! once more in a field of their own, so that a match of the name can rank first.
+//!
+//! A search that matches the empty text (`Words::default()`) requires no word, and only excludes some.
 
 use std::ops::Bound;
 
@@ -33,6 +39,8 @@ pub(crate) struct IndexQuery {
 impl IndexQuery {
     /// Takes the halves of the index to search, each with its filter. One half has the events of rooms, and the
     /// other the public events.
+    ///
+    /// Without `by_relevance`, the result is ordered by time, and the queries compute no scores.
     pub(crate) fn new(
         fields: &Fields,
         search: &Expression,
@@ -91,6 +99,8 @@ fn half_query(fields: &Fields, search: &Expression, filter: &Filter, half: Half)
     if let Some(kinds) = &filter.kinds {
         restrict(any_of(kinds.iter().map(|kind| fields.with_kind(*kind))));
     }
+
+    // The index has only the tags with one-letter names. The store checks the others.
     for tag in filter.tags.iter().filter(|tag| tag.long_name().is_none()) {
         restrict(any_of(
             tag.values.iter().map(|value| fields.with_tag(tag.name, value)),
@@ -118,6 +128,7 @@ fn unscored(query: Box<dyn Query>) -> Box<dyn Query> {
     Box::new(ConstScoreQuery::new(query, 0.0))
 }
 
+/// Matches the documents that have at least one of the terms.
 fn any_of(terms: impl IntoIterator<Item = Term>) -> Box<dyn Query> {
     let mut terms: Vec<_> = terms.into_iter().collect();
     match terms.pop() {
@@ -137,8 +148,8 @@ fn text(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn
             .filter(|words| !words.iter().any(|word| word.is_prefix))
         {
             Some([one]) => Box::new(TermQuery::new(term(one), IndexRecordOption::WithFreqs)),
-            // In a debug build, tantivy's phrase fails an assertion when it is asked about an earlier
-            // document, as exclusions do.
+            // tantivy's `PhraseQuery` fails a debug assertion when it is asked about an earlier document, as happens
+            // inside a negation. An excluded phrase therefore uses `PatternQuery`.
             Some(several) if !is_excluded => Box::new(PhraseQuery::new(several.iter().map(term).collect())),
             _ => Box::new(PatternQuery::new(pattern, field.0, mark)),
         },

@@ -1,5 +1,8 @@
 //! The order of results (STORE-S02): those whose name matches, then the most relevant, then the newest, then
 //! the lowest id.
+//!
+//! The *name* is that of a profile, and relevance is tantivy's BM25 score. The index has two parts, one on disk and one
+//! in memory for the newest events, each with its own `Searcher`.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -16,6 +19,7 @@ use crate::{patterns, query::IndexQuery, schema::Positions};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     relevance: Reverse<Relevance>,
+    /// The event's time and id, which break ties.
     pub(crate) position: Position,
 }
 
@@ -35,6 +39,7 @@ impl Rank {
 struct Relevance(u32);
 
 impl Relevance {
+    /// The number of low bits that are dropped from the 23 bits of a score's mantissa.
     const DROPPED_BITS: u32 = 12;
 
     /// A flag above the bits of any score, which ranks events with a matching name first.
@@ -45,7 +50,8 @@ impl Relevance {
         Self(score.max(0.0).to_bits() >> Self::DROPPED_BITS)
     }
 
-    /// The greatest score of an event without a matching name that is less relevant.
+    /// Returns the greatest score with which an event without a matching name still ranks below this relevance. Every
+    /// such event ranks below one with a matching name.
     fn below(self) -> Score {
         if self.0 >= Self::NAMED {
             Score::MAX
@@ -76,6 +82,9 @@ pub(crate) fn first(
 
         for segment in searcher.segment_readers() {
             let positions = Positions::of(segment)?;
+
+            // Keeps a match if it is not deleted, ranks after `after`, and is among the best so far. `named` is
+            // `Relevance::NAMED` or 0. Returns the score that further matches must exceed.
             let mut consider = |document, score, named: u32| {
                 let relevance = Reverse(Relevance(Relevance::of(score).0 | named));
                 let is_stored = segment
@@ -115,6 +124,7 @@ pub(crate) fn first(
     Ok(found.into_sorted_vec())
 }
 
+/// Adds a rank to the best `count` ranks, and drops the worst if there are too many.
 fn keep(found: &mut BinaryHeap<Rank>, rank: Rank, count: usize) {
     if found.len() < count {
         found.push(rank);
@@ -153,6 +163,8 @@ impl Bm25StatisticsProvider for CombinedStatistics<'_> {
 
     fn doc_freq(&self, term: &Term) -> tantivy::Result<u64> {
         let documents = self.sum(|searcher| patterns::documents_with(searcher, term))?;
+
+        // A prefix counts a document once for each matching word, but BM25 needs a count within the total.
         Ok(documents.min(self.total_num_docs()?))
     }
 }

@@ -1,4 +1,8 @@
-//! The documents of the index: the words of an event, and the keys of the conditions that filters may add.
+//! The schema of the tantivy search index. Each searchable event is one document, with its words and with keys for the
+//! other conditions of a filter: id, author, kind, tags and time.
+//!
+//! An event's *audience* is the room (NIP-29 group) to which it belongs. Its `Position` is its time and id, by which
+//! results are ordered.
 
 use esker_events_api::{
     Position, audience,
@@ -35,8 +39,10 @@ pub(crate) struct Fields {
     id: Field,
     author: Field,
     kind: Field,
+    /// The hash of each one-letter tag, and of each name of the event's audience.
     tag: Field,
     time: Field,
+    /// The whole id in four fast fields, from which `Positions` reads it.
     columns: [Field; 4],
 }
 
@@ -65,13 +71,17 @@ impl Fields {
     /// The document of an event, if it can be searched.
     pub(crate) fn document(&self, event: &Event) -> Option<TantivyDocument> {
         let mut document = TantivyDocument::new();
+
+        // The first character tells the tokenizer whether the event belongs to a room. A public text gets a space,
+        // because it might itself begin with `OF_ROOM`.
         let marked = |text: &str| format!("{}{text}", if event.room().is_some() { OF_ROOM } else { " " });
         document.add_text(self.words, marked(&search::text(event)?));
         if let Some(name) = search::name(event) {
             document.add_text(self.names, marked(&name));
         }
 
-        // The empty name gives all events of rooms one common term.
+        // The audience is indexed like a tag, under the names by which readers' filters look for it. The empty name
+        // gives all events of rooms one common term.
         for name in audience::names(event)
             .iter()
             .map(|name| &**name)
@@ -88,6 +98,7 @@ impl Fields {
             document.add_u64(*field, u64::from_be_bytes(*part));
         }
 
+        // Returning `false` makes `any_tag` visit every tag.
         event.any_tag(&mut |name, value| {
             document.add_i64(self.tag, tag_key(name, value));
             false
@@ -116,6 +127,7 @@ impl Fields {
         self.with_tag(audience::TAG, "")
     }
 
+    /// The term for a time, as a bound of a range query.
     pub(crate) fn at(&self, time: i64) -> Term {
         Term::from_field_i64(self.time, time)
     }
@@ -191,7 +203,8 @@ impl TokenStream for WordStream {
             return false;
         };
         self.token.text = word;
-        // The first token has the position 0.
+
+        // A default token's position is `usize::MAX`, so the first token wraps to 0.
         self.token.position = self.token.position.wrapping_add(1);
         true
     }

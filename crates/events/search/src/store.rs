@@ -1,4 +1,8 @@
-//! An event store with search.
+//! `SearchStore`, which adds full-text search (NIP-50) to an event store.
+//!
+//! Background tasks build the index from the store's change log. A search waits until the index has reached the log's
+//! end, takes candidates from it, and reads them from the wrapped store. A `Guard` hides events from one reader, and
+//! its `Reach` says whether a filter covers public events, and which rooms (NIP-29 groups).
 
 use std::{
     fmt, mem,
@@ -34,7 +38,10 @@ pub struct SearchStore {
     store: Arc<dyn EventStore>,
     folder: Option<PathBuf>,
     budget: Duration,
+    /// `Server` for a relay, whose index observes the store. `Client` for an app, whose index is woken by inserts and
+    /// searches.
     mode: IndexerMode,
+    /// Set by the first search, or by `start`.
     running: OnceCell<RunningIndexer>,
 }
 
@@ -92,6 +99,8 @@ impl SearchStore {
         Ok(&running.indexer)
     }
 
+    /// Opens the index, and spawns its two tasks: one writes the folder, and the other indexes the newest events in
+    /// memory.
     async fn run(&self) -> Result<RunningIndexer, Error> {
         let (indexer, writer) =
             Indexer::open(Arc::clone(&self.store), self.folder.clone(), self.mode).await?;
@@ -143,6 +152,8 @@ impl SearchStore {
         }
 
         let runtime = self.runtime()?;
+
+        // Create the timer on the indexer's runtime, because the caller's thread may have none.
         let caught_up = {
             let _context = runtime.enter();
             timeout(self.budget, newest.wait_for(is_enough))
@@ -177,6 +188,8 @@ impl SearchStore {
         let indexer = self.indexer().await?;
         let end = self.store.log().end().await?;
         let snapshot = self.snapshot_at(indexer, end).await?;
+
+        // The guard must know the same changes as the index, to judge the events that the index finds.
         if let Some(guard) = &guard {
             guard.catch_up(end.offset()).await?;
         }
@@ -300,6 +313,7 @@ impl EventStore for SearchStore {
             return self.store.snapshot(filters, max);
         }
         Box::pin(async move {
+            // One position more than `max` tells the caller that the result is too large.
             let mut positions = self.positions(filters, max.saturating_add(1)).await?;
             positions.sort_unstable();
             Ok(positions)

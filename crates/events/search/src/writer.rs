@@ -1,4 +1,8 @@
 //! Applies the change log to an index. Each commit records its position in the log, so indexing can resume.
+//!
+//! The index is the tantivy index for full-text search, and the change log has the store's accepted events and removals
+//! in commit order. The async methods take the writer by value and return it, because they move it to a blocking
+//! thread.
 
 use std::ops::Deref;
 
@@ -26,6 +30,7 @@ pub(crate) struct Writer {
     committed: Option<CommitState>,
     /// The position in the log up to which changes were applied. `None` before the first change.
     at: Option<LogPosition>,
+    /// True from `clear` until the writer has reached the end of the log.
     is_rebuilding: bool,
     /// The number of changes since the last commit.
     pending: usize,
@@ -38,7 +43,7 @@ pub(crate) enum LogRead {
     More,
     /// The read has reached the end of the log.
     End,
-    /// The log cannot continue where the index is.
+    /// The log cannot continue at the index's position, so the index must be cleared and rebuilt.
     StartAgain,
 }
 
@@ -102,7 +107,9 @@ impl Writer {
         tail: &mut LogTail<impl Deref<Target = dyn EventStore>>,
     ) -> Result<(Self, LogRead), Error> {
         tail.seek(self.at);
-        // A fail-over also needs a rebuild, as the index would lack the events whose removals were lost.
+
+        // Any other answer is a gap in the log or a fail-over. A fail-over needs a rebuild too: it may have lost
+        // removals, whose events are then stored but not indexed.
         let Tailed::Changes(changes) = tail.read().await? else {
             return Ok((self, LogRead::StartAgain));
         };

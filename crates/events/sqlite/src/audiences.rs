@@ -1,5 +1,12 @@
 //! The entry points of pages, counts and index-only results, which respect the audiences of events
 //! (STORE-A04). An event's audience is its NIP-29 room, and is set in `writing/audience_assignment.rs`.
+//!
+//! A reply inherits the room of the event that it answers, even a removed one, so the change log's removals record
+//! rooms. An event without an audience is *public*. `Reaches` says for each filter whether it covers public events, and
+//! which rooms. Its default covers all events. An `Outline` is an index-only result: the matches without their JSON.
+//!
+//! `run_within` runs one page of a query into a sink. It returns the sink, the query for the next page, and the newest
+//! offset (position in the change log) that the result includes.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -33,11 +40,13 @@ pub(crate) const REMOVED: &str =
 pub(crate) const WAS_PUBLIC: &str = "SELECT was_public FROM esker_event_removals \
     WHERE id = ?1 AND was_public IS NOT NULL ORDER BY seq DESC LIMIT 1";
 
+/// Returns `true` if the store assigns audiences to its events.
 pub(crate) fn are_assigned(sql: &Connection) -> Result<bool, DatabaseError> {
     let mut statement = sql.prepare_cached("SELECT has_audiences FROM esker_event_store")?;
     Ok(statement.query_row([], |row| row.get(0))?)
 }
 
+/// Makes the store assign audiences from this write on.
 pub(crate) fn switch_on(sql: &Connection) -> Result<(), DatabaseError> {
     sql.execute(
         "UPDATE esker_event_store SET has_audiences = 1 WHERE NOT has_audiences",
@@ -71,8 +80,8 @@ pub(crate) fn removed_in_public(sql: &Connection, ids: &[EventId]) -> Result<Vec
 }
 
 impl SqliteStore {
-    /// Counts a part of a query's result, with or without the events of rooms. The last value is the newest
-    /// offset that it saw.
+    /// Counts a part of a query's result, with or without the events of rooms. Returns the count, the query for the
+    /// rest if there is more, and the newest offset that it saw.
     pub(crate) async fn count_within(
         &self,
         query: Query,
@@ -98,6 +107,8 @@ impl SqliteStore {
 impl Audiences for SqliteStore {
     fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
         let store = self.clone();
+
+        // Insert no new events, and only move the stored events in `lacking` into their rooms.
         let write = move |savepoint: &mut Savepoint<'_>| {
             switch_on(savepoint.connection())?;
             store
@@ -109,6 +120,8 @@ impl Audiences for SqliteStore {
 
     fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
+            // Events that have moved into rooms leave short runs in the sums of ids, and dead rows in the tag index.
+            // Join those runs, and purge those rows without a limit on their age or number.
             let join = |savepoint: &mut Savepoint<'_>| crate::sums::join(savepoint.connection());
             self.database.write(join).await.map_err(error)?;
             self.purge_tag_rows(i64::MAX, usize::MAX).await.map_err(error)
@@ -148,6 +161,7 @@ impl Audiences for SqliteStore {
                 }
             };
 
+            // The sink is a pair of the collected events and the closure that adds to them.
             let ((found, _), next, as_of) = self.run_within(query, reach, (Vec::new(), take)).await?;
             let (offsets, events) = found.into_iter().unzip();
             Ok(Page {

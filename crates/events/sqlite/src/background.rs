@@ -29,6 +29,8 @@ impl Background {
             loop {
                 let seen = calls.load(SeqCst);
                 block_on(work());
+
+                // If `start` was called during the work, the count has changed, and the work runs again.
                 if calls.compare_exchange(seen, 0, SeqCst, SeqCst).is_ok() {
                     return;
                 }

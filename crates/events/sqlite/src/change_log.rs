@@ -2,6 +2,11 @@
 //!
 //! Readers save the offsets that they get, so each call waits until the offsets that it returns are durable
 //! (STORE-L08). Otherwise a power cut could make the store reuse them.
+//!
+//! The change log has the store's accepted events and removals in commit order. A position in it is an *offset*,
+//! together with the *epoch* that identifies the log. After a loss of commits, the offsets *jump* ahead, so that none
+//! is used twice. A *fork* is the last position before such a jump. A *consumer* is a reader that saves its position in
+//! the store under a name, and a *state* is a named blob that a reader saves.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,11 +35,15 @@ impl ChangeLog for SqliteStore {
     ) -> BoxFuture<'_, Result<LogPage, Error>> {
         Box::pin(async move {
             let epoch = self.database.epoch().await.map_err(error)?;
+
+            // The memtable also holds the handle's record of damaged events, which the read adds to.
             let memtable = Arc::clone(&self.writer.memtable);
             let page = self
                 .read_snapshot(move |sql| log::page(sql, memtable.damage(), epoch, after, limits))
                 .await?;
             if let LogPage::Changes { next, .. } = &page {
+                // A position that began at the log's start also holds the newest offset of that moment.
+                // `removals_after` is the higher of its two offsets.
                 self.flushed(next.removals_after()).await?;
             }
             Ok(page)

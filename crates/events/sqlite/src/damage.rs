@@ -1,4 +1,9 @@
 //! Reads events around damaged rows and pages, and sets damaged ones aside (STORE-K12, K13).
+//!
+//! A row is damaged if its JSON fails its checksum, and a page if SQLite cannot read it. Readers skip such events, and
+//! note them in `Damage`. To *set aside* an event is to move its bytes to `esker_damaged_events`. A *request* is a
+//! deletion request (kind 5) or a request to vanish (kind 62). It keeps its author and time there, so that it still
+//! blocks events. An *offset* (`seq`) is an event's position in the change log.
 
 use std::ops::ControlFlow;
 
@@ -46,6 +51,8 @@ pub(crate) fn scan(
 ) -> Result<bool, Error> {
     let mut statement = sql.prepare_cached(SCAN)?;
     let newest = newest_offset(sql)?;
+
+    // Each iteration reads until the end or an unreadable page, and the next resumes behind that page.
     while after < newest {
         let start = after;
         let mut previous = after;
@@ -84,6 +91,8 @@ pub(crate) fn scan(
 /// The last offset of the unreadable row or page that follows `after`.
 fn end_of_damage(sql: &Connection, after: i64, newest: i64) -> Result<i64, Error> {
     let mut statement = sql.prepare_cached(SEEK)?;
+
+    // Returns the next event's offset (`newest` if there is none), or `None` if the seek runs into damage.
     let mut seek = |after: i64| match statement
         .query_row([after], |row| row.get::<_, i64>(0))
         .optional()
@@ -94,6 +103,8 @@ fn end_of_damage(sql: &Connection, after: i64, newest: i64) -> Result<i64, Error
             .map_or(Ok(None), Err),
     };
 
+    // If the seek works, only the next row's content is unreadable. The result must always exceed `after`, so that the
+    // scan advances.
     if let Some(row) = seek(after)? {
         return Ok(row.min(newest).max(after + 1));
     }
@@ -144,6 +155,7 @@ pub(crate) fn aside(sql: &Connection, mut offsets: Vec<i64>) -> Result<Vec<i64>,
 
 /// Moves an event to `esker_damaged_events`. Returns `false` if the event is missing or intact.
 pub(crate) fn set_aside(sql: &Connection, seq: i64) -> Result<bool, Error> {
+    // `fetch` finds only intact events.
     if fetch(sql, seq)?.is_some() {
         return Ok(false);
     }
@@ -154,6 +166,8 @@ pub(crate) fn set_aside(sql: &Connection, seq: i64) -> Result<bool, Error> {
     let is_there = sql.execute(keep, (seq, author, time))? > 0;
     if is_there {
         sql.execute("DELETE FROM esker_events WHERE seq = ?1", [seq])?;
+
+        // Mark the event as removed, so that merges of the tag index drop its rows.
         removed::set(sql, seq, true)?;
     }
     Ok(is_there)

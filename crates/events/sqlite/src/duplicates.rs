@@ -1,4 +1,8 @@
 //! Recognises an exact copy of a stored event on the caller's thread, without the writer (STORE-W15).
+//!
+//! The *writer* is the one thread that runs all writes. This shortcut may miss a duplicate, which the writer then
+//! detects. It must never report one that a power cut or an earlier insert could remove. An *offset* (`seq`) is a
+//! position in the change log.
 
 use std::sync::{
     Arc,
@@ -11,7 +15,8 @@ use esker_nostr::Event;
 
 use crate::{SqliteStore, keys::Key, view::newest_offset};
 
-/// While a request to vanish is unfinished, a row does not prove that its event is stored.
+/// Finds an event by its time and id prefix, up to the offset `?3`. It finds nothing while a request to vanish is
+/// unfinished, because vanished events keep their rows until then.
 const FIND_COPY: &str = "
     SELECT json FROM esker_events_by_time CROSS JOIN esker_events USING (seq)
     WHERE time = ?1 AND id_order = ?2 AND seq <= ?3 AND NOT EXISTS (SELECT 1 FROM esker_vanishing)";
@@ -19,6 +24,7 @@ const FIND_COPY: &str = "
 /// The progress of one handle's inserts.
 #[derive(Default)]
 pub(crate) struct InsertProgress {
+    /// The number of inserts that were submitted and have not finished.
     pending: AtomicUsize,
     /// The newest offset that a finished insert has seen. All commits up to it are durable (DB-31).
     durable: AtomicI64,
@@ -60,7 +66,8 @@ impl SqliteStore {
 
     /// Returns `true` if a durable event has the same bytes, and the writer would answer `Duplicate`.
     pub(crate) fn has_durable_copy(&self, event: &Event) -> bool {
-        // A pending insert may remove the event, and must take effect first (STORE-W08).
+        // A `short_read` of zero forbids reads on the caller's thread. A pending insert may remove the event, and must
+        // take effect first (STORE-W08). The writer refuses an expired event instead of calling it a duplicate.
         if self.short_read.is_zero()
             || self.inserts.pending.load(SeqCst) > 0
             || is_expired(event.expiration(), self.writer.options.clock.now())
@@ -68,6 +75,7 @@ impl SqliteStore {
             return false;
         }
 
+        // The key's `seq` is the upper bound for the copy's offset.
         let key = Key::of(event, self.inserts.durable.load(SeqCst));
         let json = event.json().clone();
         let compare = move |snapshot: &mut Snapshot<'_>| {

@@ -3,6 +3,10 @@
 //! SQLite empties the page cache of each reader after every commit, so that one is of little use on a busy
 //! relay. This cache outlasts commits, because it follows the removals in the change log, also those of other
 //! processes.
+//!
+//! An *offset* (`seq`) is a position in that log. Queries on older and newer snapshots share the cache. Each first
+//! calls `EventCache::at`, which evicts the events that were removed up to its snapshot. An older snapshot must not put
+//! such an event back.
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
@@ -21,11 +25,13 @@ pub(crate) struct EventCache {
     log: RwLock<FollowedOffsets>,
 }
 
+/// How far the cache has applied the log's removals.
 #[derive(Default)]
 struct FollowedOffsets {
     /// The cache has no event that was removed up to this offset.
     to: i64,
-    /// A snapshot before this offset may have events whose removal the cache has passed already.
+    /// No removal that the cache has applied is above this offset. An older snapshot may still see a removed event, so
+    /// it must not add to the cache.
     last_removal: i64,
 }
 
@@ -33,6 +39,7 @@ struct FollowedOffsets {
 #[derive(Clone, Copy)]
 pub(crate) struct Cached<'c> {
     cache: &'c EventCache,
+    /// The snapshot's newest offset.
     last: i64,
 }
 
@@ -48,6 +55,7 @@ impl EventCache {
     pub(crate) fn at(&self, sql: &Connection, last: i64) -> Result<Cached<'_>, Error> {
         let followed = self.followed().to;
         if followed < last {
+            // `None` if there are too many removals, or the log has forgotten some.
             let removals = removals_after(sql, followed, MOST_REMOVALS)?;
             let mut log = self.log.write().unwrap_or_else(PoisonError::into_inner);
             match &removals {
@@ -86,6 +94,7 @@ impl Cached<'_> {
 
     /// Keeps an event that was read from the snapshot, unless it may have been removed since.
     pub(crate) fn keep(self, key: Key, stored: &Stored) {
+        // Holding the lock keeps a removal from being applied between the test and the insert.
         let log = self.cache.followed();
         if self.last >= log.last_removal {
             self.cache.events.offer(key, stored);

@@ -1,5 +1,11 @@
 //! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). The tag index
 //! of an older version is built again in the same way (STORE-K09).
+//!
+//! The *tag index* is an LSM tree. It is split into *shards* by key range, and each shard is flushed from memory into
+//! sorted *runs*. An optional index is a further set of rows in it. New events get those rows at once, and a *backfill*
+//! adds them for older events. `IndexStates::unbuilt` is the newest `seq` (offset in the change log) that the backfill
+//! has yet to index, or 0 when it is done. A row's *mark* is a check value of its event's author, which older versions
+//! did not write.
 
 use std::{mem, time::Duration};
 
@@ -24,6 +30,7 @@ const SHARDS_PER_FLUSH: usize = 4;
 /// The approximate number of rows that one read derives, or one write adds or deletes.
 const SLICE_ROWS: usize = 8_000;
 
+/// Reads the store's optional indexes, and the progress of their backfills.
 pub(crate) fn read(sql: &Connection) -> Result<IndexStates, Error> {
     let mut statement = sql.prepare_cached("SELECT indexes FROM esker_event_store")?;
     Ok(statement.query_row([], |row| Ok(IndexStates::parse(row.get_ref(0)?.as_str()?)))?)
@@ -42,6 +49,7 @@ fn changed_states(sql: &Connection, wanted: &Indexes) -> Result<Option<IndexStat
 }
 
 impl SqliteStore {
+    /// Records the wanted indexes in the store, without building them.
     pub(crate) async fn choose_indexes(&self, wanted: Indexes) -> Result<(), Error> {
         // Most opens change nothing, and must not wait for the disk.
         let asked = wanted.clone();
@@ -57,6 +65,7 @@ impl SqliteStore {
         self.database.write(change).await
     }
 
+    /// Runs the backfill to its end, in short transactions.
     pub(crate) async fn complete_indexes(&self) -> Result<(), Error> {
         let read_states = |snapshot: &mut Snapshot<'_>| {
             Ok::<_, Error>((read(snapshot.connection())?, Shards::read(snapshot.connection())?))
@@ -73,8 +82,8 @@ impl SqliteStore {
             }
 
             if shards.least() < states.unbuilt() {
-                // The flush comes first, because a shard must have no row in the file above the `seq` up to
-                // which it is complete.
+                // Flush first: a shard must have no row in the file above the `seq` up to which it is complete, and
+                // `shards.least()` is the lowest such `seq`.
                 let writer = self.writer.clone();
                 let flush = move |savepoint: &mut Savepoint<'_>| {
                     writer.flush(savepoint, SHARDS_PER_FLUSH, usize::MAX)
@@ -83,6 +92,7 @@ impl SqliteStore {
             } else if states.unbuilt() > 0 {
                 self.build_slice(states).await?;
             } else {
+                // The backfill is done, so empty the plain (*unpacked*) table in which an older version kept the index.
                 let delete =
                     |savepoint: &mut Savepoint<'_>| unpacked::delete_some(savepoint.connection(), SLICE_ROWS);
                 while shards.has_unpacked && self.database.write(delete).await? {}
@@ -101,12 +111,15 @@ impl SqliteStore {
             after: states.unbuilt(),
             states,
         };
-        // Each shard gets a new run, so collect enough rows to avoid tiny runs.
+
+        // Each shard gets a new run, so collect enough rows to avoid tiny runs: at least a quarter of the rows that may
+        // wait in memory for a flush.
         while missing.after > 0 && missing.rows < SLICE_ROWS.max(self.writer.waiting_tag_rows / 4) {
             let derive = move |snapshot: &mut Snapshot<'_>| missing.derive(snapshot.connection(), secret);
             missing = self.database.read(Duration::MAX, derive).await?;
         }
 
+        // Write whole shards, about `SLICE_ROWS` rows at a time. The last write also records the progress.
         let mut rows = Vec::new();
         while let Some(mut shard) = missing.shards.pop() {
             rows.append(&mut shard);
@@ -145,6 +158,7 @@ impl MissingRows {
         )?;
         let mut events = statement.query([self.after])?;
 
+        // The states once the backfill is done.
         let complete = self.states.built_after(0);
         let enough = self.rows + SLICE_ROWS;
         while self.rows < enough {
@@ -160,6 +174,8 @@ impl MissingRows {
 
             let event = Canonical::new(json);
             let rows_with = |states| TagRows::of(&event, seq, secret, states);
+
+            // `None` if an older version may have written the event's rows, so that all of them count as missing.
             let existing = self.states.has_marks(seq).then(|| rows_with(&self.states));
             let needed = rows_with(&complete);
             let is_missing = |row: &Row| {

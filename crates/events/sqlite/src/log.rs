@@ -1,5 +1,13 @@
 //! The change log: the events themselves, and a row for each removal. Both take their offsets from the
 //! sequence of `esker_events`.
+//!
+//! An *offset* (`seq`) is a position in the log, and the *epoch* identifies the log. Old removals are *forgotten*, and
+//! a reader that has missed one must start again. After a loss of commits, the offsets *jump* ahead so that none is
+//! used twice, and `esker_event_forks` records each jump. A *vanished* event is hidden at once by its author's request
+//! (NIP-62), and its rows are deleted later.
+//!
+//! A *consumer* is a reader that saves its position here under a name. A reader's *state* is a named blob that it
+//! saves.
 
 use std::ops::ControlFlow;
 
@@ -19,6 +27,9 @@ const NEXT_OFFSET: &str =
     "UPDATE sqlite_sequence SET seq = seq + 1 WHERE name = 'esker_events' RETURNING seq";
 
 /// Appends a removal to the log, and returns its offset.
+///
+/// `room` is the event's NIP-29 group, which later replies inherit. `was_public` is stored only if the store assigns
+/// rooms (`has_audiences`).
 pub(crate) fn add_removal(
     sql: &Connection,
     (id, room): (EventId, Option<&str>),
@@ -106,6 +117,9 @@ pub(crate) struct Changes {
 
 /// Merges the accepted events after `after` with the removals after `removals_after`, in offset order.
 /// Vanished events that still have rows are left out.
+///
+/// The two offsets differ for a reader that began at the log's start. It never saw the events that were removed before
+/// it began, and so skips those removals.
 pub(crate) fn changes(
     sql: &Connection,
     damage: &Damage,
@@ -126,6 +140,7 @@ pub(crate) fn changes(
     let mut bytes = 0;
     // Adds the removals up to `seq`, and then its event, if any. Breaks if the page is full.
     let mut add = |seq: i64, mut json: Option<&[u8]>| loop {
+        // Take the next removal unless it comes after `seq`. An error is taken too, so that it is returned below.
         let removal = removals.next_if(|next| !next.as_ref().is_ok_and(|next| next.offset > seq));
         if removal.is_none() && json.is_none() {
             return Ok::<_, Error>(ControlFlow::Continue(()));
@@ -208,7 +223,7 @@ pub(crate) fn has_jumped(sql: &Connection, after: i64, up_to: i64) -> Result<boo
     Ok(sql.prepare_cached(jumps)?.exists([after, up_to])?)
 }
 
-/// Reads a page of the log for a reader at this position.
+/// Reads the page of the log that follows a position, or the first page for `None`.
 pub(crate) fn page(
     sql: &Connection,
     damage: &Damage,
@@ -218,6 +233,8 @@ pub(crate) fn page(
 ) -> Result<LogPage, Error> {
     let newest = newest_offset(sql)?;
     let position = after.unwrap_or_else(|| LogPosition::start(epoch, newest));
+
+    // The position belongs to another log, or to commits that this one has lost.
     if position.epoch() != epoch
         || position.removals_after() > newest
         || fork(sql, position.removals_after())?.is_some()
@@ -275,6 +292,8 @@ pub(crate) fn state_of(sql: &Connection, name: &str) -> Result<Option<Vec<u8>>, 
 }
 
 /// Returns a page of the readers' states whose names start with `prefix` and sort after `after`.
+///
+/// No UTF-8 text has the byte `ff`, so `prefix` followed by that byte sorts after every name with the prefix.
 pub(crate) fn states_after(
     sql: &Connection,
     prefix: &str,

@@ -29,7 +29,7 @@ pub(crate) fn database_bytes(snapshot: &mut Snapshot<'_>) -> Result<u64, Error> 
     Ok(snapshot.connection().query_row(size, [], |row| row.get(0))?)
 }
 
-/// Up to `limit` events that have expired by `now`, the earliest expiry first.
+/// The offsets (`seq`) of up to `limit` events that have expired by `now`, the earliest expiry first.
 pub(crate) fn expired(sql: &Connection, now: i64, limit: usize) -> Result<Vec<i64>, Error> {
     let mut statement = sql.prepare_cached(
         "SELECT seq FROM esker_events_by_expiry WHERE expires <= ?1 ORDER BY expires, seq LIMIT ?2",
@@ -41,6 +41,7 @@ pub(crate) fn expired(sql: &Connection, now: i64, limit: usize) -> Result<Vec<i6
     Ok(seqs)
 }
 
+/// Selects the oldest and the newest indexed time within a range.
 const ENDS: &str = "SELECT (SELECT min(time) FROM esker_events_by_time WHERE time BETWEEN ?1 AND ?2), \
     (SELECT max(time) FROM esker_events_by_time WHERE time BETWEEN ?1 AND ?2)";
 
@@ -61,6 +62,8 @@ pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
         stats.kinds.push(kind);
     }
 
+    // The index has one half for public events, and one for the events of rooms (NIP-29 groups) under shifted times.
+    // `created_at` undoes the shift.
     let mut ends = sql.prepare_cached(ENDS)?;
     for half in Reach::ALL.halves(|| audiences::are_assigned(sql))? {
         let times = half.times(i64::MIN, i64::MAX);
@@ -71,9 +74,10 @@ pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
     Ok(stats)
 }
 
-/// The authors who have an event other than a gift wrap but no relay list, in key order (STORE-K03). This reads the index by kind, and
-/// an event of each author.
+/// The authors who have an event other than a gift wrap but no relay list (NIP-65), in key order (STORE-K03). This
+/// reads the index by kind, and an event of each author.
 pub(crate) fn authors_missing_outbox(sql: &Connection) -> Result<Vec<PublicKey>, Error> {
+    // Vanished events (NIP-62) keep their rows for a while, and `vanishing.stored` skips them.
     let vanishing = Vanishing::read(sql)?;
     // Returns the authors of a statement's rows that are not in `done`. One stored event settles an author.
     let first_events = |statement: &str, done: &mut HashSet<i64>| {
@@ -100,5 +104,7 @@ pub(crate) fn authors_missing_outbox(sql: &Connection) -> Result<Vec<PublicKey>,
     Ok(missing)
 }
 
+/// Selects the relay lists, each with its author's 64-bit key.
 const RELAY_LISTS: &str = "SELECT author, seq FROM esker_events_by_kind WHERE kind = 10002";
+/// Selects all events except gift wraps, whose authors are throwaway keys.
 const OTHERS: &str = "SELECT author, seq FROM esker_events_by_kind WHERE kind <> 1059";

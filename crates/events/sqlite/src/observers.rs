@@ -6,6 +6,11 @@
 //!
 //! Ephemeral events are not in the log. While other processes follow it, they pass through a small table
 //! (LIVE-14).
+//!
+//! An *observer* is a callback, and a *handle* is one open store. An *offset* is a position in the change log. A *wake*
+//! is a hint to read the log again, and carries no data. A following handle *registers* with a row in
+//! `esker_event_followers`, which expires unless it is renewed. Writers send wakes and ephemeral events only while
+//! another handle has such a row.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -51,7 +56,7 @@ const EPHEMERAL_KEPT: i64 = 10;
 /// The observers of one handle.
 pub(crate) struct Observers {
     clock: Clock,
-    /// The number by which the handles on a file tell each other's rows apart.
+    /// The random number that identifies this handle's rows in the tables of followers and of ephemeral events.
     follower: i64,
     list: RwLock<Vec<Observer>>,
     /// Locked while an observer is added or removed, which may start or stop the thread.
@@ -60,6 +65,7 @@ pub(crate) struct Observers {
     known: Mutex<FollowerState>,
     /// The offsets that may be given to readers who save them (STORE-L08).
     pub(crate) durable: Watermark,
+    /// Records the damaged events that a read of the log skips.
     damage: Arc<Damage>,
 }
 
@@ -70,7 +76,7 @@ struct FollowerState {
     offset: Option<i64>,
     /// The newest offset that this handle has committed.
     committed: i64,
-    /// The newest ephemeral event of another process.
+    /// The `number` of the last row that was read from the table of ephemeral events.
     ephemeral: i64,
     /// Grows when the last observer leaves, which ends the thread.
     generation: u64,
@@ -79,10 +85,12 @@ struct FollowerState {
     registered_at: Option<i64>,
 }
 
+/// The channel on which writers wake the followers.
 fn channel() -> Channel {
     Channel::new(format!("{RESERVED}events"))
 }
 
+/// Returns `true` if the handle reports a problem with its files, and was not merely closed.
 fn has_failed(database: &Database) -> bool {
     database
         .check_files()
@@ -129,6 +137,7 @@ impl Observers {
         let mut list = self.list.write().unwrap_or_else(PoisonError::into_inner);
         list.retain(|other| !Arc::ptr_eq(other, observer));
 
+        // The wake makes the thread notice the new generation, and end.
         if list.is_empty() {
             known.offset = None;
             known.generation += 1;
@@ -188,6 +197,7 @@ impl Observers {
         known.committed = last;
         self.durable.commit(last);
 
+        // Report directly if this handle does not follow the log, or if these changes are the very next ones.
         if known.offset.is_none_or(|offset| offset + 1 == first) {
             known.offset = known.offset.and(Some(last));
             return self.call(changes);
@@ -213,6 +223,8 @@ impl Observers {
         let generation = known.generation;
         let observers = Arc::clone(self);
         let weak = database.downgrade();
+
+        // The thread drops `starting` once it has registered and read the log.
         let (starting, started) = mpsc::channel::<()>();
         thread::Builder::new()
             .name("esker-follower".to_owned())
@@ -235,6 +247,8 @@ impl Observers {
         Ok(())
     }
 
+    /// The follower thread's loop: reads the log after each wake, and renews the registration. It ends when the
+    /// generation changes, or when the handle closes or fails.
     async fn follow_wakes(&self, database: &WeakDatabase, mut wakes: WakeReceiver, generation: u64) {
         while let Ok(wake) = wakes.recv_timeout(RENEWAL_CHECK).await {
             if self.known().generation != generation {
@@ -251,7 +265,8 @@ impl Observers {
         }
     }
 
-    /// Renews this handle's row if that is due, and then reads the log. Commits before the row send no wake.
+    /// Renews this handle's row if that is due, and then reads the log. The order matters, because commits that precede
+    /// the row send no wake.
     async fn catch_up(&self, database: &WeakDatabase) {
         let Some(database) = database.upgrade() else {
             return;
@@ -308,12 +323,14 @@ impl Observers {
             self.call(&changes);
             self.call(&broadcast);
 
+            // This handle may have committed after the snapshot, and left those changes to this loop.
             if is_end && known.committed <= up_to {
                 return Ok(());
             }
         }
     }
 
+    /// Returns `true` if this handle has no row yet, or half of the row's lifetime has passed.
     fn must_register(&self) -> bool {
         let registered_at = self.known().registered_at;
         let lifetime = REGISTRATION_LIFETIME.as_secs().cast_signed();

@@ -1,4 +1,13 @@
 //! The quarantine: one table that no query reads (STORE-Q01 to Q03).
+//!
+//! The quarantine keeps the events of bans and other removals, so that they can be restored. A *case* is the number
+//! under which the events of one removal are kept, and a row's `cursor` is an increasing number that orders them.
+//! Deletion requests (kind 5) and requests to vanish (kind 62) never enter it, because they must go on blocking events
+//! (`quarantine::takes`).
+//!
+//! The `Quarantine` trait has two more tasks. It *sets aside* damaged events, which moves their bytes out of the store.
+//! And it lists and adds the *honoured* requests to vanish: those in force on this store, which have a row in
+//! `esker_vanishes`. An *offset* (`seq`) is a position in the change log.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -38,6 +47,7 @@ const FIND: &str = "SELECT cursor, id, json FROM esker_quarantine WHERE id = ?1 
 const TAKE: &str = "DELETE FROM esker_quarantine WHERE id = ?1 RETURNING cursor, id, json";
 const HAS_EVENTS: &str = "SELECT EXISTS (SELECT 1 FROM esker_quarantine WHERE owner = ?1 AND time <= ?2)";
 
+/// Decodes a row with the columns `cursor`, `id` and `json`.
 fn held(row: &Row<'_>) -> Result<Held, DatabaseError> {
     let json = Bytes::copy_from_slice(blob(row, 2)?);
     Ok(Held::new(row.get(0)?, EventId(row.get(1)?), json))
@@ -59,6 +69,7 @@ fn each(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held
 
 /// The reason why a restoration is rolled back.
 enum ReleaseFailure {
+    /// The insert of an event has failed, for this reason.
     Insert(String),
     Database(DatabaseError),
 }
@@ -104,6 +115,8 @@ impl SqliteStore {
             Destination::Case(case) => {
                 events().try_for_each(|event| quarantine_rows::put(savepoint.connection(), case, &event))?;
             }
+
+            // `Destination::Nowhere`: `TAKE` has deleted the events already.
             _ => {}
         }
         Ok(taken.len() as u64)
@@ -120,11 +133,13 @@ impl Quarantine for SqliteStore {
                 .collect();
             seqs.sort_unstable();
 
-            // The write needs a complete memtable. Filling it here keeps that work off the writer.
+            // The write needs a complete memtable (the tag index's unflushed rows). Filling it here keeps that work off
+            // the writer thread. The early checkpoint keeps the WAL short, because writes wait for checkpoints.
             self.catch_up().await.map_err(error)?;
             self.database.checkpoint_early();
 
             let moved = self.write(move |writer, savepoint| {
+                // If the file has a size limit, `headroom.check` fails a write that has taken the reserved pages.
                 let headroom = Headroom::measure(savepoint)?;
                 let sql = savepoint.connection();
                 let vanishing = Vanishing::read(sql)?;
@@ -132,6 +147,8 @@ impl Quarantine for SqliteStore {
                 let mut moved = Vec::new();
                 for seq in seqs {
                     let event = vanishing.stored(sql, seq)?.map(parse_stored).transpose()?;
+
+                    // `vanishing.stored` has skipped the event if it is gone or has vanished.
                     if let Some(event) = event.filter(quarantine::takes) {
                         quarantine_rows::put(sql, case, &event)?;
                         moved.push(seq);
@@ -234,6 +251,8 @@ impl Quarantine for SqliteStore {
         Box::pin(async move {
             let damage = self.writer.memtable.damage();
             let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
+
+            // Drop the recorded events that were set aside since, perhaps by another process.
             if !offsets.is_empty() {
                 damage.forget(&self.read_snapshot(|sql| damage::aside(sql, offsets)).await?);
             }

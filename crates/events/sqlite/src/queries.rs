@@ -4,6 +4,14 @@
 //! An entry is only a candidate, because index keys are hashes and a scan may cover only some of a filter's
 //! conditions. So each candidate's event is read and compared with the filter. Counts and index-only results
 //! skip that read where the entry proves the match (`proof.rs`).
+//!
+//! A query is read in pages, and `Progress` is its cursor: the position `after` which it continues, and the events
+//! `remaining` under each filter's limit. A `Sink` consumes the matches. A `View` is one snapshot of the file together
+//! with the *memtable*, which has the tag index's unflushed rows. A cheap query starts on its caller's thread, and
+//! continues on a *reader* thread if it takes too long.
+//!
+//! A *sort key* is an event's time and the first 64 bits of its id. A *group* is all candidates with the same sort key,
+//! from any filter. `seq` is an event's offset in the change log.
 
 mod budget;
 pub(crate) mod counting;
@@ -44,7 +52,7 @@ pub(crate) enum StopReason {
     Complete,
     /// No more events were wanted.
     Full,
-    /// The time was over, after some events.
+    /// The time was up, after at least some candidates were examined.
     OutOfTime,
     /// The snapshot is too old for the memtable, or the work is too much for this thread. The query must
     /// continue on a reader, in a new snapshot.
@@ -55,8 +63,12 @@ pub(crate) enum StopReason {
 /// changed meanwhile.
 pub(crate) struct SuspendedMerge {
     merge: Merge,
+    /// `None` if every event must be read. Otherwise entries may prove matches, and the value says whether the sink
+    /// needs whole ids.
     proofs: Option<bool>,
+    /// The newest `seq` of the snapshot in which the scans ran.
     last: i64,
+    /// The state of the tag index in that snapshot.
     shards: Shards,
 }
 
@@ -77,6 +89,8 @@ const MAX_PROVEN_PER_CLOCK_CHECK: u32 = 512;
 /// `time` counts from when the scans have started, so that a query with many scans still makes progress. Each
 /// page starts its scans again. If that takes longer than `time`, a reader goes on for equally long, because
 /// the starts would otherwise use up the query's budget (STORE-K05).
+///
+/// If the time is up on the caller's thread, the scans are saved in `suspended` for the next call.
 pub(crate) fn execute<S: Sink>(
     view: &View<'_>,
     progress: &mut Progress,
@@ -86,6 +100,8 @@ pub(crate) fn execute<S: Sink>(
     sink: &mut S,
 ) -> Result<StopReason, Error> {
     let began = Instant::now();
+
+    // Index entries suffice only if the sink accepts them, and the view can list all hidden (expired) events.
     let hidden = if S::TAKES_ROWS { view.hidden()? } else { None };
     let proofs = hidden.as_ref().map(|_| sink.needs_ids());
     let mut merge = match suspended.take() {
@@ -122,6 +138,8 @@ pub(crate) fn execute<S: Sink>(
         };
         since_clock_check += 1;
 
+        // The fast path: emit the proven entries that follow, without forming groups. Returning `false` leaves an entry
+        // to the loop.
         if S::TAKES_ROWS && taken == Take::More {
             merge.take_proven(&filters, |filter, entry| {
                 if taken != Take::More
@@ -211,6 +229,8 @@ impl<S: Sink> Emitter<'_, '_, S> {
             && !self.view.is_removed(key)?
         {
             taken = self.sink.row(self.view, entry)?;
+
+            // The sink has not taken the entry, so the cursor stays before it.
             if taken.is_none_or(|taken| taken == Take::Full) {
                 return Ok(taken);
             }
@@ -240,6 +260,7 @@ impl<S: Sink> Emitter<'_, '_, S> {
         for candidates in group.chunk_by(|a, b| a.key.seq == b.key.seq) {
             let seq = candidates[0].key.seq;
             if seq <= self.as_of {
+                // Pass the candidates that the filter may still need after this one, so that the view can read ahead.
                 let further = progress.remaining[candidates[0].filter].saturating_sub(1);
                 let upcoming = merge
                     .upcoming(candidates[0])
@@ -268,6 +289,8 @@ impl<S: Sink> Emitter<'_, '_, S> {
             matched.extend(
                 filters.filter(|&n| progress.remaining[n] > 0 && progress.filters[n].matches(&event)),
             );
+
+            // An event at or before the cursor was returned by an earlier page.
             if matched.is_empty() || position <= progress.after {
                 continue;
             }

@@ -1,6 +1,8 @@
 //! Reads events that are neighbours in the file with one statement (STORE-F09). Most events arrive in the
 //! order of their times, so a scan by time needs adjacent rows, and would otherwise search the table for
 //! each.
+//!
+//! An event's offset, `seq`, is the primary key of its row.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 use esker_events_api::recent::Stored;
@@ -27,8 +29,10 @@ pub(crate) struct ReadAhead {
     events: Vec<(i64, Stored)>,
     /// The offsets of the latest statement. An event within them starts no further one.
     window: Option<OffsetWindow>,
-    /// Reading ahead ends once more events were discarded than used, as when scans of distant rows alternate.
+    /// The number of events that were read ahead in vain. Reading ahead ends once this exceeds `used`, as when
+    /// scans of distant rows alternate.
     discarded: usize,
+    /// The number of events that were read ahead and then taken.
     used: usize,
 }
 
@@ -56,6 +60,7 @@ impl OffsetWindow {
             if last.abs_diff(first) >= MAX_SPAN {
                 break;
             }
+            // If the window grows downwards, its bits move up, so that the lowest still stands for `first`.
             let bits = window.bits << (window.first - first) | 1 << (next - first);
             window = Self { first, last, bits };
         }
@@ -69,6 +74,7 @@ impl OffsetWindow {
 impl ReadAhead {
     /// Returns an event that was or can be read with its neighbours. Otherwise the caller reads it alone, and
     /// so notices any damage.
+    /// `upcoming` has the offsets that the query will probably need next.
     pub(crate) fn take(
         &mut self,
         sql: &Connection,
@@ -86,6 +92,7 @@ impl ReadAhead {
             self.events.clear();
             match self.read(sql, window) {
                 Err(error) if !error.is_damage() => return Err(error),
+                // The events before a damaged page are still usable. Reversing puts the next one last.
                 _ => self.events.reverse(),
             }
         }
@@ -95,6 +102,7 @@ impl ReadAhead {
         Ok(index.map(|index| self.events.swap_remove(index).1))
     }
 
+    /// Buffers the intact events of a window, from the highest offset down.
     fn read(&mut self, sql: &Connection, window: OffsetWindow) -> Result<(), Error> {
         let mut statement = sql.prepare_cached(NEIGHBOURS)?;
         let mut rows = statement.query([window.first, window.last, window.bits])?;

@@ -1,4 +1,10 @@
 //! Removes many events in slices, so that other writes run in between.
+//!
+//! A *slice* is the up to `SLICE` events that one write removes. A *sweep* is the periodic call of
+//! `delete_expired`.
+//!
+//! A request to vanish (NIP-62) works in two phases. Its commit hides the owner's events at once, and they count as
+//! *vanished*. Their rows are deleted later, by this file, and the request is *unfinished* until then.
 
 use std::{mem, time::Duration};
 
@@ -40,6 +46,8 @@ impl SqliteStore {
                 }
             };
             let time_limit = PageLimits::default().time;
+            // `run` returns the sink, the query that continues, and the newest offset. The sink is the list of
+            // offsets together with `collect`.
             let ((found, _), rest, _) = self
                 .run(query, scope, Some(time_limit), (Vec::new(), collect))
                 .await?;
@@ -65,7 +73,7 @@ impl SqliteStore {
                 .map_err(error)?;
 
             let is_last = expired.len() < SLICE;
-            // Damaged events stay until they are set aside, so a slice full of them would repeat forever.
+            // A damaged event cannot be removed here, so a slice full of such events would repeat forever.
             let is_stuck = mem::replace(&mut previous, expired.clone()) == expired;
             removed += self.remove_slice(expired, Reason::Expired).await?;
             if is_last || is_stuck {
@@ -95,7 +103,7 @@ impl SqliteStore {
         Ok(())
     }
 
-    /// Removes what is left of the events that vanished before this call.
+    /// Deletes the rows of the events that unfinished requests to vanish hide, and then finishes those requests.
     pub(crate) async fn remove_vanished(&self) -> Result<(), Error> {
         let unfinished = self.database.read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
             UnfinishedVanish::all(snapshot.connection())
@@ -106,6 +114,7 @@ impl SqliteStore {
             })
             .await?;
 
+            // The quarantine keeps removed events so that they can be restored. The owner's must go too.
             let finish = move |savepoint: &mut Savepoint<'_>| {
                 let sql = savepoint.connection();
                 let is_last =
@@ -134,6 +143,7 @@ impl SqliteStore {
         });
     }
 
+    /// Removes the events at these offsets in one write. Returns their number, without those that had vanished.
     async fn remove_slice(&self, seqs: Vec<i64>, reason: Reason) -> Result<u64, Error> {
         if seqs.is_empty() {
             return Ok(0);

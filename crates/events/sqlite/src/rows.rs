@@ -3,6 +3,10 @@
 //!
 //! The tag index is written separately (see `tag_index.rs`). Its table here holds only the rows that an older
 //! version wrote.
+//!
+//! An `IndexRow` is a row of any of these tables: the table's position in `TABLES`, the event's offset (`seq`), and
+//! up to seven numbers for the other columns. `id_order` is the first 64 bits of the id, inverted. Addresses and
+//! the targets of deletions are stored as hashes, whose key is the file's `Secret`.
 
 use std::sync::LazyLock;
 
@@ -79,7 +83,9 @@ pub(crate) const NAMES: [&str; TABLES.len()] = {
 struct Statements {
     insert: String,
     delete: String,
+    /// Tests whether a row exists.
     find: String,
+    /// Reads the page of rows after a key.
     next: String,
 }
 
@@ -93,6 +99,7 @@ impl Statements {
     fn of(table: &Table) -> Self {
         let Table { name, columns, key } = table;
         let all = [columns, &["seq"][..]].concat();
+        // A column has the same parameter number in all four statements.
         let parameter = |column: &&str| {
             let index = all.iter().position(|other| other == column);
             format!("?{}", index.map_or(0, |index| index + 1))
@@ -122,7 +129,8 @@ impl Statements {
     }
 }
 
-/// The rows of an event in all tables but the tag index. A request to vanish has one more if it is honoured.
+/// The rows of an event in all tables but the tag index. `is_honoured` is true for a request to vanish (NIP-62)
+/// that applies to this store, which also has a row in `esker_vanishes`.
 pub(crate) fn of(event: &Event, seq: i64, secret: Secret, is_honoured: bool) -> Vec<IndexRow> {
     let Key { time, id_order, .. } = Key::of(event, seq);
     let kind = i64::from(event.kind());
@@ -191,6 +199,7 @@ pub(crate) fn next(sql: &Connection, table: usize, after: Option<IndexRow>) -> R
     Ok(rows)
 }
 
+/// Decodes a result row that has the table's columns, followed by the `seq`.
 fn read_row(row: &Row<'_>, table: usize) -> Result<IndexRow, Error> {
     let names = TABLES[table].columns;
     let mut columns = [0; 7];

@@ -1,4 +1,11 @@
 //! The tables of the event store, and the upgrades of older files.
+//!
+//! A new file gets `TABLES`. An older file gets the entries of `upgrades` that it lacks, of which the first leads
+//! from version 1 to 2. Both ways must end with the same tables, so `TABLES` ends with the SQL files of the later
+//! upgrades.
+//!
+//! In the SQL, a *slice* is one of the 128 shards of the tag index, and a *run* of sums is about 750 consecutive
+//! events. A *follower* is an open store, in any process, that wants to hear of all commits.
 
 use esker_db_sqlite::Schema;
 
@@ -234,6 +241,8 @@ CREATE TABLE esker_event_sums (
 
 /// From version 4 to 5: the tag index has the rows of authors and ids. Of each slice, it gets the rows up to the `seq` to which the slice
 /// is complete. The others are derived from the events, as those of tags are.
+/// SQLite cannot cast a blob to an integer, so `complete` decodes each slice's eight bytes from their hex digits.
+/// `(key >> 57) + 64` is the slice of a key, and the expression on `id_order` is the index key of an id.
 const DEFERRED: &str = "
 WITH RECURSIVE slice(number) AS (SELECT 0 UNION ALL SELECT number + 1 FROM slice WHERE number < 127),
 digit(place) AS (SELECT 1 UNION ALL SELECT place + 1 FROM digit WHERE place < 16),

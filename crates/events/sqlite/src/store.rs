@@ -1,4 +1,10 @@
-//! The store's handle: each call of the contract is one write or one read on the database handle.
+//! `SqliteStore`, which implements the `EventStore` trait by reads and writes on a `Database`. That *database
+//! handle* has one writer and a pool of reader threads.
+//!
+//! The newest rows of the tag index wait in memory, in the *memtable*, and can be derived again from the events. A
+//! request to vanish (NIP-62) hides events at once, and their rows are removed later. A *sweep* is a call of
+//! `delete_expired`, which also does such deferred work. An *observer* is a callback that hears of each commit. An
+//! event's *audience* is the room (NIP-29) to which it belongs.
 
 use std::{
     collections::HashMap,
@@ -92,8 +98,10 @@ impl Settings {
 #[derive(Clone)]
 pub struct SqliteStore {
     pub(crate) database: Database,
+    /// The options, the memtable and the event cache, which queries use too.
     pub(crate) writer: EventWriter,
     pub(crate) observers: Arc<Observers>,
+    /// Tracks this store's inserts, for recognising duplicates without a write.
     pub(crate) inserts: Arc<InsertProgress>,
     pub(crate) last_cost: Arc<Mutex<Cost>>,
     /// Fills the memtable.
@@ -116,6 +124,7 @@ impl SqliteStore {
     ///
     /// [`close`](EventStore::close) closes the handle, for the other components too.
     pub fn on(database: Database, options: Options, settings: &Settings) -> Result<Self, Error> {
+        // The secret is the file's key for the hashes in its indexes.
         let secret = block_on(database.read(Duration::MAX, maintenance::secret)).map_err(error)?;
         let damage = Arc::default();
         let observers = Arc::new(Observers::new(options.clock.clone(), Arc::clone(&damage)));
@@ -196,8 +205,8 @@ impl SqliteStore {
         self.insert_moving(savepoint, (events, &audience::PendingMoves::default()), priority)
     }
 
-    /// Like [`insert_with`](Self::insert_with), but also moves the stored events that lack an audience into
-    /// their rooms.
+    /// Like [`insert_with`](Self::insert_with), but also gives an audience to the stored events that the
+    /// `PendingMoves` name, which moves them into their rooms.
     pub(crate) fn insert_moving(
         &self,
         savepoint: &mut Savepoint<'_>,
@@ -263,6 +272,7 @@ impl SqliteStore {
             Take::More
         };
         let query = Query::new([Filter::default().ids(ids)]);
+        // The sink comes back first: the map, together with `note`.
         let ((offsets, _), ..) = self.run(query, scope, None, (HashMap::new(), note)).await?;
         Ok(offsets)
     }
@@ -362,6 +372,7 @@ impl EventStore for SqliteStore {
 
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {
         Box::pin(async move {
+            // `true` includes the events of rooms. The unused value is the newest offset.
             let (counted, next, _) = self.count_within(query, true).await?;
             Ok((counted, next))
         })
@@ -379,6 +390,7 @@ impl EventStore for SqliteStore {
         Box::pin(async move {
             let sink = OutlineSink {
                 outline: Outline::new(&filters, Detail::Positions),
+                // One more than `max` lets the caller see that there are too many.
                 most: max.saturating_add(1),
             };
             let (sink, ..) = self.run(Query::new(filters), Scope::Visible, None, sink).await?;
@@ -407,6 +419,8 @@ impl EventStore for SqliteStore {
             let removed = self.remove_expired().await?;
             self.remove_vanished().await?;
             self.trim_log().await?;
+            // The tag index keeps the rows of removed events until it rewrites them. A sweep rewrites a bounded
+            // number of rows, among those that are at least `PURGE_AFTER` old.
             let began = self.writer.options.clock.now().saturating_sub(PURGE_AFTER);
             self.purge_tag_rows(began, SWEEP_ROWS).await.map_err(error)?;
             Ok(removed)
@@ -466,6 +480,7 @@ impl EventStore for SqliteStore {
 
             self.remove_vanished().await?;
             self.complete_indexes().await.map_err(error)?;
+            // Purges the rows of removed events whatever their age and number.
             self.purge_tag_rows(i64::MAX, usize::MAX).await.map_err(error)?;
             let (_, after) = self.database.compact(report).await.map_err(error)?;
             Ok((before, after))

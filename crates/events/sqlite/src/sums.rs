@@ -3,6 +3,12 @@
 //!
 //! Each write changes the rows of the runs that it touches. An answer reads all rows, some 60 bytes for 750
 //! events, and the ids of the few runs that the other side's ranges divide.
+//!
+//! A reconciliation (NIP-77) compares two sets of events by fingerprints of ranges, and a fingerprint comes from
+//! the sum of the ids. The events, ordered by time and id, are therefore cut into *runs* of about 750, each with a
+//! stored count and sum. A run reaches from its start to the start of the next, and the first run is never deleted.
+//! It has a second sum for the private kinds alone, so that an answer can leave those out. The sums lack the events
+//! of rooms (NIP-29).
 
 use std::time::Duration;
 
@@ -42,9 +48,11 @@ const RUNS_FROM: &str = "SELECT time, id_prefix, events, total, private_events, 
 const ALL_RUNS: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums ORDER BY time, id_prefix";
 
 /// The ids between two bounds, in no order. `id_order` is larger for lower ids.
+/// The three parts are the rest of the first second, the seconds in between, and the beginning of the last second.
 const IDS: &str = "SELECT time, id_order, id_rest FROM esker_events_by_time WHERE time = ?1 AND id_order <= ?2 \
     UNION ALL SELECT time, id_order, id_rest FROM esker_events_by_time WHERE time > ?1 AND time < ?3 \
     UNION ALL SELECT time, id_order, id_rest FROM esker_events_by_time WHERE time = ?3 AND id_order > ?4";
+/// Like `IDS`, for two bounds in the same second. `time <= ?3` only keeps the parameters the same.
 const IDS_OF_A_SECOND: &str = "SELECT time, id_order, id_rest FROM esker_events_by_time WHERE time = ?1 AND id_order <= ?2 AND id_order > ?4 AND time <= ?3";
 
 /// The ids of a kind. The order of the join makes each a look-up by its sort key.
@@ -70,6 +78,7 @@ pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), Databa
             .optional()?;
         let end = next.unwrap_or(Item::END.into());
 
+        // The changes are sorted, so all those of this run are applied together.
         let mut sum = sum + change;
         while let Some((_, change)) = changes.next_if(|(key, _)| *key < end) {
             sum = sum + change;
@@ -115,6 +124,7 @@ pub(crate) fn check(
     let found = statement.query_map(params![start.time, start.id_prefix, limit], read_run)?;
     let mut runs: Vec<_> = found.collect::<Result<_, _>>()?;
     let next = (runs.len() > RUNS_PER_CHECK).then(|| runs.remove(RUNS_PER_CHECK).0);
+    // A missing first run is checked as an empty one, so that a repair can restore it.
     if start == FIRST && runs.first().is_none_or(|(first, _)| *first != FIRST) {
         runs.insert(0, (FIRST, RunSum::default()));
     }
@@ -156,6 +166,7 @@ pub(crate) async fn ensure_built(database: &Database) -> Result<(), DatabaseErro
     }
 }
 
+/// Computes all runs from the index by time.
 fn build(sql: &Connection) -> Result<(), DatabaseError> {
     // Another process may have done it in the meantime.
     if is_built(sql)? {
@@ -172,6 +183,7 @@ fn build(sql: &Connection) -> Result<(), DatabaseError> {
             .query_row(params![start.time, chunk_events], |row| row.get(0))
             .optional()?;
         let end = end.map_or(Item::END, Item::at);
+        // `true` cuts full runs and a remainder, rather than runs of equal size.
         for run in cut_run(start.into(), read_events(sql, start.into(), end.into())?, true) {
             put(sql, run)?;
         }
@@ -220,6 +232,7 @@ fn read_events(sql: &Connection, start: RunStart, end: RunStart) -> Result<RunEv
         IDS
     };
     let mut statement = sql.prepare_cached(statement)?;
+    // `id_order` is the id's prefix with all bits inverted.
     let mut rows = statement.query(params![start.time, !start.id_prefix, end.time, !end.id_prefix])?;
 
     let mut events = RunEvents::default();
@@ -267,6 +280,7 @@ impl SqliteStore {
                     return Ok(None);
                 }
                 let Some(hidden) = hidden_items(sql, &writer, &step)? else {
+                    // The tag index's rows in memory are ahead of this snapshot, so a newer one is needed.
                     snapshot.refresh()?;
                     continue;
                 };
@@ -286,6 +300,7 @@ impl SqliteStore {
 }
 
 /// Computes the answer from the sums, and loads a run's ids only if the step asks for them.
+/// The `hidden` events are taken out of the set, and the `others` are added.
 fn answer(
     sql: &Connection,
     step: &Reconcile,
@@ -344,6 +359,7 @@ fn hidden_items(
         }
     }
 
+    // The events of an unfinished request to vanish still have rows, so the sums still contain them.
     for request in UnfinishedVanish::all(sql)? {
         let query = request.query();
         let mut progress = Progress {

@@ -21,6 +21,10 @@
 //! - A reader finds every event of its snapshot. If the memtable is behind, the reader derives the missing
 //!   rows. If the memtable is ahead and lacks rows that the snapshot needs, the reader takes a newer
 //!   snapshot.
+//!
+//! An event's `seq` is its offset, assigned in commit order. Removals use up offsets too. A *run* is a sorted
+//! sequence of one shard's rows. Its *directories* tell which block has a row. A *head* is the cached newest rows
+//! of one tag and kind.
 
 mod block;
 pub(crate) mod compaction;
@@ -87,24 +91,29 @@ pub(crate) struct Memtable {
     damage: Arc<Damage>,
     pub(crate) heads: Heads,
     pub(crate) runs: RunCache,
+    /// Tells flushes to defer small merges during an import.
     bulk_load: BulkLoad,
     rows: RwLock<Rows>,
     /// Held while rows are derived, so that the first queries after a start do not all do the same work.
     deriving: Mutex<()>,
 }
 
+/// The contents of the memtable.
 #[derive(Debug, Default)]
 struct Rows {
     /// Events up to this `seq` have their rows here or in the file. `None` before the first use.
     derived_to: Option<i64>,
-    /// Older snapshots may need rows of events that were removed before their rows were derived.
+    /// The least `seq` that a snapshot must have reached to use these rows. An older snapshot may still see an
+    /// event that was removed before its rows were derived.
     oldest_snapshot: i64,
+    /// The fields that the rows of each event share.
     events: Events,
     shards: Vec<ShardMemtable>,
 }
 
 impl Memtable {
     /// `cached_bytes` is the size of `cache`, which lends up to half of it to the directories of runs.
+    /// `waiting_rows` is the memtable's capacity in rows, with which the memory for directories also grows.
     pub(crate) fn new(
         secret: Secret,
         cache: Cache,
@@ -153,6 +162,7 @@ impl Memtable {
             newest.gather(of_tag, &kinds, last, &rows.events);
         }
 
+        // The snapshot's runs must have every row that the memtable has dropped.
         tags.iter().map(|tag| shard_of(*tag)).all(|shard| {
             last >= rows.oldest_snapshot && shards.complete_to[shard] >= rows.shards[shard].dropped_up_to
         })
@@ -274,6 +284,7 @@ impl Rows {
         self.events.forget_up_to(in_file.unwrap_or(i64::MIN));
     }
 
+    /// Adds the rows of an event, unless they were added before.
     fn add(&mut self, event: &TagRows) {
         if self
             .derived_to

@@ -4,6 +4,9 @@
 //! `esker_vanishing`, and from then on every answer leaves out the events that this row covers. Their own
 //! rows are removed afterwards, slice by slice (`removal.rs`). A process that is killed meanwhile leaves the
 //! row, and the next one goes on.
+//!
+//! A request to vanish (NIP-62) is *unfinished* while that row exists. An event's *owner* is its author, or the
+//! recipient of a gift wrap. `seq` is an event's offset, assigned in commit order.
 
 use bytes::Bytes;
 use esker_db_sqlite::{

@@ -1,4 +1,9 @@
 //! A reader's snapshot of the store, and the events in it that an operation sees.
+//!
+//! An event's `seq` is its offset, assigned in commit order. The tag index has its newest rows in the *memtable*,
+//! and the others in sorted *runs* in the file. A removed event keeps its rows there for a while, and a bitmap
+//! marks it. A *vanished* event is hidden by a request to vanish (NIP-62), but its rows are not deleted yet. Each
+//! index has two *halves*: one for public events, and one for those with an *audience*, that is, a room (NIP-29).
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -29,6 +34,7 @@ use crate::{
     vanishing::Vanishing,
 };
 
+/// Reads one event by its offset.
 pub(crate) const EVENT: &str = "SELECT json, checksum, expires FROM esker_events WHERE seq = ?1";
 
 /// After this many index rows of removed events, checking each row's removal bit is cheaper than looking for
@@ -55,24 +61,29 @@ pub(crate) enum Scope {
 /// One operation's access to a snapshot, the memtable and the caches.
 pub(crate) struct View<'c> {
     pub(crate) sql: &'c Connection,
+    /// The key of the hashes in the file's indexes.
     pub(crate) secret: Secret,
     memtable: &'c Memtable,
-    /// `None` unless the operation is a query.
+    /// The event cache as of this snapshot. `None` unless the scope is `Visible`.
     cached: Option<Cached<'c>>,
-    /// Whether the operation may derive missing tag rows and extend its page's time. False on a thread that
-    /// others wait for.
+    /// Whether the operation may fill the memtable and exceed its page's time limit. False for a short read on the
+    /// caller's thread, which must not be blocked.
     pub(crate) may_run_long: bool,
     /// For each filter, the index halves and rooms that it searches.
     pub(crate) reach: &'c [Reach],
+    /// Whether the store assigns audiences. `None` until that was read.
     has_audiences: Cell<Option<bool>>,
     /// The newest committed `seq`.
     pub(crate) last: i64,
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
+    /// Hides the vanished events, unless the scope includes them.
     vanishing: Vanishing,
+    /// The tag index in the file, whose state is read on first use.
     runs: OnceCell<Runs<'c>>,
     /// The number of index rows so far whose event was removed.
     misses: Cell<u32>,
+    /// The bitmap of removed events.
     removed: RefCell<Removed<'c>>,
     read_ahead: RefCell<ReadAhead>,
     /// The events that the planner had to read, by their `seq`.
@@ -143,6 +154,7 @@ impl<'c> View<'c> {
         }
 
         let mut stored = self.prefetched.borrow_mut().remove(&key.seq);
+        // True if the event was read ahead with its neighbours. The cache takes only some of those.
         let mut is_scanned = false;
         if stored.is_none() {
             *reads += 1;
@@ -223,6 +235,7 @@ impl<'c> View<'c> {
         Ok(self.misses.get() >= MISSES && self.is_removed(key)?)
     }
 
+    /// Returns `true` unless the event has expired or vanished, and the scope hides such events.
     fn sees(&self, key: Key, Stored { json, expires }: &Stored) -> Result<bool, Error> {
         let has_expired = self.expired_by.is_some_and(|now| is_expired(*expires, now));
         Ok(!has_expired && !self.vanishing.hides(self.sql, key.seq, Canonical::new(json))?)

@@ -1,4 +1,8 @@
 //! A write turn: a held transaction, which occupies the file's only writer (STORE-T01).
+//!
+//! In a turn, a caller reads, decides and writes while other writers wait. The caller's side owns the transaction
+//! and commits it. It lends the transaction to each call as `Lent`, whose type is erased so that all engines share
+//! one trait. A *state* is a named value that commits with the turn's events.
 
 use std::sync::Arc;
 
@@ -18,14 +22,17 @@ use crate::{
     writing::{added::Added, facts::FileFacts},
 };
 
+/// The event store's part in a turn.
 struct WriteTurn<'s>(&'s SqliteStore);
 
+/// Waits for the writer, and returns the turn together with its open transaction.
 pub(crate) async fn begin(store: &SqliteStore) -> Result<Begun<'_>, Error> {
     let held = store.database.begin().await.map_err(error)?;
     Ok((Box::new(WriteTurn(store)), Box::new(held)))
 }
 
 impl WriteTurn<'_> {
+    /// Runs `work` in a savepoint of the lent transaction.
     fn run<'t, T: Send + 'static>(
         &self,
         held: Lent<'t>,
@@ -46,6 +53,7 @@ impl EngineTurn for WriteTurn<'_> {
         events: Vec<Arc<Event>>,
     ) -> BoxFuture<'t, Result<Vec<Outcome>, Error>> {
         self.run(held, move |store, savepoint| {
+            // `Urgent` lets the write use the reserve of a nearly full disk.
             store.insert_with(savepoint, &events, Priority::Urgent)
         })
     }
@@ -76,7 +84,7 @@ impl EngineTurn for WriteTurn<'_> {
     }
 }
 
-/// The events with these ids, as the transaction sees them.
+/// The offsets of the events with these ids, including those that this transaction has added.
 fn find(
     store: &SqliteStore,
     savepoint: &mut Savepoint<'_>,

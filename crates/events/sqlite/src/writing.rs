@@ -5,6 +5,10 @@
 //! index are deferred: they enter the memtable after the commit.
 //!
 //! An event's `seq` is its offset in the change log, and the primary key of its row.
+//!
+//! The *memtable* holds the tag index's newest rows until a flush writes them to the file. `Added` lets a
+//! transaction find its own events before that. A `Tally` collects the changes to the statistics and to the sums of
+//! ids. A request to vanish (NIP-62) only hides its owner's events, and their rows are removed later.
 
 pub(crate) mod added;
 mod audience_assignment;
@@ -51,6 +55,7 @@ pub(crate) const SLICE: usize = 250;
 #[derive(Clone)]
 pub(crate) struct EventWriter {
     pub(crate) options: Arc<Options>,
+    /// The key of the hashes in the file's indexes.
     pub(crate) secret: Secret,
     pub(crate) memtable: Arc<Memtable>,
     pub(crate) event_cache: Arc<EventCache>,
@@ -74,21 +79,25 @@ struct Batch {
     outcomes: Vec<Outcome>,
     changes: Vec<Change>,
     tally: Tally,
+    /// The tag index rows of the stored events.
     rows: Vec<TagRows>,
 }
 
 impl Batch {
+    /// Adds the outcome and the effects of an event of the input.
     fn absorb(&mut self, outcome: Outcome, done: EventResult) {
         self.outcomes.push(outcome);
         self.take(done);
     }
 
+    /// Adds effects that have no outcome, such as those of moving a stored event into a room.
     fn take(&mut self, done: EventResult) {
         self.changes.extend(done.changes);
         self.tally.absorb(done.tally);
         self.rows.extend(done.rows);
     }
 
+    /// Appends a later batch. `self` holds only moves, so it is empty if it has no changes.
     fn followed_by(mut self, later: Self) -> Self {
         if self.changes.is_empty() {
             return later;
@@ -131,6 +140,7 @@ impl EventWriter {
         let before = newest_offset(savepoint.connection())?;
         let mut vanishing = Vanishing::read(savepoint.connection())?;
 
+        // A stored event that gets an audience is *moved*: it is removed and stored again.
         let mut moves = Batch::default();
         let mut events = Cow::Borrowed(events);
         if added.has_audiences.get() {
@@ -156,6 +166,7 @@ impl EventWriter {
                 let outcome = self.insert(&runs, &added, event, now, &mut vanishing, &mut done)?;
                 batch.absorb(outcome, done);
             }
+            // This fails if the batch has taken space that is reserved for more urgent writes.
             headroom.check(savepoint, priority)?;
             Ok::<_, Error>(batch)
         });
@@ -190,6 +201,7 @@ impl EventWriter {
         })
     }
 
+    /// Inserts each event in its own savepoint, so that one that fails is rolled back alone.
     fn insert_one_by_one(
         &self,
         savepoint: &mut Savepoint<'_>,
@@ -229,6 +241,7 @@ impl EventWriter {
         seqs: &[i64],
         reason: Reason,
     ) -> Result<(u64, Vec<Change>), Error> {
+        // This call makes the memtable catch up before the write changes anything.
         Added::of(savepoint, &self.memtable)?;
         let sql = savepoint.connection();
         let before = newest_offset(sql)?;
@@ -259,6 +272,7 @@ impl EventWriter {
         tally.write(sql)?;
         let memtable = Arc::clone(&self.memtable);
         let newest = newest_offset(sql)?;
+        // Removals use up offsets, so the memtable must advance although it gets no rows.
         savepoint.after_commit(move || memtable.committed(before, newest, &[]));
         Ok((stored, changes))
     }
@@ -270,6 +284,7 @@ impl EventWriter {
         if excess == 0 {
             return Ok(());
         }
+        // It flushes as many rows as the write adds, or one shard's share of a larger excess.
         self.flush(savepoint, SHARDS, added.max(excess / SHARDS).max(1))
     }
 
@@ -295,6 +310,7 @@ impl EventWriter {
 
         match admission::decide(event, now, &self.options, &mut facts)? {
             Decision::Refuse(outcome) => Ok(outcome),
+            // An ephemeral event goes to the observers without being stored.
             Decision::Broadcast => {
                 let event = Arc::clone(event);
                 done.changes
@@ -322,6 +338,7 @@ impl EventWriter {
                     }
                 }
 
+                // A deletion request also reaches the removed events that the quarantine keeps for restoring.
                 quarantine_rows::delete_named(sql, event, &effects)?;
                 self.keep(sql, added, event, effects.vanished, done)?;
                 vanishing.any |= effects.vanished.is_some();
@@ -331,6 +348,7 @@ impl EventWriter {
     }
 
     /// Stores an admitted event, and lets the later events of this transaction find it.
+    /// For an honoured request to vanish, `vanished` has the owner and the request's time.
     fn keep(
         &self,
         sql: &Connection,
@@ -342,11 +360,13 @@ impl EventWriter {
         let seq = self.add(sql, event, vanished)?;
 
         added.insert(keys::id(event.id()), seq);
+        // A parent that arrives later in this transaction must find this reply, to pass on its room.
         if added.has_audiences.get() && audience::held::is_unassigned(event) {
             for (name, value) in audience::parent_references(event) {
                 added.insert(self.secret.tag(name, value), seq);
             }
         }
+        // A held reply is visible only to its author, because its missing parent may belong to a private room.
         if audience::held::is_held(event) {
             added.insert(self.held_key(), seq);
         }

@@ -1,6 +1,11 @@
 //! Follows received replies up their threads, to find those that may belong to a room (RELAY-194).
 //!
 //! A stored parent does not prove its reply public, because the thread's room may have become private since.
+//!
+//! A reply to an event of a private room (NIP-29) need not name the room, so a sync could publish it by mistake.
+//! The store can *hold* such a reply: only its author can read it until its parent arrives. This file tells which
+//! received events are certainly outside rooms, and which would be *exposed*, that is, readable by strangers, even
+//! if they were marked as held. "Here" means the local store.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -43,6 +48,7 @@ pub(crate) struct Ancestry {
 }
 
 impl Ancestry {
+    /// Reads the stored ancestors of a batch, level by level, and works out which events are outside rooms.
     pub(crate) async fn load(
         store: &dyn EventStore,
         events: &[Arc<Event>],
@@ -114,6 +120,7 @@ impl Ancestry {
         Ok(parent_ids)
     }
 
+    /// Records an event's address, and its parents unless it belongs to a room.
     fn add(&mut self, event: &Event) {
         if let Some(address) = Address::of(event) {
             self.versions.insert(address, event.id());
@@ -123,6 +130,7 @@ impl Ancestry {
         }
     }
 
+    /// Fills `outside_rooms`, from the starts of the threads down, one level in each round.
     fn find_events_outside_rooms(&mut self) {
         for _ in 0..=MAX_DEPTH {
             let mut found = Vec::new();
@@ -138,7 +146,8 @@ impl Ancestry {
         }
     }
 
-    /// An address alone is not enough, because the other relay may have a newer version in a room.
+    /// Returns `true` if all these parents are known to be outside rooms. An address counts only if the reply also
+    /// names the stored version by id, because the other relay may have a newer version in a room.
     fn are_outside_rooms(&self, parents: &Targets) -> bool {
         parents.ids.iter().all(|id| self.is_outside_rooms(*id))
             && parents.addresses.iter().all(|address| {
@@ -182,10 +191,11 @@ impl Ancestry {
         }
 
         ids.extend(addresses.iter().filter_map(|address| self.versions.get(address)));
+        // A stored event has no entry in `parents` if it belongs to a room. The reply would inherit that room.
         let has_parent_in_open_room = ids
             .iter()
             .any(|id| self.readable.contains(id) && !self.parents.contains_key(id));
-        // The store holds no reply for the sake of a parent that was removed in public (STORE-A06).
+        // If every parent is readable or was removed in public, the store does not hold the reply (STORE-A06).
         ids.retain(|id| self.readable.contains(id) || self.removed_in_public.contains(id));
         has_parent_in_open_room || ids.len() == parent_count
     }
@@ -214,6 +224,7 @@ pub(crate) async fn removed_in_public(
 pub(crate) fn names_room(event: &Event) -> bool {
     match event.kind() {
         kind::VANISH | kind::GROUP_MESSAGE => false,
+        // The relay's own events about a room, such as its metadata and its members.
         39_000..=39_009 => true,
         _ => event.tags().any(|tag| tag.name() == "h"),
     }
@@ -224,6 +235,7 @@ fn parents_of(event: &Event) -> Targets {
     audience::targets([event])
 }
 
+/// The filter for the event at an address.
 pub(crate) fn filter_for(address: &Address) -> Filter {
     let filter = Filter::default().kinds([address.kind]).authors([address.pubkey]);
     if kind::is_addressable(address.kind) {

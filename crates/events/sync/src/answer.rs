@@ -1,4 +1,4 @@
-//! The messages of another relay, read without I/O.
+//! Parses the messages that another relay sends during a sync.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const TEXT_MAX: usize = 400;
 /// A message of the relay. The first string of most is the id of the request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RelayMessage {
-    /// An event, as the relay wrote it.
+    /// The id of the subscription, and the event's JSON as the relay wrote it.
     Event(String, Vec<u8>),
     /// An `EVENT` message without an event.
     BrokenEvent,
@@ -24,7 +24,7 @@ pub(crate) enum RelayMessage {
     Closed(String, StatedReason),
     /// A message of a reconciliation, hex.
     NegMsg(String, String),
-    /// The exact number of events that match.
+    /// The number of events that match. `None` if it is missing or only approximate.
     Count(String, Option<u64>),
     /// A challenge (NIP-42).
     Auth(String),
@@ -62,6 +62,7 @@ impl RelayMessage {
             return Self::Unknown;
         };
 
+        // These closures take a position in the message's array. `shown` makes the text safe to print.
         let raw = |at: usize| message[at].as_str().unwrap_or_default().to_owned();
         let shown = |at: usize| {
             printable(
@@ -71,6 +72,7 @@ impl RelayMessage {
                     .collect::<String>(),
             )
         };
+        // The element after a reason is optional: a string is a wait in milliseconds, and a number is a maximum.
         let reason = |at: usize| StatedReason {
             text: shown(at),
             wait: raw(at + 1).parse().ok().map(Duration::from_millis),
@@ -119,7 +121,7 @@ impl RelayMessage {
     }
 }
 
-/// The answer, if this is an `EVENT` message.
+/// Parses an `EVENT` message without decoding its event. Returns `None` for any other message.
 fn event_of(message: &str) -> Option<RelayMessage> {
     let (verb, rest) = element(message, '[')?;
     if serde_json::from_str::<String>(verb).ok()? != "EVENT" {

@@ -6,6 +6,15 @@
 //!   oldest event, and the rest becomes a new task, until the relay has nothing older.
 //! - A task stays on the stack until its events have gone to the receiver or the outbox. The work in
 //!   progress can therefore be dropped at any time, and only the tasks need saving.
+//!
+//! A `Synchronisation` transfers events between the local store and one relay. Its *catch-up* handles the events
+//! that exist already, and a *pass* is a catch-up through all events of the filters. A *mirror* keeps running
+//! afterwards, and a *client's* mirror is one that an app controls. The *receiver* stores the downloads, and the
+//! *outbox* is the bounded queue of uploads.
+//!
+//! A task is done by reconciliation (NIP-77), also called a *comparison*, or else by *pages*, which are `REQ`s with
+//! a limit. A *possible gap* is a message for the user about events that may be missing. A dry run
+//! (`only_compares`) reports the differences and transfers nothing.
 
 mod additions;
 mod fetching;
@@ -78,6 +87,7 @@ impl Task {
         Self { purpose, ..self }
     }
 
+    /// Sets the client's filter that the task serves.
     pub(crate) fn serving(self, origin: &Arc<Filter>) -> Self {
         Self {
             origin: Some(Arc::clone(origin)),
@@ -85,6 +95,7 @@ impl Task {
         }
     }
 
+    /// Returns `true` if no event can match the task.
     fn is_empty(&self) -> bool {
         self.filter.matches_nothing()
             || self.filter.until.is_some_and(|until| until < 0)
@@ -102,16 +113,20 @@ impl Task {
     }
 }
 
+/// The remaining tasks, and what the catch-up has learned about the relay.
 pub(crate) struct CatchUp {
     /// A stack, whose last task is the current one.
     pub(crate) tasks: Vec<Task>,
+    /// The progress of the current task, which is not saved.
     work: TaskProgress,
     /// Set when uploads were skipped so that they would not hold up downloads. A pass of their own follows.
     pub(crate) owes_upload: bool,
     pub(crate) possible_gaps: Vec<String>,
     limits: RelayLimits,
+    /// The state of finding out whether the relay reconciles.
     probe: Probe,
-    /// True if the last step read the first page of an addition, so that the current task is next.
+    /// True if the last step read the first page of a filter that a client has added. The current task is then
+    /// next.
     has_served_addition: bool,
     /// The events that this pass has dealt with. Answers overlap by a second, and a step may be repeated.
     handled: Seen,
@@ -120,13 +135,16 @@ pub(crate) struct CatchUp {
     listed: HashSet<[u8; 8]>,
     /// The back-off that counts the failures since the last progress.
     attempts: Backoff,
-    /// The refusals in a row that have led to narrower filters: of pages, and of reconciliations.
+    /// The consecutive refusals that have led to narrower filters: at index 0 of pages, and at index 1 of
+    /// reconciliations.
     narrowed: [u32; 2],
     /// The back-off while the relay limits the rate.
     rate: Backoff,
+    /// The earliest time of the next step, after a refusal.
     pub(crate) not_before: Instant,
     /// The time that this pass has spent on pages.
     pub(crate) paging_time: Duration,
+    /// True once a page was read.
     pub(crate) has_paged: bool,
     /// `Ok` once the relay has served any request. Until then, it holds the last refusal, if any.
     pub(crate) served_any: Result<(), Option<String>>,
@@ -144,10 +162,13 @@ struct TaskProgress {
     unsent: Vec<EventId>,
     /// The events to put into the outbox.
     pending_uploads: VecDeque<EventId>,
+    /// The search of the store for events to upload, while it lasts.
     listing: Option<Listing>,
+    /// The reconciliation that is under way.
     comparison: Option<Comparison>,
     /// The tasks that follow this one, once they are known.
     next: Option<Vec<Task>>,
+    /// True if the task was given up, so that its end does not reset `narrowed`.
     has_failed: bool,
 }
 
@@ -199,7 +220,7 @@ impl CatchUp {
         self.tasks.is_empty() && !self.owes_upload
     }
 
-    /// Lets the tasks find the events that were already dealt with again, because they may be needed again.
+    /// Empties `handled`, so that later tasks do not skip the events that earlier ones have found.
     pub(crate) fn forget_handled(&mut self) {
         self.handled = Seen::default();
     }
@@ -242,6 +263,7 @@ impl CatchUp {
 impl Synchronisation<'_> {
     /// Puts a task for the newest events on top of the stack, unless the current task still covers them.
     pub(crate) fn add_recent(&mut self, filter: Filter, direction: Direction) {
+        // A task covers the filter if it differs at most in an earlier `since`.
         let covers = |task: &Task| {
             (task.direction == direction || task.direction == Direction::Both)
                 && task.filter.since <= filter.since
@@ -273,6 +295,7 @@ impl Synchronisation<'_> {
         } else {
             &self.filters
         };
+        // The stack runs its last task first.
         for filter in filters.iter().rev() {
             // With a limit, each side has its own newest events.
             let splits = filter.limit.is_some() && direction == Direction::Both;
@@ -316,6 +339,7 @@ impl Synchronisation<'_> {
             self.begin_pass(Direction::Up);
             return Ok(());
         };
+        // Events older than the horizon are not transferred.
         task.filter.since = task.filter.since.max((self.horizon)());
         self.check_for_missing_key(&task);
 
@@ -324,6 +348,7 @@ impl Synchronisation<'_> {
             Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => {
                 self.recover(&task, is_fetching, failure).await
             }
+            // The relay has asked for authentication. The task begins its reconciliation again afterwards.
             Err(Failure::Challenged) => {
                 self.end_comparison();
                 Err(Failure::Challenged)
@@ -415,6 +440,7 @@ impl Synchronisation<'_> {
         self.catch_up_made_progress();
     }
 
+    /// Resets the back-offs after a step has achieved something.
     fn catch_up_made_progress(&mut self) {
         self.catch_up.attempts.reset();
         self.catch_up.rate.reset();
@@ -441,6 +467,7 @@ impl Synchronisation<'_> {
         }
     }
 
+    /// Reads the next page of the listing from the store, and queues the events that the relay lacks.
     async fn list_page(&mut self, task: &Task) -> Result<(), Failure> {
         let left_out = self.left_out(&task.filter);
         let Some(listing) = &self.catch_up.work.listing else {

@@ -3,6 +3,12 @@
 //! Both take the same steps, but plan different tasks. A relay's mirror goes through all events after every
 //! gap. A client is interrupted all the time and changes its filters, so it asks only for what its
 //! `checkpoint` lacks.
+//!
+//! A *mirror* keeps the local store in sync with one relay, and a *client's* mirror is one that an app controls. It
+//! receives new events through subscriptions, and finds its uploads in the store's change log. Older events are
+//! transferred by the *tasks* of a catch-up, each a filter with a range of time. A *gap* is a time without a
+//! subscription. The *checkpoint* lists the filters that are transferred or have a task. A *full comparison*
+//! discards it, and goes through all events again.
 
 mod checkpoint;
 mod deletions;
@@ -31,7 +37,8 @@ use crate::{
     following::Following,
 };
 
-/// The most short connections in a row on which refused work is retried. It may be why the relay hangs up.
+/// The most consecutive short connections on which refused work is retried. That work may be why the relay hangs
+/// up.
 const MAX_HASTY_RETRIES: u32 = 3;
 
 /// The lists of download filters that the app has replaced since the last step. The channel of the settings
@@ -50,10 +57,13 @@ struct Settings {
 
 /// The state of a client's mirror. Its download filters are the synchronisation's own filters.
 pub(crate) struct Client {
+    /// The name that distinguishes this mirror's saved checkpoint.
     pub(crate) name: String,
+    /// The time between full comparisons.
     interval: Duration,
     settings: watch::Receiver<Settings>,
     replaced_downloads: ReplacedDownloads,
+    /// The app's calls that wait for the results of uploads.
     deliveries: Arc<Deliveries>,
     /// The download filters that the subscriptions were last changed to.
     pub(crate) subscribed: Vec<Filter>,
@@ -71,12 +81,14 @@ pub(crate) struct Client {
     comparisons: u64,
     /// True if a filter was ignored because it has a search.
     has_search: bool,
-    /// The filter of the subscription for deletion requests, and the relay's reason for refusing it.
+    /// The filter of the subscription for deletion requests.
     pub(crate) deletion_filter: Option<Filter>,
+    /// The relay's reason, if it has refused that subscription.
     pub(crate) deletion_refusal: Option<String>,
     pub(crate) checkpoint: Checkpoint,
-    /// The position in the log, and the number of delivered events, in the last saved sync position.
+    /// The position in the change log when the mirror last saved its state.
     pub(crate) saved_position: Option<String>,
+    /// The number of delivered events when the mirror last saved its state.
     pub(crate) saved_deliveries: u64,
 }
 
@@ -109,6 +121,7 @@ impl Client {
         let deletion_filter = deletions::requests_for(downloads);
         if deletion_filter != self.deletion_filter {
             if self.deletion_refusal.take().is_some() {
+                // Deletions may have been missed during the refusal, so they are looked up for events of all dates.
                 self.checkpoint.unchecked = Some((0, i64::MAX));
             }
             self.listening_since = None;
@@ -148,6 +161,7 @@ pub(crate) async fn called_by_app(client: Option<&Client>) {
 }
 
 impl Synchronisation<'_> {
+    /// The filters of the events to upload. Only a client has separate ones for each direction.
     pub(crate) fn upload_filters(&self) -> &[Filter] {
         self.client
             .as_ref()
@@ -204,7 +218,7 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    /// Begins to adapt the subscriptions to new download filters, if it is their turn.
+    /// Begins to adapt the subscriptions to new download filters, unless `may_change` makes that wait.
     fn change_subscriptions(&mut self) {
         if !self.has_new_downloads() {
             return;
@@ -252,6 +266,7 @@ impl Synchronisation<'_> {
         if reconnects {
             client.short_connections = 0;
         }
+        // The app has asked for a full comparison, and `None` makes one due.
         if mem::replace(&mut client.comparisons, settings.comparisons) != settings.comparisons {
             client.checkpoint.compared_at = None;
         }
@@ -264,6 +279,7 @@ impl Synchronisation<'_> {
         }
 
         client.uploads = settings.uploads;
+        // Downloads are followed too, to notice events from other sources, whose deletions must be looked up.
         let followed = [client.uploads.as_slice(), &settings.downloads].concat();
         if followed.is_empty() {
             following.ignore_log();
@@ -324,6 +340,7 @@ impl Synchronisation<'_> {
         }
     }
 
+    /// Returns `true` if the current filters still ask for all events of a task.
     fn is_wanted(&self, task: &Task) -> bool {
         let wanted = if task.direction == Direction::Up {
             self.upload_filters()

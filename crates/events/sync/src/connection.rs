@@ -28,6 +28,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most bytes of a message. A relay could otherwise fill the memory.
 const MESSAGE_MAX: usize = 16 << 20;
 
+/// A WebSocket over any transport, so that `Connection` needs no type parameter.
 trait Socket:
     Stream<Item = tungstenite::Result<Message>> + Sink<Message, Error = tungstenite::Error> + Send + Sync + Unpin
 {
@@ -49,6 +50,7 @@ pub struct Connection {
     socket: Box<dyn Socket>,
     /// The time of the relay's last message, or of the ping that it has yet to answer.
     heard: Instant,
+    /// True while a ping is unanswered.
     has_pinged: bool,
 }
 
@@ -66,6 +68,7 @@ impl Connection {
         Self::begin(url, async { Ok(stream) }).await
     }
 
+    /// Awaits the stream and does the WebSocket handshake, both within one time limit.
     async fn begin<S: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static>(
         url: &str,
         stream: impl Future<Output = Result<S, String>>,

@@ -1,4 +1,7 @@
 //! Applies deletion requests that cannot be stored, because strangers could then read them (RELAY-194).
+//!
+//! A deletion request (NIP-09) that a sync receives may name events of a private room (NIP-29). Storing it would
+//! reveal them, so its targets are deleted directly instead.
 
 use std::sync::Arc;
 
@@ -43,6 +46,7 @@ pub(crate) async fn stored_targets(
 
     let mut ids = Vec::new();
     for chunk in filters.chunks(ADDRESSES_AT_ONCE) {
+        // The search includes the events of all rooms.
         let reach = Reach::ALL.for_each(chunk);
         let read_page = |query| audience::page(store, query, Arc::clone(&reach));
         let mut pager = Pager::unbudgeted(Query::new(chunk.to_vec()));
@@ -59,7 +63,9 @@ pub(crate) async fn stored_targets(
 
 /// Returns `true` if storing the request would delete the event (STORE-D01, D02).
 fn deletes(request: &Event, targets: &Targets, event: &Event) -> bool {
+    // A request deletes by address only the versions that are not newer than itself.
     let address = Address::of(event).filter(|_| blocks(request.created_at(), event));
     targets.name(event.id(), address.as_ref())
+        // `false` means that deletion requests and requests to vanish cannot be deleted.
         && may_reach(request.pubkey(), event.owner(), event.kind(), false)
 }

@@ -1,4 +1,5 @@
-//! The released form of a mirror.
+//! The deprecated `Mirror` API, which earlier releases published. It wraps `Synchronisation::follow`, which keeps
+//! the store in sync with another relay.
 #![allow(deprecated)]
 
 use std::sync::Arc;
@@ -15,17 +16,17 @@ use crate::{Direction, Gate, Phase, Seen, Status, Synchronisation};
 pub struct Mirror {
     /// The relay's URL.
     pub url: String,
-    /// The ways that events take.
+    /// Whether events are downloaded, uploaded, or both.
     pub direction: Direction,
-    /// The events.
+    /// Selects the events to transfer.
     pub filter: Filter,
     /// Kinds whose events are sent only if the filter names them.
     pub private_kinds: SortedList<u16>,
-    /// Decides about events from the relay.
+    /// Decides whether an event from the relay is accepted.
     pub down: Gate,
-    /// Decides about events for the relay.
+    /// Decides whether an event is sent to the relay.
     pub up: Gate,
-    /// The ephemeral events of the store, which all its mirrors share.
+    /// The ids of the store's recent ephemeral events, which all its mirrors share.
     pub ephemeral: Arc<Seen>,
     /// Receives the mirror's state whenever it changes.
     pub state: watch::Sender<MirrorState>,

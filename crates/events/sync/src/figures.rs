@@ -1,4 +1,4 @@
-//! The figures of a synchronisation.
+//! The counters of a synchronisation, which transfers events between the local store and another relay.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// The events that either side has got.
+    /// The number of events that were received or sent.
     pub fn transferred(&self) -> u64 {
         self.received + self.sent
     }

@@ -1,4 +1,13 @@
 //! What a mirror adds to a single run: it follows the store's log, and plans a new pass after a gap.
+//!
+//! A single run syncs the store with a relay once, and a *mirror* keeps doing so. A *client's* mirror, which an app
+//! controls, plans its work in `client/planning.rs` instead. A mirror downloads new events through a subscription,
+//! or *polls* if the relay refuses one. It finds new uploads in the store's change log, and queues them in the
+//! *outbox*.
+//!
+//! A *pass* compares all events of the filters, as tasks of the *catch-up*. A *gap* is a time without a
+//! subscription. `contact` is the time up to which every event that reached the relay is stored or has a task.
+//! `next_pass` is the earliest time of the next pass, where 0 means at once. Both are in unix seconds.
 
 use std::{
     mem,
@@ -31,11 +40,15 @@ const MAX_WAITING_EPHEMERAL: usize = 1_000;
 /// The most pages of the log that are read between two steps.
 const LOG_PAGES_PER_STEP: usize = 16;
 
+/// The state that only a mirror has.
 pub(crate) struct Following {
     /// The store's log, for a mirror that sends, and for a client's.
     tail: Option<LogTail>,
+    /// True if the log may have unread changes.
     is_tail_due: bool,
+    /// The notices that the store's observer has collected, and the signal that wakes the mirror for them.
     news: Arc<(Mutex<StoreNotices>, Notify)>,
+    /// Keeps the observer registered until it is dropped.
     _observing: Observing,
     /// The latest events of the relay, which are not sent back.
     from_relay: Seen,
@@ -47,9 +60,11 @@ pub(crate) struct Following {
     pub(crate) is_stale: bool,
     /// The time at which the events that were left out are tried again.
     retry_at: Option<Instant>,
+    /// The pauses for `retry_at`.
     retry: Backoff,
     /// The earliest start of a pass after interrupted ones, whose own requests may have been the cause.
     rest_until: Instant,
+    /// The pauses for `rest_until`. It is reset by a pass that was not interrupted.
     rest: Backoff,
 }
 
@@ -57,6 +72,7 @@ pub(crate) struct Following {
 #[derive(Default)]
 struct StoreNotices {
     ephemeral: Vec<Arc<Event>>,
+    /// True if the database has changed its primary, and so may have lost commits.
     has_failed_over: bool,
 }
 
@@ -102,6 +118,7 @@ impl Following {
         }
     }
 
+    /// Reads the log from `after` on, for the events that match these filters.
     pub(crate) fn follow_log(&mut self, store: &Arc<dyn EventStore>, after: LogPosition, filters: &[Filter]) {
         self.tail = Some(LogTail::new(Arc::clone(store), Some(after)).only(filters));
         self.is_tail_due = true;
@@ -115,6 +132,7 @@ impl Following {
         self.tail.as_ref()?.position()
     }
 
+    /// Records that the relay has sent an event, so that it is not sent back.
     pub(crate) fn came_from_relay(&self, id: EventId) {
         self.from_relay.add(id);
     }
@@ -199,6 +217,7 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
+    /// Returns `true` if an event matches an upload filter, and did not come from the relay.
     fn is_for_relay(&self, event: &Event) -> bool {
         let is_meant =
             |filter: &Filter| filter.matches(event) && !self.left_out(filter).contains(&event.kind());
@@ -231,6 +250,7 @@ impl Synchronisation<'_> {
             self.direction
         };
 
+        // The recent events need no task of their own if a whole pass is about to begin.
         if let Some(contact) = self
             .contact
             .filter(|_| (self.direction.downloads() || direction.uploads()) && !is_pass_next)
@@ -279,6 +299,7 @@ impl Synchronisation<'_> {
         } else if following.retry_at.is_none() {
             following.retry_at = Some(Instant::now() + following.retry.pause());
         }
+        // True if it is time to retry the events that were left out.
         let retries = following.retry_at.is_some_and(|at| at <= Instant::now());
         if !following.is_stale && !retries {
             return following.retry_at;
@@ -315,6 +336,7 @@ impl Synchronisation<'_> {
         if mem::take(&mut self.is_whole_pass) {
             self.next_pass = self.clock.now().saturating_add_unsigned(rest.as_secs());
             match &mut self.following {
+                // A gap during the pass has made another one due, so this pass counts as interrupted.
                 Some(following) if following.is_stale => {
                     following.rest_until = Instant::now() + following.rest.pause();
                 }

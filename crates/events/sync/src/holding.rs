@@ -1,10 +1,14 @@
-//! Keeps received events that may belong to a private room from becoming public here.
+//! Keeps events that are downloaded from another relay, and may belong to a private room, from becoming public in
+//! the local store. A *room* is a NIP-29 group, and a *stranger* is a client that has not authenticated.
 //!
-//! The store *holds* such a reply: only its author can read it until its parent arrives (RELAY-154, 155).
-//! An event that the store would serve to strangers anyway is declined (RELAY-194).
+//! A reply inherits the room of its parent, so a reply without its parent may be private. The store can *hold* such
+//! a reply: only its author can read it until the parent arrives (RELAY-154, 155). To *mark* a reply is to ask the
+//! store for that. An event is *exposed* if strangers could read it in the local store even with that mark. If it
+//! may be private, it is *declined*, which means that it is not stored (RELAY-194).
 //!
-//! A second connection, which never authenticates, shows which events the relay serves to everybody.
-//! Of the others, `source` exempts those that cannot belong to a room.
+//! Two checks clear an event of suspicion. A second connection, which never authenticates, shows which events the
+//! relay serves to everybody. Of the remaining events, the module `source` clears those that cannot belong to a
+//! room.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -68,12 +72,15 @@ pub type HoldRule = Arc<dyn Fn() -> HoldCriteria + Send + Sync>;
 /// The state of a synchronisation that holds replies.
 pub(crate) struct ReplyHoldState {
     rule: HoldRule,
+    /// Records whether the relay has sent any event of a room.
     pub(crate) sighting: RoomSighting,
+    /// The anonymous connection. It is created once the main connection has authenticated.
     reader: Option<Arc<Mutex<AnonymousReader>>>,
+    /// The check of the module `source`. It is created with `reader`, if the relay's document can be fetched.
     inspector: Option<Arc<Mutex<SourceInspector>>>,
 }
 
-/// Marks the replies of one batch.
+/// Decides which events of one batch are stored, held or declined. The default stores all events unchanged.
 #[derive(Default)]
 pub(crate) struct ReplyMarker {
     criteria: HoldCriteria,
@@ -104,6 +111,7 @@ impl Synchronisation<'_> {
         self
     }
 
+    /// Returns the marker for the next batch, with the criteria that are in force at this moment.
     pub(crate) fn reply_marker(&mut self) -> ReplyMarker {
         let Some(holding) = &mut self.holding else {
             return ReplyMarker::default();
@@ -151,6 +159,7 @@ impl ReplyMarker {
         };
 
         // `unconfirmed` collects the events that may be private. Each check removes those that it clears.
+        // It starts with the replies that lack a parent, and gains the exposed events.
         let mut unconfirmed = orphans(store, &events).await?;
         let store = self.criteria.whole_store.as_deref().unwrap_or(store);
         let mut exposed = HashSet::new();
@@ -167,6 +176,7 @@ impl ReplyMarker {
         }
         unconfirmed.extend(exposed.iter().copied());
 
+        // If a check fails, `checked` holds the end of the sentence "cannot check whether the other relay …".
         let served = reader.lock().await.remove_public(&events, &mut unconfirmed).await;
         let mut checked = served.map_err(|reason| format!("serves this event anonymously: {reason}"));
         if let Some(inspector) = self.inspector.filter(|_| !unconfirmed.is_empty()) {
@@ -175,6 +185,8 @@ impl ReplyMarker {
             checked = checked.and(inspected.map_err(|error| format!("has this event from a room: {error}")));
         }
 
+        // The events that are still unconfirmed are held if `by_source` allows it and they are not exposed. All
+        // other unconfirmed events are not stored.
         let mut kept = Vec::with_capacity(events.len());
         let mut requests = Vec::new();
         for event in events {
@@ -198,6 +210,7 @@ impl ReplyMarker {
             }
         }
 
+        // An unconfirmed deletion request is not stored, but it still deletes its targets.
         for request in requests {
             deletions::apply(store, &request, &mut kept).await?;
         }
@@ -210,6 +223,7 @@ fn move_into_room(event: &mut Arc<Event>, ancestry: &Ancestry, is_exposed: &Expo
     if event.kind() == kind::DELETION
         && let Some(room) = ancestry.room_of_targets(event)
     {
+        // The request has no former offset, and is not a reply that arrived before its parent.
         let in_room = event.with_audience(room, None, false);
         if !is_exposed(&in_room) {
             *event = Arc::new(in_room);
@@ -231,6 +245,7 @@ async fn sort_deletions(
         return Ok(doubtful);
     }
 
+    // Strangers can read nothing in this store.
     let is_exposed: ExposureTest = Arc::new(|_| false);
     let ancestry = Ancestry::load(store, events, &is_exposed).await?;
     for request in events.iter_mut().filter(|event| is_untagged_request(event)) {
@@ -241,7 +256,8 @@ async fn sort_deletions(
     Ok(doubtful)
 }
 
-/// The ids of the unmarked replies that may lack a parent in the store.
+/// Returns the ids of the replies that have neither a room nor a mark, and that may lack a parent in the store. A
+/// parent that is named by its address is not looked up, and counts as missing.
 async fn orphans(store: &dyn EventStore, events: &[Arc<Event>]) -> Result<HashSet<EventId>, StoreError> {
     let mut orphans = HashSet::new();
     let mut replies = Vec::new();
@@ -253,6 +269,7 @@ async fn orphans(store: &dyn EventStore, events: &[Arc<Event>]) -> Result<HashSe
         let targets = audience::targets([&**event]);
         if targets.addresses.is_empty() {
             parents.extend(targets.ids);
+            // `replies[i]` is the reply that names `parents[i]`.
             replies.resize(parents.len(), event.id());
         } else {
             orphans.insert(event.id());
@@ -271,12 +288,14 @@ async fn orphans(store: &dyn EventStore, events: &[Arc<Event>]) -> Result<HashSe
 /// The relay as a client without a key sees it.
 struct AnonymousReader {
     reader: SideReader,
+    /// The most ids in one request. It is halved when the relay refuses a request as too large.
     ids_at_once: usize,
     /// The time at which a check last gave up, and the reason.
     failure: Option<(Instant, String)>,
 }
 
 impl AnonymousReader {
+    /// Prepares a second connection to the relay of `authenticated`.
     fn beside(authenticated: &Peer) -> Self {
         Self {
             reader: SideReader::anonymous(authenticated),
@@ -285,7 +304,7 @@ impl AnonymousReader {
         }
     }
 
-    /// Removes the ids of the events that the relay serves.
+    /// Asks the relay for the `events` whose ids are in `ids`, and removes the id of each event that it serves.
     async fn remove_public(
         &mut self,
         events: &[Arc<Event>],
@@ -297,6 +316,8 @@ impl AnonymousReader {
             return Err(reason.clone());
         }
 
+        // `open` holds the events that are yet to be asked for, grouped by kind. After a refusal, `separates_kinds`
+        // limits each request to one kind.
         let mut open = events.to_vec();
         open.sort_by_key(|event| event.kind());
         let mut separates_kinds = false;
@@ -331,6 +352,7 @@ impl AnonymousReader {
                 }
                 // One restricted kind can make a relay refuse a whole request.
                 Err(ReadError::Refused(refusal)) if refusal.cause != RefusalCause::Size => {
+                    // If the request had only one kind, the relay hides these events, and their ids stay in `ids`.
                     if asked <= of_first_kind {
                         open.drain(..asked);
                     }

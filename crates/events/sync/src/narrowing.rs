@@ -38,8 +38,10 @@ pub(crate) struct Narrowed {
     pub(crate) possible_gap: Option<String>,
 }
 
-/// Narrows a filter as the refusal suggests. Its range of time is divided only if the current time is given.
+/// Returns the filters to ask for instead of a refused one, or `None` if the refusal suggests none. The range of
+/// time is split only if `now` is given, which stands in for a missing `until`.
 pub(crate) fn narrow(filter: &Filter, refusal: &RelayRefusal, now: Option<i64>) -> Option<Narrowed> {
+    // Restricts the filter to some kinds. It gives `None` if that changes nothing.
     let only = |kinds: SortedList<u16>, possible_gap: String| {
         let narrowed = Filter {
             kinds: Some(kinds),
@@ -51,12 +53,14 @@ pub(crate) fn narrow(filter: &Filter, refusal: &RelayRefusal, now: Option<i64>) 
         })
     };
 
+    // The relay lists the kinds that it serves.
     if let Some((_, allowed)) = refusal.text.split_once("allowed kinds: ") {
         let is_asked = |kind: &u16| filter.kinds.as_ref().is_none_or(|kinds| kinds.contains(kind));
         let possible_gap = format!("the relay serves only these kinds, so any others are missing: {allowed}");
         return only(listed_kinds(allowed).filter(is_asked).collect(), possible_gap);
     }
 
+    // The relay demands kinds, and the filter names none.
     let is_about_kinds = refusal.mentions(&["kind"]) && refusal.cause != RefusalCause::Auth;
     if filter.kinds.is_none() && (is_about_kinds || refusal.mentions(&["empty filter"])) {
         let possible_gap = format!(
@@ -72,6 +76,8 @@ pub(crate) fn narrow(filter: &Filter, refusal: &RelayRefusal, now: Option<i64>) 
         );
     }
 
+    // Otherwise the filter is split into two halves, which together match the same events. A complaint about the
+    // size of the result splits the time first. Any other complaint about size splits a list first.
     let by_time = || by_time(filter, now?);
     let halves = match refusal.cause {
         _ if is_about_kinds => by_kinds(filter),
@@ -109,6 +115,7 @@ fn by_time(filter: &Filter, now: i64) -> Option<[Filter; 2]> {
     Some([filter.clone().until(middle), filter.clone().since(middle + 1)])
 }
 
+/// Splits a filter's kinds in half. Returns `None` unless it names at least two.
 fn by_kinds(filter: &Filter) -> Option<[Filter; 2]> {
     Some(halves(filter.kinds.as_ref()?)?.map(|kinds| Filter {
         kinds: Some(kinds),
@@ -116,7 +123,8 @@ fn by_kinds(filter: &Filter) -> Option<[Filter; 2]> {
     }))
 }
 
-/// The filters for the two halves of the longest list.
+/// Splits a filter at its longest list of ids, authors, kinds or tag values. Returns `None` if no list can be
+/// split.
 pub(crate) fn by_list(filter: &Filter) -> Option<[Filter; 2]> {
     let ids = filter.ids.as_ref().and_then(|ids| {
         Some((
@@ -142,7 +150,8 @@ pub(crate) fn by_list(filter: &Filter) -> Option<[Filter; 2]> {
         .map(|kinds| kinds.len())
         .zip(by_kinds(filter));
 
-    // The values of `#x` mean something else beside `&x`.
+    // Tag lists are not split if the filter has an `&x` condition (all values required). A value of `#x` that `&x`
+    // repeats is ignored, so a half with only such values would match more than the whole.
     let tags = filter
         .tags
         .iter()

@@ -1,6 +1,10 @@
-//! The events that wait to be uploaded, and when each is due. This module does no I/O.
+//! The events that wait to be uploaded to another relay, and when each is due. This module does no I/O. The module
+//! `sender` takes a batch, sends it, and reports the relay's answers back.
 //!
-//! The window, which limits a batch, doubles after each batch that was not rate-limited. It drops to one
+//! Events come from the store's change log, and from the *catch-up*, which searches for older events that the relay
+//! lacks. An event is new, rate-limited, or waiting for a retry, and each state has its own due time.
+//!
+//! The *window* limits the size of a batch. It doubles after each batch that was not rate-limited, and drops to one
 //! event after a rate limit or a lost connection.
 
 use std::{
@@ -15,7 +19,8 @@ use tokio::time::Instant;
 
 /// The most events that wait. Further ones stay in the store's log until there is free space.
 const CAPACITY: usize = 10_000;
-/// The most events that a catch-up adds beside those that have failed, so that new events are not far behind.
+/// The number of waiting events at which a catch-up stops adding more, so that new events do not queue far behind.
+/// Events that wait for a retry do not count.
 const CATCH_UP_CAPACITY: usize = 1_000;
 /// The most events that are sent before their answers are awaited.
 const MAX_WINDOW: usize = 100;
@@ -35,27 +40,35 @@ pub(crate) struct Outbox {
     failed: usize,
     /// The authors whose events are rate-limited. The limit may be per author, so other authors go ahead.
     limited: HashSet<PublicKey>,
+    /// The most new events in one batch, and also the most events that are tried again in it.
     window: usize,
+    /// The pauses after a rate limit for which the relay names no wait.
     rate: Backoff,
-    /// The times from which new events, and those that the rate limit holds back, are tried.
+    /// The earliest time at which new events are sent.
     new_from: Instant,
+    /// The earliest time at which rate-limited events are sent.
     limited_from: Instant,
 }
 
+/// One waiting event. A stored event is loaded by its id when it is sent.
 pub(crate) struct Entry {
     id: EventId,
     /// An ephemeral event, which the store does not have.
     pub(crate) ephemeral: Option<Arc<Event>>,
     state: SendState,
+    /// Counts the failed attempts, and gives the pause before the next one.
     attempts: Backoff,
     /// Set once the event may have made the relay hang up or keep silent.
     pub(crate) is_sent_alone: bool,
+    /// Set once the event has passed the caller's check of uploads, so that a retry skips that check.
     pub(crate) is_screened: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SendState {
+    /// The event has neither failed nor been rate-limited.
     New,
+    /// The relay has rate-limited this event, or an earlier one of its author.
     Limited,
     /// The event is tried again at this time.
     Failed(Instant),
@@ -107,6 +120,7 @@ impl Outbox {
             .map(|entry| entry.id)
     }
 
+    /// Queues a stored event, unless it is already waiting.
     pub(crate) fn add(&mut self, id: EventId) {
         if !self.sequence_by_id.contains_key(&id) {
             self.push(Entry {
@@ -157,7 +171,7 @@ impl Outbox {
         Some(entry)
     }
 
-    /// Removes an event that the relay has taken.
+    /// Removes an event that the relay has accepted. If it was rate-limited before, the pauses start short again.
     pub(crate) fn deliver(&mut self, id: EventId) {
         if self
             .remove(id)
@@ -167,6 +181,7 @@ impl Outbox {
         }
     }
 
+    /// Changes an event's state, and moves it to the back of the queue.
     fn move_to(&mut self, id: EventId, state: SendState) {
         // `remove` would forget the rate-limited authors if this is the only entry.
         let limited = std::mem::take(&mut self.limited);
@@ -187,10 +202,12 @@ impl Outbox {
     /// The time at which the next event is to be sent, if one waits.
     pub(crate) fn next_due(&self, now: Instant) -> Option<Instant> {
         let times = || self.entries.values().map(|entry| self.due(entry));
+        // Any time that has passed will do, which saves a scan for the minimum.
         times().find(|due| *due <= now).or_else(|| times().min())
     }
 
-    /// The events to send now: some that have waited, and some new ones.
+    /// Returns the events to send now: up to one window of retried events, and then up to one window of new ones.
+    /// If one of them must be sent alone, it is the whole batch.
     pub(crate) fn batch(&self, now: Instant) -> Vec<EventId> {
         let due = |is_new: bool| {
             let entries = self
@@ -219,7 +236,8 @@ impl Outbox {
         holds_back
     }
 
-    /// Schedules another attempt. Returns `false` if the event is ephemeral or has had `most` attempts.
+    /// Schedules another attempt. Returns `false` if the caller must give up, because the event is ephemeral or has
+    /// had `most` attempts. An event that is not in the outbox gives `true`.
     pub(crate) fn retry(&mut self, id: EventId, most: u32) -> bool {
         let Some(entry) = self.get(id) else { return true };
         let at = Instant::now() + entry.attempts.pause();
@@ -238,6 +256,7 @@ impl Outbox {
         }
 
         self.window = 1;
+        // The relay's own wait has a lower bound, so that a wait of zero cannot cause a busy loop.
         let pause = feedback
             .wait
             .map_or_else(|| self.rate.pause(), |wait| wait.max(Duration::from_millis(50)));

@@ -1,4 +1,8 @@
-//! The other relay: one request at a time, with authentication, and with live events arriving in between.
+//! The client side of the protocol with the other relay of a synchronisation.
+//!
+//! A `Peer` outlives its connections, and a `Session` is the state of one connection. Only one request is awaited
+//! at a time. Messages that do not belong to it arrive in between, and `receive` records them for later: challenges
+//! (NIP-42), notices, and *live* events, which come from the long-lived subscriptions for new events.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -20,11 +24,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_mins(2);
 /// The time limit for an answer that may never come, as after a `NOTICE`.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most bytes of live events that pile up during a step.
+/// The most bytes of live events that pile up before the main loop takes them. More count as a lost connection.
 const MAX_ARRIVED_BYTES: usize = 64 << 20;
 
+/// Opens a new connection to the relay.
 pub(crate) type Connect = Arc<dyn Fn() -> BoxFuture<'static, Result<Connection, Error>> + Send + Sync>;
 
+/// The other relay, and what is known about it across connections.
 pub(crate) struct Peer {
     pub(crate) url: String,
     pub(crate) connect: Connect,
@@ -32,15 +38,18 @@ pub(crate) struct Peer {
     pub(crate) dials_url: bool,
     /// Ends any wait for the network when a client's app asks for a new connection.
     pub(crate) reconnect_requests: ReconnectRequests,
+    /// The keys that answer the relay's challenge.
     pub(crate) keys: Option<Keys>,
     /// True once any connection has sent an `AUTH`.
     pub(crate) has_used_keys: bool,
+    /// `None` while there is no connection.
     pub(crate) session: Option<Session>,
     /// The number of requests so far. Each has its own id, so that a late answer belongs to no other.
     requests: u64,
-    /// The size of the smallest message in the last request.
+    /// The size of the smallest message in the last request. If even that one exceeds `accepted_bytes`, the request
+    /// may be too large for the relay.
     sent_bytes: usize,
-    /// The size of the largest message that the relay has answered.
+    /// The size of the largest message that the relay has answered. Any relay is assumed to accept 1 KiB.
     pub(crate) accepted_bytes: usize,
     /// The live events since they were last taken.
     arrived: Vec<Vec<u8>>,
@@ -54,6 +63,7 @@ pub(crate) struct Session {
     connection: Connection,
     /// A challenge that has not been answered (NIP-42).
     challenge: Option<String>,
+    /// True once a challenge was answered, even if the relay then refused the key.
     has_authenticated: bool,
     /// The reason why the relay did not accept the key.
     key_refusal: Option<String>,
@@ -65,14 +75,17 @@ pub(crate) struct Session {
     live: Vec<(String, Filter)>,
     /// The reason for which the relay has ended one of them.
     live_ended: Option<RelayRefusal>,
-    /// The id of a reconciliation whose first answer is no longer awaited, and whether it has come since.
+    /// The id of a reconciliation (NIP-77) whose first answer took too long, and is no longer awaited.
     overdue: Option<String>,
+    /// True if that answer has arrived after all.
     has_late_answer: bool,
 }
 
 /// A part of the answer to a `REQ`.
 pub(crate) enum ResponsePart {
+    /// The unparsed JSON of an event.
     Event(Vec<u8>),
+    /// The `EOSE`, with its hints (NIP-67), such as whether further events match.
     End(Hints),
 }
 
@@ -128,6 +141,7 @@ impl Peer {
             .ok_or_else(|| Failure::Lost("there is no connection".into()))
     }
 
+    /// Returns an unused id for a request.
     pub(crate) fn new_id(&mut self) -> String {
         self.requests += 1;
         format!("e{}", self.requests)
@@ -157,8 +171,9 @@ impl Peer {
         }
     }
 
-    /// Waits for the next message that belongs to the request. With a `refusal_timeout`, silence
-    /// counts as a refusal, and otherwise as a lost connection.
+    /// Waits for the next message that `belongs` accepts. A `CLOSED` is returned as a refusal, and so is a `NOTICE`
+    /// that no proper answer follows. With a `refusal_timeout`, silence for that long is a refusal too. Without
+    /// one, silence for `ANSWER_TIMEOUT` counts as a lost connection.
     pub(crate) async fn answer(
         &mut self,
         refusal_timeout: Option<Duration>,
@@ -168,6 +183,8 @@ impl Peer {
         loop {
             // Some relays refuse with only a `NOTICE`, so a notice shortens the wait for a proper answer.
             if let Some(notice) = &self.session()?.notice {
+                // If the caller expects a refusal and the notice names a definite cause, a quarter of a second is
+                // enough.
                 let is_clear = refusal_timeout.is_some()
                     && RelayRefusal::notice(notice.clone()).cause != RefusalCause::Transient;
                 let wait = if is_clear {
@@ -204,7 +221,9 @@ impl Peer {
         }
     }
 
-    /// Reads one message, and returns it unless it concerns the connection as a whole. This is cancel safe.
+    /// Reads one message. Returns `None` if the message was only recorded: a live event, the end of a live
+    /// subscription, a late answer, a challenge, a notice or a broken event. The first challenge that the keys can
+    /// answer fails with `Failure::Challenged`, so that the caller authenticates. This is cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<Option<RelayMessage>, Failure> {
         let has_keys = self.keys.is_some();
         let requests = self.reconnect_requests.clone();
@@ -363,7 +382,7 @@ impl Peer {
                 request.has_events = true;
                 Ok(ResponsePart::Event(json))
             }
-            // khatru reports a failed query with a notice, and then ends it like an empty one.
+            // khatru, a relay framework, reports a failed query with a notice, and then ends it like an empty one.
             RelayMessage::Eose(_, hints) => match self
                 .session()?
                 .notice
@@ -427,7 +446,7 @@ impl Peer {
         }
     }
 
-    /// Returns `true` if that answer has come since the last call.
+    /// Returns `true` if the answer that `watch_overdue` watches for has arrived since the last call.
     pub(crate) fn take_late_answer(&mut self) -> bool {
         self.session
             .as_mut()

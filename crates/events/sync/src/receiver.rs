@@ -1,7 +1,9 @@
-//! Verifies and stores the events that arrive, while the next ones are on their way.
+//! Verifies and stores the events that a synchronisation downloads from another relay, while further ones arrive.
 //!
-//! Each batch has its own task. Batches are verified in parallel, but each waits for its predecessor before
-//! it is screened and inserted, so events reach the store in the order of their arrival.
+//! Each batch has its own task. Batches are verified in parallel, but each waits for its predecessor before its
+//! remaining steps, so events reach the store in the order of their arrival. Those steps are the *screen*, which is
+//! the caller's check of each event; the `ReplyMarker`, which hides or drops events that may belong to a private
+//! room (a NIP-29 group); and the insert. An event that the screen or the marker drops is *declined*.
 
 use std::{collections::VecDeque, future::pending, mem, sync::Arc};
 
@@ -29,8 +31,10 @@ const PRIVATE_DELETIONS: &str = "private deletion requests, applied but not stor
 
 #[derive(Default)]
 pub(crate) struct Receiver {
+    /// The batch that is being filled. `bytes` is the size of its JSON.
     batch: Vec<Event>,
     bytes: usize,
+    /// The tasks of the batches in flight, oldest first.
     storing: VecDeque<JoinHandle<Result<BatchResult, StoreError>>>,
     /// Resolves when the store has been given the last batch, so that batches keep their order.
     last_batch_submitted: Option<oneshot::Receiver<()>>,
@@ -39,10 +43,13 @@ pub(crate) struct Receiver {
 /// The result of a batch.
 #[derive(Default)]
 pub(crate) struct BatchResult {
+    /// The number of events with an invalid signature.
     invalid: u64,
+    /// The reason for each declined event.
     pub(crate) declined: Vec<String>,
     /// The number of deletion requests that were applied without being stored.
     pub(crate) private_deletions: u64,
+    /// The store's answer for each event that it was given.
     outcomes: Vec<Outcome>,
 }
 
@@ -70,13 +77,16 @@ impl Synchronisation<'_> {
         if kind::is_ephemeral(event.kind()) && (event.verify().is_err() || !self.ephemeral.add(event.id())) {
             return Ok(());
         }
+        // The checks for private events need to know whether the relay has any event of a room.
         if let Some(holding) = &self.holding {
             holding.sighting.note(&event);
         }
+        // An app's mirror subscribes to everybody's deletion requests, and drops those that do not concern it.
         if self.is_unrelated_deletion(&event).await? {
             return Ok(());
         }
 
+        // A mirror remembers the id, so that it does not upload the event back to the relay.
         if let Some(following) = &self.following {
             following.came_from_relay(event.id());
         }
@@ -127,6 +137,7 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
+    /// Adds a finished batch to the status, and reports progress. Fails if the store could not write an event.
     pub(crate) fn count_stored(&mut self, stored: BatchResult) -> Result<(), Error> {
         let figures = &mut self.status.figures;
         figures.invalid += stored.invalid;
@@ -152,9 +163,11 @@ impl Synchronisation<'_> {
         for reason in stored.declined {
             let has_warned = self.status.declined.contains_key(DECLINED_AS_PRIVATE);
             let key = status::count(&mut self.status.declined, &reason);
+            // A mirror (`following` is set) runs unattended, so it logs the first such event.
             if key == DECLINED_AS_PRIVATE && !has_warned && self.following.is_some() {
                 tracing::warn!("events that may belong to a private room are left out; {PRIVATE_REMEDY}");
             }
+            // The prefix `error:` means that the check itself failed, so the event may be wrongly missing.
             if ReasonPrefix::of(&reason) == Some(ReasonPrefix::Error) {
                 self.note_possible_gap(&format!(
                     "some events could not be checked here, and are fetched again later ({reason})"
@@ -212,6 +225,8 @@ async fn store(
         }
     }
 
+    // A marker that applies deletion requests looks for their targets in the store. The next batch then waits until
+    // this one is committed, and not only until it is submitted.
     let next_waits_for_commit = marker.applies_deletions();
     let accepted = Box::pin(marker.mark(&*store, accepted, &mut stored)).await?;
     if !accepted.is_empty() {

@@ -13,6 +13,7 @@ const WAIT_MAX: Duration = Duration::from_hours(1);
 /// The refusal of a request or an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RelayRefusal {
+    /// The reason as the relay gave it.
     pub(crate) text: String,
     pub(crate) cause: RefusalCause,
     /// The time that the relay asks to wait.
@@ -38,6 +39,7 @@ pub(crate) enum RefusalCause {
     Permanent,
 }
 
+/// Phrases that ask the client to slow down.
 const RATE: &[&str] = &[
     "rate-limit",
     "rate limit",
@@ -47,8 +49,9 @@ const RATE: &[&str] = &[
     "too frequent",
     "too many requests",
 ];
-/// Beside these words, a subscription is something that people buy.
+/// Words that show that "subscription" means a paid plan, and not a `REQ`.
 const PAYMENT: &[&str] = &["paid", "pay", "premium", "buy", "sats", "quota"];
+/// Phrases that say that a request or its result is too large.
 const SIZE: &[&str] = &[
     "too many",
     "too large",
@@ -61,6 +64,7 @@ const SIZE: &[&str] = &[
     "max",
     "limit",
 ];
+/// Phrases that say that the relay cannot process such a request at all, so a retry is useless.
 const NOT_UNDERSTOOD: &[&str] = &[
     "unknown",
     "unsupported",
@@ -88,6 +92,8 @@ impl RelayRefusal {
     pub(crate) fn of(reason: StatedReason) -> Self {
         let mut refusal = Self::new(reason.text, false);
         refusal.wait = reason.wait.map(|wait| wait.min(WAIT_MAX));
+        // A `NEG-ERR` can state the most events that the relay reconciles, which shows that the request was too
+        // large.
         if reason.has_maximum && refusal.cause != RefusalCause::Rate {
             refusal.cause = RefusalCause::Size;
         }
@@ -123,12 +129,14 @@ impl RelayRefusal {
         refusal
     }
 
+    /// Derives the cause from the words. The first matching rule applies.
     fn classify(&self) -> RefusalCause {
         // strfry puts `ERROR:` before the prefix.
         let prefix = self.words.trim_start_matches("error: ").split(':').next();
         match prefix.unwrap_or_default() {
             "rate-limited" => RefusalCause::Rate,
             _ if self.mentions(&["auth-required"]) => RefusalCause::Auth,
+            // Too many open subscriptions are cured by waiting, although the words sound like a limit on size.
             _ if self.is_about_subscriptions() => RefusalCause::Rate,
             // Waiting does not help with these prefixes, whatever follows them. A smaller request may.
             "restricted" | "invalid" | "pow" | "payment-required" if self.is_about_size() => {
@@ -156,15 +164,17 @@ impl RelayRefusal {
         self.has_phrase(SIZE) && limited_to.is_none_or(|(_, rest)| rest.starts_with(char::is_numeric))
     }
 
+    /// Returns `true` if the text contains any of these lower-case strings.
     pub(crate) fn mentions(&self, words: &[&str]) -> bool {
         words.iter().any(|word| self.words.contains(word))
     }
 
+    /// Returns `true` if authenticating may help. The stem matches "authenticate" and "authentication".
     pub(crate) fn asks_for_key(&self) -> bool {
         self.cause == RefusalCause::Auth || self.mentions(&["authenticat"])
     }
 
-    /// Returns `true` if the relay blames itself.
+    /// Returns `true` if the relay blames itself rather than the request, or gives no reason.
     pub(crate) fn is_error(&self) -> bool {
         self.words.is_empty() || self.words.starts_with("error") || self.words.starts_with("closed")
     }

@@ -12,6 +12,7 @@ use esker_nostr::{EventFields as _, EventId};
 const CAPACITY: usize = 50_000;
 
 /// The ids of recently seen events. When the set is full, it forgets the oldest.
+/// The set serves lookups, and the queue holds the same ids in the order of their arrival.
 #[derive(Debug, Default)]
 pub struct Seen(Mutex<(HashSet<EventId>, VecDeque<EventId>)>);
 
@@ -20,8 +21,9 @@ impl Seen {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers the ephemeral events among some changes. Two relays that mirror each other would otherwise
-    /// send them back and forth forever. Call this before subscribers get them.
+    /// Remembers the ephemeral events among a store's changes, which are the accepted events without an offset. No
+    /// store keeps them, so two relays that mirror each other would otherwise send them back and forth forever.
+    /// Call this before subscribers get the events.
     pub fn add_ephemeral(&self, changes: &[Change]) {
         for change in changes {
             if let Change::Accepted(accepted) = change

@@ -1,4 +1,12 @@
-//! Sends the events of the outbox, and settles each by the relay's answer (RELAY-46).
+//! Uploads the events of a synchronisation's outbox in batches, and handles the relay's `OK` for each (RELAY-46).
+//! An event ends as delivered or as refused, or stays in the outbox for another attempt.
+//!
+//! A *single run* ends once it has caught up. A *mirror* (`self.following` is set) runs forever, and from time to
+//! time makes a *pass*, which compares all matching events again. A *client* (`self.client` is set) is the mirror
+//! of an app, whose filters can change. The *screen* is the caller's check of each event before its upload.
+//!
+//! `self.refused` remembers the events that were given up, and `self.status.refused` *tallies* them by the prefix
+//! of their reasons.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -39,7 +47,8 @@ const MAX_RETRIED_REFUSALS: usize = 1_000;
 
 /// An event that the relay has refused.
 pub(crate) struct Refused {
-    /// The key of its tally, unless the event is obsolete.
+    /// The key of its tally in `Status::refused`. `None` if the event is replaced, deleted or expired, and so is
+    /// not missing at the relay.
     key: Option<String>,
     /// False if the relay may take it in the next pass.
     is_permanent: bool,
@@ -93,6 +102,7 @@ impl Synchronisation<'_> {
         let mut feedback = RateLimitFeedback::default();
         let exchanged = self.exchange(messages, &mut unanswered, &mut feedback).await;
 
+        // If the exchange broke off, `refusal` is the reason that applies to the events without an `OK`.
         let (result, refusal) = match exchanged {
             Err(Failure::Refused(refusal)) => (Ok(()), Some(refusal)),
             Err(Failure::Lost(reason)) => {
@@ -117,6 +127,7 @@ impl Synchronisation<'_> {
             }
         }
 
+        // The size of the next batch depends on whether this one was rate-limited.
         self.outbox.adapt(&feedback);
         self.report_figures()?;
         result
@@ -161,6 +172,8 @@ impl Synchronisation<'_> {
         Ok(events)
     }
 
+    /// Returns `true` if the event may be sent. An event that the screen declines leaves the outbox. If the screen
+    /// itself fails (`error:`), that counts as a transient refusal of the event.
     async fn passes_screen(&mut self, event: &Arc<Event>) -> bool {
         let is_screened = self.outbox.get(event.id()).is_some_and(|entry| entry.is_screened);
         let Some((_, screen)) = self.screens.clone().filter(|_| !is_screened) else {
@@ -205,6 +218,8 @@ impl Synchronisation<'_> {
             let (id, is_taken, reason) = match self.peer.answer(Some(time_limit), belongs).await {
                 Ok(RelayMessage::Ok(Some(id), is_taken, reason)) => (id, is_taken, reason),
                 Ok(_) => continue,
+                // `answer` reports a timeout as a refusal. A missing `OK` that was required means a dead
+                // connection.
                 Err(Failure::Refused(silence)) if !silence.is_notice && !is_optional => {
                     return Err(Failure::Lost("the relay did not answer in time".into()));
                 }
@@ -226,6 +241,7 @@ impl Synchronisation<'_> {
             }
         }
 
+        // This failure makes the main loop authenticate before the refused events are retried.
         if needs_auth && self.peer.keys.is_some() {
             Err(Failure::Challenged)
         } else {
@@ -233,6 +249,7 @@ impl Synchronisation<'_> {
         }
     }
 
+    /// Records that the relay has an event.
     fn delivered(&mut self, id: EventId) {
         self.outbox.deliver(id);
         if let Some(following) = &self.following {
@@ -244,6 +261,7 @@ impl Synchronisation<'_> {
         self.made_progress();
     }
 
+    /// Removes an event from the remembered refusals and from its tally. Returns whether it was remembered.
     fn forget_refusal(&mut self, id: EventId) -> bool {
         let Some(refused) = self.refused.remove(&id) else {
             return false;
@@ -273,6 +291,7 @@ impl Synchronisation<'_> {
         } else {
             ATTEMPTS
         };
+        // The number of attempts that this refusal allows. A rate limit uses up none, and only delays the event.
         let attempts = match refusal.cause {
             RefusalCause::Rate if !kind::is_ephemeral(event.kind()) => {
                 feedback.limited.push((id, event.pubkey()));
@@ -299,6 +318,7 @@ impl Synchronisation<'_> {
         self.outbox.remove(id);
         self.report_delivery(id, &Delivery::Refused(reason.clone()));
         self.made_progress();
+        // `figures.refused` counts each event once, however often it is refused.
         if !self.forget_refusal(id) {
             let refused = &mut self.status.figures.refused;
             *refused.entry(status::key(refused, &reason)).or_default() += 1;
@@ -317,6 +337,8 @@ impl Synchronisation<'_> {
         if self.refused.len() < MAX_REMEMBERED_REFUSALS {
             // An uncertain refusal is permanent too. Otherwise an event that makes the relay hang up would
             // cause a new pass, which would send it again.
+            // Only an event that the relay has explicitly refused with a transient error is sent again in the next
+            // pass.
             self.refused.insert(
                 id,
                 Refused {

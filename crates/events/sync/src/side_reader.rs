@@ -1,4 +1,9 @@
-//! A further connection to the relay, for checking a batch while the first connection is busy.
+//! An extra connection to the other relay of a synchronisation, which checks a batch of downloaded events while the
+//! main connection is busy.
+//!
+//! Both checks look for events of private rooms. An anonymous reader learns which events the relay serves to
+//! everybody. An authenticated reader looks up the events of rooms and the ancestors of replies, so for it a missed
+//! event could make a private reply look public.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -49,7 +54,7 @@ impl SideReader {
         }
     }
 
-    /// A reader with the key of the first connection. It fails rather than miss an event.
+    /// A reader with the keys of the main connection, `first`. It fails rather than miss an event.
     pub(crate) fn authenticated(first: &Peer, clock: Clock) -> Self {
         let mut reader = Self::anonymous(first);
         reader.peer.keys.clone_from(&first.keys);
@@ -113,6 +118,7 @@ impl SideReader {
         }
     }
 
+    /// Makes one attempt, after connecting and authenticating if there is no connection.
     async fn read_once(
         &mut self,
         filter: &Filter,
@@ -131,7 +137,7 @@ impl SideReader {
             }
         }
 
-        // An empty answer to a stranger would prove nothing.
+        // The relay may hide events from an unauthenticated connection, so an empty answer would prove nothing.
         if self.auth_clock.is_some() && !self.peer.is_authenticated() {
             let refusal =
                 RelayRefusal::own(RefusalCause::Auth, "a further connection could not authenticate");
@@ -140,6 +146,7 @@ impl SideReader {
         self.request(filter, visit).await
     }
 
+    /// Sends one `REQ`, and passes each event to `visit` until the `EOSE`.
     async fn request(
         &mut self,
         filter: &Filter,

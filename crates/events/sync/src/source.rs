@@ -1,8 +1,11 @@
-//! Recognises the ordinary events of a relay without rooms, which need no protection (RELAY-196).
+//! Recognises the downloaded events that cannot belong to a private room (a NIP-29 group), and so need no
+//! protection. They are called *ordinary*, and the relay that they come from is the *source* (RELAY-196).
 //!
-//! A closed relay hides all its events from strangers, so the anonymous check in `holding` cannot tell them
-//! apart. If the relay has no rooms, only its copies of other relays' rooms can be private, and `threads`
-//! finds those. If it has such a copy, any missing event may have been part of the room (RELAY-222).
+//! The module `holding` suspects a reply of being private if the source hides it from anonymous readers. But a
+//! closed relay hides all its events, so this module adds a second check. If the source hosts rooms, every suspect
+//! stays one. If it hosts none, only its copies of other relays' rooms can be private, and `threads` follows each
+//! suspect's ancestors to find those. If the source has such a copy (`room_events`), any missing ancestor may have
+//! been part of that room (RELAY-222).
 
 pub(crate) mod document;
 pub(crate) mod room_events;
@@ -44,6 +47,7 @@ pub(crate) enum InspectionError {
 /// Asks the other relay whether it has rooms, and for the ancestors of its events.
 pub(crate) struct SourceInspector {
     fetch_document: DocumentFetcher,
+    /// An extra, authenticated connection to the relay.
     reader: SideReader,
     room_events: RoomEventSearch,
     /// The time until which the last document, which listed no rooms, is trusted.
@@ -52,10 +56,12 @@ pub(crate) struct SourceInspector {
     paused_until: Instant,
     /// True if the last check that succeeded found no rooms.
     was_without_rooms: bool,
+    /// True once a failed check was logged, which happens only once.
     has_warned: bool,
 }
 
 impl SourceInspector {
+    /// Prepares an inspector that uses the URL and the keys of the main connection, `peer`.
     pub(crate) fn beside(
         peer: &Peer,
         clock: Clock,
@@ -83,6 +89,8 @@ impl SourceInspector {
         batch: &[Arc<Event>],
         suspects: &mut HashSet<EventId>,
     ) -> Result<(), InspectionError> {
+        // A pause may also follow a sign of rooms. `was_without_rooms` is false then, so this error is not
+        // returned.
         let error = if Instant::now() < self.paused_until {
             InspectionError::FailedRecently
         } else {
@@ -104,6 +112,7 @@ impl SourceInspector {
         }
     }
 
+    /// Runs the check. If the relay hosts rooms, `suspects` stays unchanged.
     async fn inspect(
         &mut self,
         store: &dyn EventStore,
@@ -120,7 +129,9 @@ impl SourceInspector {
         Ok(())
     }
 
-    /// The metadata is requested after each batch, so a new room is noticed before its events are stored.
+    /// Returns `true` if the relay's document lists NIP-29, or the relay has the metadata of a room. The document
+    /// is cached, but the metadata is requested for each batch, so a new room is noticed before its events are
+    /// stored.
     async fn has_rooms(&mut self) -> Result<bool, InspectionError> {
         if self.document_valid_until <= Instant::now() {
             let json = (self.fetch_document)().await?;
@@ -136,6 +147,7 @@ impl SourceInspector {
         Ok(has_metadata)
     }
 
+    /// Skips all checks for `CACHE_TIME`, and closes the connection meanwhile.
     fn pause(&mut self) {
         self.paused_until = Instant::now() + CACHE_TIME;
         self.reader.disconnect();

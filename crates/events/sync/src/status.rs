@@ -1,4 +1,8 @@
 //! What a synchronisation has achieved, and what it has left out (RELAY-47).
+//!
+//! A synchronisation transfers events between the local store and another relay. A *single run* ends once it has
+//! caught up, and a *mirror* goes on. A *pass* is one comparison of all matching events. An event is *refused* if
+//! the other relay rejects it, and *declined* if a local rule stops its download or upload.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -7,7 +11,7 @@ use crate::{
     holding::{DECLINED_AS_EPHEMERAL, DECLINED_AS_PRIVATE, PRIVATE_REMEDY},
 };
 
-/// The most reasons of each sort that are told apart. Their texts come from the other relay.
+/// The most distinct reasons in one map or list. The bound is needed because the other relay chooses the texts.
 const MAX_REASONS: usize = 20;
 
 /// The state of a synchronisation, for its operator.
@@ -26,7 +30,7 @@ pub struct Status {
     /// [`Figures::refused`], this omits events that are replaced, deleted or expired, and those that a later
     /// attempt has delivered.
     pub refused: BTreeMap<String, Tally>,
-    /// The events that this side's own rules have kept in or out, by the prefix of their reasons.
+    /// The events that local rules have kept from being stored or uploaded, by the prefix of their reasons.
     pub declined: BTreeMap<String, Tally>,
     /// The possible gaps: reasons why further, unknown events may be missing.
     pub doubts: Vec<String>,
@@ -72,12 +76,13 @@ impl Status {
         total(&self.refused)
     }
 
-    /// The number of events that this side's own rules have kept in or out.
+    /// The number of events that local rules have kept from being stored or uploaded.
     pub fn declined_events(&self) -> u64 {
         total(&self.declined)
     }
 
     /// Returns `true` if events are missing that no rule of the operator excludes (RELAY-198).
+    /// That includes the events that were declined because they may belong to a private room.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.has_left_out()
             || self.declined.contains_key(DECLINED_AS_PRIVATE)
@@ -97,6 +102,7 @@ fn total(tallies: &BTreeMap<String, Tally>) -> u64 {
 }
 
 /// The key under which a reason is counted. Only its prefix counts, as the rest may name the event.
+/// The prefix is cut to 60 characters. An empty prefix, or a new one in a full map, counts as `other`.
 pub(crate) fn key<T>(counted: &BTreeMap<String, T>, reason: &str) -> String {
     let prefix: String = reason
         .split(':')

@@ -2,6 +2,14 @@
 //!
 //! Each iteration collects the new events of both sides, publishes the status, and then takes the step that
 //! is due or waits for one. A step sends only a few requests, and can be repeated after any failure.
+//!
+//! A *single run* ends once it has caught up. A *mirror* (`self.following` is set) runs forever. A *client*
+//! (`self.client` is set) is the mirror of an app, which can change its settings and wait for the delivery of an
+//! event.
+//!
+//! The *catch-up* finds the older events that only one side has, and a *pass* is a catch-up over all matching
+//! events. The *outbox* holds the events that wait for upload. The *subscription* brings the relay's new, or
+//! *live*, events. The *sync position* is the unfinished work, which is saved in the store to survive a restart.
 
 use std::{future::pending, time::Duration};
 
@@ -29,12 +37,15 @@ const MAX_LIVE_BURST: usize = 1_000;
 
 /// The timing of the loop.
 pub(crate) struct LoopTiming {
+    /// The time of the last progress, from which `STALL_TIMEOUT` counts.
     progress_at: Instant,
+    /// The time at which the sync position was last saved.
     saved_at: Instant,
     reconnect: Backoff,
-    /// `None` if the URL is invalid, so that no attempt can succeed.
+    /// The time of the next attempt to connect. `None` if the URL is invalid, so that no attempt can succeed.
     connect_at: Option<Instant>,
     connected_at: Instant,
+    /// The number of consecutive failed attempts to connect.
     failed_connects: u32,
     /// True if the last step was an upload, so that sending and catching up can alternate.
     has_sent_last: bool,
@@ -43,6 +54,7 @@ pub(crate) struct LoopTiming {
     authenticates_first: bool,
     /// The last status in the log, and its time.
     reported: Option<(String, Instant)>,
+    /// True if the status in `reported` was "up to date".
     was_up_to_date: bool,
 }
 
@@ -83,7 +95,8 @@ impl Synchronisation<'_> {
     async fn step_loop(&mut self) -> Result<(), Error> {
         self.timing.progress_at = Instant::now();
         loop {
-            // These come first, so that the settings and events from before each call are known below.
+            // Note first which deliveries an app waits for. The settings and events from before those calls are
+            // then taken in below, before `queue_awaited` decides whether each awaited event is sent.
             let awaited = self.awaited_deliveries();
 
             self.take_live_events().await?;
@@ -92,6 +105,7 @@ impl Synchronisation<'_> {
             self.follow_store().await?;
             self.queue_awaited(awaited).await?;
 
+            // A catch-up without tasks ends once its last events are stored.
             if self.is_catching_up && self.catch_up.is_done() {
                 self.store_arrived().await?;
                 self.end_catch_up();
@@ -100,6 +114,8 @@ impl Synchronisation<'_> {
                     self.save_sync_position().await?;
                 }
             }
+            // `plan_pass` begins no pass while the flag is set, so it is cleared first, and set again if there are
+            // tasks.
             self.is_catching_up &= !self.catch_up.is_done();
             let pass_due = self.plan_pass();
             self.is_catching_up |= !self.catch_up.is_done();
@@ -127,12 +143,16 @@ impl Synchronisation<'_> {
 
             let done = match due {
                 Some(step) => Box::pin(self.take(step)).await,
+                // A single run gives up if no step becomes due within `STALL_TIMEOUT` of its last progress.
                 None if self.following.is_none()
                     && next.is_none_or(|(_, at)| at > self.timing.progress_at + STALL_TIMEOUT) =>
                 {
                     return Ok(());
                 }
                 None => {
+                    // Sleep until the next step, the next pass, the end of the wait for a late NIP-77 answer, or
+                    // the next save. Right after a save there is nothing new to save, so only the log's interval
+                    // applies.
                     let until = [
                         next.map(|(_, at)| at),
                         pass_due,
@@ -234,6 +254,7 @@ impl Synchronisation<'_> {
             () = called_by_app(self.client.as_deref()) => {}
             stored = self.receiver.next_stored() => self.count_stored(stored?)?,
             message = self.peer.receive(), if is_connected => {
+                // `receive` keeps live events for `take_live_events`. Other messages answer no open request.
                 message?;
                 for _ in 0..MAX_LIVE_BURST {
                     let Some(message) = self.peer.receive().now_or_never() else { break };
@@ -244,7 +265,8 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    /// Deals with the failure of a step, so that it can be repeated.
+    /// Deals with the failure of a step, so that it can be repeated. A challenge is answered, and a lost connection
+    /// is replaced. Only a final failure ends the loop.
     async fn handle(&mut self, mut done: Result<(), Failure>) -> Result<(), Error> {
         if matches!(done, Err(Failure::Challenged)) {
             done = self.authenticate().await.map(drop);
@@ -269,6 +291,8 @@ impl Synchronisation<'_> {
         Ok(has_authenticated)
     }
 
+    /// Makes one attempt to connect. After a failure, a mirror always retries. A single run fails at once if it has
+    /// never been connected, and otherwise after `CONNECT_ATTEMPTS` attempts.
     async fn connect(&mut self) -> Result<(), Failure> {
         if self.following.is_some()
             && self.peer.dials_url
@@ -288,6 +312,8 @@ impl Synchronisation<'_> {
                 self.timing.failed_connects = 0;
                 self.status.phase = Phase::CatchingUp;
                 self.retry_refused();
+                // Opening the last subscription normally plans this. A mirror with none to open has to plan it
+                // here.
                 if self.following.is_some() && self.subscription.is_open() {
                     self.plan_missed_events();
                 }
@@ -314,6 +340,7 @@ impl Synchronisation<'_> {
     /// Drops the connection, and plans the next one.
     pub(crate) fn lose_connection(&mut self, reason: String) -> Result<(), Error> {
         let timing = &mut self.timing;
+        // A connection that lasted for a minute resets the back-off.
         let was_stable = timing.connected_at.elapsed() > REPORT_INTERVAL;
         // A mirror's pass always makes progress, so progress resets the back-off only in a single run.
         let has_progressed = self.following.is_none() && timing.progress_at >= timing.connected_at;
@@ -368,6 +395,7 @@ impl Synchronisation<'_> {
             .cloned()
             .chain(self.mirror_possible_gaps())
             .collect();
+        // A mirror listens if it is subscribed, or polls after a refusal, with the current download filters.
         let is_listening =
             (self.subscription.is_open() || self.subscription.refusal.is_some()) && !self.has_new_downloads();
 
@@ -388,6 +416,7 @@ impl Synchronisation<'_> {
 
         let Some(watchers) = &self.watchers else { return };
         watchers.send_if_modified(|published| {
+            // A status is withheld if it predates the app's latest settings or its request to reconnect.
             let is_outdated = self.status.phase == Phase::CaughtUp && self.has_new_settings()
                 || self.peer.reconnect_requests.is_pending();
             let is_news = *published != self.status && !is_outdated;
@@ -414,6 +443,8 @@ impl Synchronisation<'_> {
             });
         let is_news = status.is_up_to_date() && !timing.was_up_to_date;
 
+        // `is_news`: the mirror has just become up to date. A problem is logged once the interval has passed
+        // (`has_rested`), or at once if a mirror that was up to date has it without being interrupted.
         if is_news || is_amiss && (has_rested || timing.was_up_to_date && status.phase == Phase::CaughtUp) {
             let line = status.to_string();
             if is_news {

@@ -1,4 +1,12 @@
-//! A mirror's subscription to the relay's new events. While the relay refuses one, the mirror polls instead.
+//! A mirror's subscription to the new events of another relay. A *mirror* is a synchronisation that runs forever,
+//! and a *client* (`self.client`) is the mirror of an app, whose filters can change.
+//!
+//! Each *wanted* filter begins as one *part*, which is one `REQ`. If the relay refuses a part, it is split into
+//! narrower parts. The main loop opens one part in each step. The time in which parts are closed is a *gap*. Once
+//! all are open, `plan_missed_events` has the *catch-up*, which downloads stored events, fetch what arrived in the
+//! gap.
+//!
+//! While the relay refuses a subscription, the mirror *polls*: it calls `plan_missed_events` at each attempt.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,12 +33,14 @@ pub(crate) struct Subscription {
     unopened: Vec<SubscriptionPart>,
     /// The time of the next attempt.
     from: Instant,
+    /// The time at which all parts were open again after the last gap.
     opened: Instant,
     retry: Backoff,
+    /// The connections that were lost while subscribing, since all parts were last open.
     losses: u32,
     /// The parts that the relay is thought to accept.
     parts: Vec<SubscriptionPart>,
-    /// True if the relay allows only one subscription, which the catch-up needs.
+    /// True if the relay allows only one `REQ` at a time. The subscription then yields it to the catch-up.
     yields: bool,
     /// The reason why there is no subscription.
     pub(crate) refusal: Option<String>,
@@ -83,6 +93,7 @@ impl Subscription {
         }
     }
 
+    /// Returns `true` if every part is subscribed to.
     pub(crate) fn is_open(&self) -> bool {
         self.unopened.is_empty()
     }
@@ -104,6 +115,7 @@ impl Subscription {
     /// Replaces the wanted filters. Those that stay keep their subscriptions.
     pub(crate) fn change(&mut self, wanted: Vec<Filter>) {
         let parts_before = self.parts.len();
+        // True if no new filter overlaps the one that the relay has refused.
         let is_refused_gone = self
             .refused
             .take_if(|refused| !wanted.iter().any(|filter| sets::may_overlap(filter, refused)))
@@ -136,6 +148,7 @@ impl Subscription {
         }
     }
 
+    /// Delays the next attempt by the back-off, or by the wait that the relay asks for if that is longer.
     fn back_off(&mut self, refusal: &RelayRefusal) {
         self.rest();
         self.from = Instant::now() + self.retry.pause().max(refusal.wait.unwrap_or_default());
@@ -186,6 +199,8 @@ impl Synchronisation<'_> {
             Err(failure) => return Err(failure),
         };
 
+        // The first demand for authentication is met and the part retried. Setting `refusal` prevents a second
+        // round.
         if refusal.cause == RefusalCause::Auth
             && self.subscription.refusal.is_none()
             && self.authenticate().await?
@@ -195,6 +210,7 @@ impl Synchronisation<'_> {
         }
 
         let subscription = &mut self.subscription;
+        // Try narrower filters, unless there are too many parts already or the relay only limits the rate.
         match narrow(filter, &refusal, None)
             .filter(|_| subscription.parts.len() < MAX_SUBSCRIPTIONS && refusal.cause != RefusalCause::Rate)
         {
@@ -230,6 +246,7 @@ impl Synchronisation<'_> {
             {
                 subscription.back_off(&refusal);
             }
+            // Nothing narrower can be tried, so all parts are closed and the mirror polls.
             None => {
                 subscription.refused = Some(Arc::clone(&part.wanted));
                 self.lose_subscription(&refusal);
@@ -255,7 +272,8 @@ impl Synchronisation<'_> {
             return;
         }
 
-        // Each connection begins with the filters that work, so only the last one resets the count.
+        // A new connection opens the harmless parts before the one that makes the relay hang up. So the count of
+        // losses is reset only when all parts are open.
         subscription.losses = 0;
         subscription.refusal = None;
         subscription.refused = None;
@@ -288,6 +306,8 @@ impl Synchronisation<'_> {
         self.peer.subscriptions() < before
     }
 
+    /// Closes all parts after a refusal, and schedules their reopening. A subscription that lasted for a minute
+    /// resets the back-off.
     fn lose_subscription(&mut self, refusal: &RelayRefusal) {
         let reason = self.peer.explain(refusal);
         tracing::debug!(reason, "the relay refused the subscription for new events");
@@ -334,6 +354,8 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
+    /// Returns `true` if a live event is not too old, and matches a download filter or a client's filter for
+    /// deletion requests. A `horizon` of `None` is below every time, and so excludes nothing.
     fn wants(&self, event: &Event) -> bool {
         let deletions = self
             .client

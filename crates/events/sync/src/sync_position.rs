@@ -2,6 +2,11 @@
 //!
 //! The position never runs ahead of the store, because received events are stored before it is saved. A
 //! crash can therefore repeat work, but cannot skip any.
+//!
+//! A *single run* ends once it has caught up. A *mirror* (`self.following` is set) runs forever, and a *client*
+//! (`self.client` is set) is the mirror of an app. The *catch-up* has a list of *tasks*, each a filter whose events
+//! are yet to be compared with the relay's. A *pass* is a catch-up over all matching events. The *outbox* holds the
+//! events that wait for upload. A *possible gap* is a reason why unknown events may be missing.
 
 use esker_events_api::LogPosition;
 use esker_nostr::{EventId, Filter};
@@ -23,6 +28,7 @@ use crate::{
 struct SyncPosition {
     /// The filters that the catch-up has yet to go through, each with whether it only uploads.
     tasks: Vec<(String, bool)>,
+    /// True if uploads were skipped in favour of downloads, so that a pass for them must follow.
     owes_upload: bool,
     /// The possible gaps.
     doubts: Vec<String>,
@@ -30,7 +36,9 @@ struct SyncPosition {
     waiting: Vec<String>,
     /// The position in the store's log up to which each event is delivered, refused or waiting.
     position: Option<String>,
+    /// The time up to which every event that reached the relay is stored or has a task, in unix seconds.
     contact: Option<i64>,
+    /// The earliest time for a mirror's next pass, in unix seconds.
     next_pass: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     client: Option<ClientPosition>,
@@ -39,12 +47,13 @@ struct SyncPosition {
 /// The part that only a client's mirror has.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct ClientPosition {
+    /// The filters whose events are already transferred or have a task.
     checkpoint: Checkpoint,
-    /// The purpose of each task.
+    /// The purpose of each entry of `tasks`, such as fetching deletion requests.
     purposes: Vec<Purpose>,
 }
 
-/// Reads a saved filter.
+/// Reads a saved filter. Long tag names count as indexed, because the filter would otherwise match nothing.
 pub(crate) fn parse_filter(text: &str) -> Option<Filter> {
     let filter = Filter::parse(text.as_bytes()).ok()?;
     Some(filter.with_indexed_tags(|_| true))
@@ -70,7 +79,8 @@ impl Synchronisation<'_> {
         format!("{prefix} {digest}")
     }
 
-    /// Resumes the saved work, and returns the saved position in the log. Unreadable state is ignored.
+    /// Resumes the saved work, and returns the saved position in the store's change log. Unreadable state is
+    /// ignored.
     pub(crate) async fn load_sync_position(&mut self) -> Result<Option<LogPosition>, Error> {
         let name = self.sync_position_key();
         self.saved = if self.resumes {
@@ -85,6 +95,7 @@ impl Synchronisation<'_> {
             .unwrap_or_default();
 
         let task = |(filter, only_uploads): &(String, bool)| {
+            // Each task of a client has one direction. Any other task has the direction of the synchronisation.
             let direction = if *only_uploads {
                 Direction::Up
             } else if self.client.is_some() {
@@ -124,6 +135,7 @@ impl Synchronisation<'_> {
         self.contact = sync_position.contact;
         self.next_pass = sync_position.next_pass;
         self.is_whole_pass = false;
+        // Resumed tasks count as paging, so that a single run keeps saving them.
         self.catch_up.has_paged = !self.catch_up.is_done();
         Ok(sync_position.position.and_then(|position| position.parse().ok()))
     }
@@ -131,8 +143,11 @@ impl Synchronisation<'_> {
     /// Saves the work that is left, once all events that have arrived are stored.
     pub(crate) async fn save_sync_position(&mut self) -> Result<(), Error> {
         let is_mirror = self.following.is_some();
-        // A single run saves only its paging, because a new reconciliation skips what is done anyway.
+        // A single run saves only if it reads the relay page by page. A new reconciliation (NIP-77) skips the
+        // finished work anyway.
         let is_needed = is_mirror || self.catch_up.has_paged && !self.catch_up.is_done();
+        // Before `has_begun`, a save would overwrite work that is not loaded yet. A position that is not needed
+        // still goes on if an earlier one is in the store (`self.saved`), which must be replaced or deleted.
         if !self.resumes || !self.has_begun || !is_needed && self.saved.is_none() {
             return Ok(());
         }
@@ -146,6 +161,7 @@ impl Synchronisation<'_> {
         let left_out = refused + self.status.figures.unavailable + self.status.figures.invalid;
         // A mirror finds declined events again in its next pass, but a single run has only one pass.
         let has_declined = !is_mirror && self.status.declined.contains_key(DECLINED_AS_PRIVATE);
+        // A mirror that is not a client and has no tasks begins with a new pass, which finds those events again.
         let restarts_without_pass = self.client.is_some() || !self.catch_up.is_done();
         if (left_out > 0 || has_declined) && restarts_without_pass {
             let possible_gap = if self.client.is_some() {
@@ -186,6 +202,7 @@ impl Synchronisation<'_> {
 
         // Every download moves the position. That alone is no reason to write a client's long filters again.
         if let Some(client) = &mut self.client {
+            // Compare with the old log position in place, and skip the write if nothing else has changed.
             let position = std::mem::replace(&mut sync_position.position, client.saved_position.clone());
             let has_delivered = client.saved_deliveries != self.status.figures.sent;
             if !has_delivered && serde_json::to_vec(&sync_position).ok() == self.saved {

@@ -1,4 +1,10 @@
-//! A synchronisation with one relay: its options and its state.
+//! A synchronisation between the local store and one relay: its options, its state and its entry points. The work
+//! is done by the methods that other modules add to it, which `step_loop` drives.
+//!
+//! A *single run* (`run`) ends once it has caught up, and a *mirror* (`follow`) runs forever. A *client* is the
+//! mirror of an app. The *catch-up* works through *tasks*, each a filter whose events are compared with the
+//! relay's, and a *pass* is a catch-up over all matching events. The *sync position* is the unfinished work, saved
+//! in the store.
 
 use std::{collections::HashMap, convert::Infallible, fmt, io, sync::Arc};
 
@@ -34,32 +40,43 @@ pub struct Synchronisation<'a> {
     pub(crate) store: Arc<dyn EventStore>,
     pub(crate) direction: Direction,
     pub(crate) filters: Vec<Filter>,
+    /// True in a dry run.
     pub(crate) only_compares: bool,
+    /// True if the sync position is loaded and saved.
     pub(crate) resumes: bool,
     /// The kinds that are not transferred, unless a filter names kinds.
     pub(crate) without: SortedList<u16>,
     /// The checks for downloaded events and for uploaded events, in this order.
     pub(crate) screens: Option<(Screen, Screen)>,
+    /// Set if downloaded replies that may belong to a private room are hidden or left out.
     pub(crate) holding: Option<ReplyHoldState>,
+    /// Fetches the relay's information document (NIP-11), which tells whether the relay hosts rooms.
     pub(crate) fetch_document: Option<DocumentFetcher>,
     /// Returns the `created_at` below which events are not transferred.
     pub(crate) horizon: Arc<dyn Fn() -> Option<i64> + Send + Sync>,
+    /// The ids of recent ephemeral events. The store does not keep them, and so cannot recognise a repeat.
     pub(crate) ephemeral: Arc<Seen>,
     pub(crate) clock: Clock,
     pub(crate) on_progress: ProgressCallback<'a>,
+    /// The channel that gets each new status.
     pub(crate) watchers: Option<watch::Sender<Status>>,
 
+    /// The other relay, and the connection to it.
     pub(crate) peer: Peer,
     pub(crate) timing: LoopTiming,
     pub(crate) catch_up: CatchUp,
+    /// A mirror's subscription to the relay's new events.
     pub(crate) subscription: Subscription,
+    /// The events that wait to be uploaded.
     pub(crate) outbox: Outbox,
+    /// The downloaded events that are being verified and stored.
     pub(crate) receiver: Receiver,
-    /// `None` in a single run.
+    /// A mirror's reader of the store's change log, and its schedule of passes. `None` in a single run.
     pub(crate) following: Option<Following>,
     /// Set in a client's mirror.
     pub(crate) client: Option<Box<Client>>,
     pub(crate) status: Status,
+    /// The events that the relay has refused, so that they are not sent and counted again.
     pub(crate) refused: HashMap<EventId, Refused>,
     /// The last reason for which the catch-up had to wait.
     pub(crate) last_refusal: Option<String>,
@@ -71,6 +88,7 @@ pub struct Synchronisation<'a> {
     pub(crate) next_pass: i64,
     /// Set once the sync position is loaded. An earlier save would overwrite the unfinished work.
     pub(crate) has_begun: bool,
+    /// True once any connection has succeeded.
     pub(crate) has_connected: bool,
     /// True from the first task of a catch-up until its last event is stored.
     pub(crate) is_catching_up: bool,
@@ -185,7 +203,7 @@ impl<'a> Synchronisation<'a> {
         self.screening(screen(down), screen(up))
     }
 
-    /// Like [`through`](Self::through), with a reason for each event that is kept in or out.
+    /// Like [`through`](Self::through), with a reason for each event that is not stored or not sent.
     #[must_use]
     pub fn screening(mut self, down: Screen, up: Screen) -> Self {
         self.screens = Some((down, up));
@@ -227,7 +245,8 @@ impl<'a> Synchronisation<'a> {
     /// Sets a progress callback. An error from it ends the synchronisation.
     #[must_use]
     pub fn telling(mut self, tell: impl FnMut(Progress<'_>) -> io::Result<()> + Send + 'a) -> Self {
-        // The lock is never taken. It lets the steps share the synchronisation across an await.
+        // The mutex is never locked. It only makes the callback `Sync`, so that `&self` can be held across an
+        // await.
         let mut tell = std::sync::Mutex::new(tell);
         self.on_progress = Box::new(move |progress| {
             tell.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner)(progress)
@@ -248,6 +267,8 @@ impl<'a> Synchronisation<'a> {
         self.filters = filters;
         self.load_sync_position().await?;
         self.status.has_resumed = !self.catch_up.is_done();
+        // Without saved tasks, a new pass covers everything. A resumed run instead adds the events since the last
+        // contact.
         if self.catch_up.is_done() {
             self.contact = None;
             self.begin_pass(self.direction);
@@ -271,6 +292,7 @@ impl<'a> Synchronisation<'a> {
             ));
         }
 
+        // The run fails if the relay has refused a request and served none.
         match self.catch_up.served_any.clone() {
             Err(Some(reason)) => Err(Error::Refused(reason)),
             _ => Ok(()),
@@ -293,6 +315,7 @@ impl<'a> Synchronisation<'a> {
         });
         self.filters = filters;
         self.resumes = true;
+        // The last argument makes the mirror begin with a pass. A client plans its own passes.
         self.following = Some(Following::new(
             &self.store,
             Arc::clone(&self.ephemeral),
@@ -310,6 +333,7 @@ impl<'a> Synchronisation<'a> {
                 continue;
             };
 
+            // Forget the batches in flight. The next round resumes from the saved sync position.
             self.receiver = Receiver::default();
             // The connection is replaced anyway, and a pending request would keep the error out of the status.
             self.peer.reconnect_requests.take();
@@ -320,6 +344,8 @@ impl<'a> Synchronisation<'a> {
         }
     }
 
+    /// Resumes from the saved sync position, and takes steps until the store or the progress callback fails. A
+    /// mirror without a saved position reads the change log from its end, and leaves older events to the pass.
     async fn follow_until_failure(&mut self) -> Result<(), Error> {
         let saved = self.load_sync_position().await?;
         let end = self.store.log().end().await?;

@@ -1,6 +1,10 @@
 //! Internal to Esker. Applications use `esker-events`.
 //!
 //! The write turn: one transaction over the event store and the coordination store (STORE-T01 to T03).
+//!
+//! The event store holds Nostr events, and the coordination store holds jobs, streams and their consumers' offsets.
+//! Both use one database. The event store begins the transaction, and the coordination store takes it over and
+//! commits it. Each write of events borrows it back through `Transaction::held`.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
@@ -37,8 +41,9 @@ pub enum TurnError {
 /// Every other writer waits, so keep a turn short. Write only through the turn: a write on either store itself waits for the
 /// turn, and so does `contains`.
 pub struct Turn<'s> {
-    // The transaction ends before the next turn may begin.
+    // Fields are dropped in order, so the transaction ends before `events` lets the next turn begin.
     transaction: Transaction,
+    /// The event store's side of the turn, which performs its writes.
     events: Box<dyn EngineTurn + 's>,
     store: &'s dyn EventStore,
     /// The states that this turn has saved, which the store does not show before the commit.
@@ -57,10 +62,12 @@ impl<'s> Turn<'s> {
     /// Begins a turn, once all other writes have ended. Both stores must be on one database handle.
     pub async fn begin(store: &'s dyn EventStore, coordination: &Store) -> Result<Self, TurnError> {
         let mut turn = Self::begin_short(store, coordination).await?;
+        // An application's turn gets the longer time limits of an application's transaction (CT-05).
         turn.events.hold_longer(turn.transaction.held());
         Ok(turn)
     }
 
+    /// Begins a turn with the short time limits of Esker's own transactions.
     async fn begin_short(store: &'s dyn EventStore, coordination: &Store) -> Result<Self, TurnError> {
         let (events, held) = store.begin_turn().await?;
         Ok(Self {

@@ -22,6 +22,7 @@ use super::HttpError;
 pub struct RequestBody {
     chunks: BoxStream<'static, io::Result<Bytes>>,
     remaining: u64,
+    /// The sender for `on_sent`.
     sent: Option<oneshot::Sender<()>>,
 }
 
@@ -39,7 +40,8 @@ impl RequestBody {
         self.remaining
     }
 
-    /// Signals that the connection has taken the last chunk. It drops an empty body unread, which closes the channel.
+    /// Returns a receiver that resolves when the connection has taken the last chunk. hyper drops an empty body
+    /// unread, and the receiver then gets an error.
     pub(super) fn on_sent(&mut self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.sent = Some(sender);

@@ -36,6 +36,7 @@ impl RetryPolicy {
     /// The time for the response after a request of `length` bytes was written. A large request gets up to eight stall
     /// timeouts, because its end is still in the socket's buffer, and the server has to store it.
     pub(super) fn response_timeout(&self, length: u64) -> Duration {
+        // One more stall timeout for each 256 KiB.
         let extra = u32::try_from(length / (256 << 10)).unwrap_or(u32::MAX);
         self.stall_timeout * (1 + extra.min(7))
     }

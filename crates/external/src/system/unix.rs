@@ -1,4 +1,7 @@
-//! Programs on Linux and macOS.
+//! Starts child processes on Linux and macOS, and sends signals to them and their descendants.
+//!
+//! A child with a process group of its own is signalled through that group. A child that shares this process's
+//! group, to use the terminal, cannot be, so its descendants are found in the system's process table.
 
 use std::{
     fs, io,
@@ -26,12 +29,14 @@ pub fn shell(line: &str) -> Command {
 
 /// A file to execute, whatever characters its path has. It may be a script without a `#!` line.
 pub fn script(file: &Path) -> Command {
+    // The path becomes the shell's `$0`, so it needs no quoting.
     let mut command = shell("exec \"$0\"");
     command.arg(file);
     command
 }
 
 /// The exit code of a program, as shells report it.
+/// A program that a signal has killed gives 128 plus the signal's number.
 pub fn exit_code(status: ExitStatus) -> Option<i32> {
     status.code().or_else(|| Some(128 + status.signal()?))
 }
@@ -40,8 +45,8 @@ pub fn exit_code(status: ExitStatus) -> Option<i32> {
 pub(crate) enum ProcessTree {
     /// The leader of a group.
     Group(Pid),
-    /// The known members of a tree in this process's group. They are remembered from one signal to the next,
-    /// because nothing leads to a process once its parent has exited.
+    /// The known members of a tree in this process's group, with the root first. They are remembered from one
+    /// signal to the next, because a process cannot be traced to the tree once its parent has exited.
     Members(Mutex<Vec<Pid>>),
 }
 
@@ -147,6 +152,8 @@ impl ProcessEntry {
     }
 }
 
+/// Reads the process table from `/proc` on Linux, and from `ps` elsewhere. Tests set `esker_portable` to run the
+/// second path on Linux. A failure gives an empty list.
 fn list_processes() -> Vec<ProcessEntry> {
     if cfg!(all(target_os = "linux", not(esker_portable))) {
         let read = |entry: fs::DirEntry| {

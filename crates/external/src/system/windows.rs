@@ -32,7 +32,7 @@ pub fn exit_code(status: ExitStatus) -> Option<i32> {
     status.code()
 }
 
-/// A process with its descendants. Closing the job kills them.
+/// A process with its descendants, as a job object. Dropping the job kills them, so `None` means killed or exited.
 pub(crate) struct ProcessTree(Mutex<Option<Job>>);
 
 impl ProcessTree {
@@ -55,6 +55,7 @@ impl ProcessTree {
         Ok((child, Self(Mutex::new(Some(job)))))
     }
 
+    /// Kills the tree by dropping its job, whatever the signal.
     pub(crate) fn signal(&self, _signal: Signal) {
         *self.0.lock() = None;
     }
@@ -66,6 +67,7 @@ impl ProcessTree {
             return ExitStatus::from_raw(1);
         };
         if !kill_children {
+            // Clear the limit "kill on close", so that the descendants survive the drop of the job.
             let _ = job.set_extended_limit_info(&ExtendedLimitInfo::new());
         }
         status

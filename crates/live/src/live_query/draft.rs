@@ -1,4 +1,10 @@
 //! The next result of a live query, and its differences from the published one.
+//!
+//! A live query applies the store's changes to this *draft*, and *publishes* the draft when it is consistent. Each
+//! filter has a *window* of its newest matches. When a window has fewer events than its limit, and the store may
+//! have more, it asks for a *refill*, which is a query that the live query runs.
+//!
+//! A `Position` is an event's sort key. The newest event has the smallest position, so "last" means oldest.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -21,6 +27,7 @@ pub(super) struct Draft {
     moved: BTreeSet<Position>,
     /// The events that were removed or have expired since then.
     removed: BTreeSet<Position>,
+    /// True if the next publication replaces the whole list, instead of reporting single updates.
     is_reset: bool,
     /// Events that have expired by this time are left out.
     expired_by: i64,
@@ -40,13 +47,17 @@ struct Window {
 /// the store may have others before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Coverage {
+    /// No match is loaded. The variants are ordered from the least coverage to the most.
     Nothing,
+    /// The window has every match from the newest down to this position.
     UpTo(Position),
+    /// The window has every match in the store.
     Everything,
 }
 
 /// The query for the events that fill a window's free places.
 pub(super) struct Refill {
+    /// The index in `Draft::windows`.
     window: usize,
     pub(super) filter: Box<Filter>,
 }
@@ -70,10 +81,12 @@ impl Window {
         self.coverage != Coverage::Everything && self.filter.limit.is_none_or(|limit| self.len() < limit)
     }
 
+    /// Returns the filter for the next older matches, with a limit that fills the window.
     fn refill_filter(&self) -> Filter {
         let mut filter = self.filter.clone();
         if let (Coverage::UpTo(last), Some(limit)) = (self.coverage, filter.limit) {
-            // The query also returns the window's events of that second.
+            // `until` is inclusive, so the query returns the window's events of that second again. The limit grows
+            // by their number.
             let oldest_first = self.events.keys().rev();
             let known = oldest_first
                 .take_while(|known| known.created_at == last.created_at)
@@ -175,6 +188,7 @@ impl Draft {
     pub(super) fn refill(&mut self, refill: &Refill, found: &[Arc<Event>]) {
         let window = &mut self.windows[refill.window];
         let count = found.len() as u64;
+        // A query that reached its limit may have left out older matches. Any other has found them all.
         let covered = match found.last() {
             Some(last) if refill.filter.limit == Some(count) => Coverage::UpTo(position(&**last)),
             _ => Coverage::Everything,
@@ -186,6 +200,8 @@ impl Draft {
                 window.add(event, &mut self.moved);
             }
         }
+        // If expired events have left places free, the next refill reads further, so that few queries get past
+        // them.
         window.read_ahead = if window.needs_refill() { 2 * count } else { 0 };
     }
 
@@ -200,7 +216,7 @@ impl Draft {
             return vec![Update::Reset];
         }
 
-        // An event that was stored again is among the moved ones.
+        // An event that was removed and then stored again is handled with the `moved` events.
         removed.retain(|position| self.get(position).is_none());
         let mut updates = Vec::new();
         for changed in removed.iter().chain(&moved) {

@@ -11,8 +11,11 @@ use super::draft::Refill;
 
 /// The result of one read of the store.
 pub(super) enum ReadResult {
+    /// The current end of the store's change log.
     LogEnd(LogPosition),
+    /// The changes after a position in that log.
     LogPage(LogPage),
+    /// A query for the events that a result lacks to reach its limit, and the events that it found.
     Refill(Refill, Vec<Arc<Event>>),
 }
 
@@ -40,9 +43,11 @@ pub(super) fn refill(store: Arc<dyn EventStore>, refill: Refill) -> Read {
     })
 }
 
-/// Starts a read that both the caller and its runtime, if it has one, can complete. Otherwise, a read that
-/// the app stops polling would keep its connection to PostgreSQL from other calls.
+/// Starts a read, and returns a future of its result. A read that has to wait is also spawned on the current
+/// runtime, if there is one. It then completes even if the app stops polling, and so releases its connection to
+/// PostgreSQL.
 fn start(read: impl Future<Output = Result<ReadResult, Error>> + Send + 'static) -> Read {
+    // `shared` needs an output that is `Clone`, so the result travels through a channel instead.
     let (sender, answer) = oneshot::channel();
     let read = read.map(|answer| drop(sender.send(answer))).boxed().shared();
 

@@ -5,6 +5,9 @@
 //!
 //! - the event's former offset, if it got its audience after it was stored;
 //! - `true`, if the event is a reply that arrived before its parent.
+//!
+//! A *room* is a NIP-29 group, and an *offset* is a position in the store's change log. The *canonical JSON* is the
+//! event's one serialisation, as clients receive it.
 
 use std::borrow::Cow;
 
@@ -20,6 +23,7 @@ const EARLY_SUFFIX: &str = ",true";
 pub(super) struct Audience {
     room: Box<str>,
     former_offset: Option<i64>,
+    /// The whole stored form of the event, including the audience.
     stored: Bytes,
 }
 
@@ -32,12 +36,15 @@ pub(crate) struct StoredParts<'j> {
 }
 
 impl<'j> StoredParts<'j> {
+    /// Splits a stored form. Returns `None` if it has no audience, in which case it ends with `"}` and not `]}`.
     pub(crate) fn of(stored: &'j [u8]) -> Option<Self> {
         let rest = stored.strip_suffix(b"]}")?;
         // The prefix cannot match inside a string, where its quotes would be escaped.
         let (event, field) = rest.split_at(memchr::memmem::rfind(rest, FIELD_PREFIX.as_bytes())?);
 
         let list = field[FIELD_PREFIX.len()..].strip_prefix(b"\"")?;
+        // The last quote closes the room's name, because only a number and `true` can follow. `after` begins with
+        // it.
         let (room, after) = list.split_at(memchr::memrchr(b'"', list)?);
         let after = after.strip_suffix(EARLY_SUFFIX.as_bytes()).unwrap_or(after);
         let former_offset = match after {
@@ -63,6 +70,7 @@ impl Event {
     /// `is_early` marks a reply that arrived before its parent was stored.
     #[must_use]
     pub fn with_audience(&self, room: &str, former_offset: Option<i64>, is_early: bool) -> Self {
+        // 24 bytes leave space for the quotes, the brackets and the usual optional elements.
         let mut stored = Vec::with_capacity(self.json.len() + FIELD_PREFIX.len() + room.len() + 24);
         stored.extend_from_slice(&self.json[..self.json.len() - 1]);
         stored.extend_from_slice(FIELD_PREFIX.as_bytes());

@@ -90,6 +90,8 @@ impl Event {
         Self::read_canonical(json).ok_or(EventError::NotCanonical)
     }
 
+    /// Reads the fields in their canonical order. The stored bytes may end with an extra field, the audience, which
+    /// names the event's room and is split off first.
     fn read_canonical(stored: Bytes) -> Option<Self> {
         let (json, audience) = audience::split(stored);
         // The offsets into the tags have 32 bits.
@@ -141,6 +143,7 @@ impl<'a> ParsedFields<'a> {
         let mut first = true;
         while scanner.more(b'}', &mut first).map_err(syntax_error("event"))? {
             let key = scanner.key().map_err(syntax_error("event"))?;
+            // Each arm stores the field's value, and yields `false` if the field already had one.
             let is_new_key = match &*key {
                 "id" => fields
                     .id
@@ -236,6 +239,8 @@ fn integer_field<'a, T: std::str::FromStr + PartialOrd>(
         .ok_or(EventError::Field { field, expected })
 }
 
+/// Reads the list of tags into `TagTexts`: the text of all elements, the end of each element in that text, and the
+/// number of elements up to the end of each tag. It also finds out whether the source text is already canonical.
 fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, ScanError> {
     let mut text = String::new();
     let mut element_ends = Vec::new();
@@ -255,6 +260,7 @@ fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, ScanError>
             element_ends.reserve(32);
             tag_ends.reserve(16);
         }
+        // Two brackets, and a comma before every tag but the first.
         compact_len += 2 + usize::from(!tag_ends.is_empty());
 
         let mut first_element = true;
@@ -263,6 +269,7 @@ fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, ScanError>
             let element = scanner.string()?;
             element.push_to(&mut text);
             element_ends.push(offset(text.len()));
+            // Two quotes, and a comma before every element but the first.
             compact_len += 2 + element.raw.len() + usize::from(!is_first_element);
             escaped |= element.escaped;
         }
@@ -291,6 +298,7 @@ impl TagTexts {
         self.tags.first() == Some(&0) || self.tags.windows(2).any(|ends| ends[0] == ends[1])
     }
 
+    /// Yields each tag as an iterator over its elements.
     fn iter(&self) -> impl Iterator<Item = impl Iterator<Item = &str>> {
         let bounds = |ends: &[u32], n: usize| {
             let start = n.checked_sub(1).map_or(0, |before| ends[before]);

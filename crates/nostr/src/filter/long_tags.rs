@@ -1,4 +1,11 @@
 //! Conditions on tags whose names are not one letter, which only some stores index (STORE-F04).
+//!
+//! A `TagCondition` has only a `char` for its name. A condition on such a *long* name therefore has the name
+//! `LONG`, a private-use character, and each of its values is the real name, a NUL and the value.
+//!
+//! Adding such a condition sets `Filter::unindexed_tag`, which makes the filter match nothing. A store that indexes
+//! all of the filter's long names clears the flag with `with_indexed_tags`. A filter that has the flag but no long
+//! condition can never match, because that call leaves it alone.
 
 use super::{Filter, TagCondition};
 use crate::event::EventFields;
@@ -72,7 +79,9 @@ impl Filter {
             .filter_map(TagCondition::long_name)
     }
 
-    /// Adds a condition. A filter that no store can match keeps only its flag, so no later call can make it match.
+    /// Adds the condition `&name` if `needs_all` is set, and otherwise `#name`. If the condition has no values, or
+    /// its name contains the separator NUL, nothing can match. All long conditions are then removed and only the
+    /// flag stays, so that no later call can make the filter match.
     pub(super) fn add_long_tag(&mut self, needs_all: bool, name: &str, values: &[Box<str>]) {
         let can_never_match = self.unindexed_tag && self.long_names().next().is_none();
         self.unindexed_tag = true;

@@ -1,4 +1,8 @@
 //! Parses JSON into a [`Filter`]. Types are strict, and values that no event can have are dropped.
+//!
+//! A tag condition `#x` needs any one of its values, and `&x` needs all of them. A tag name that is not one ASCII
+//! letter is *long*. Long names are encoded in the filter, so their keys are kept in `long_tag_keys` to detect
+//! repeats.
 
 use std::borrow::Cow;
 

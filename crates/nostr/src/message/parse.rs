@@ -1,4 +1,7 @@
 //! Parses a text frame into a [`ClientMessage`], or into a refusal that names its subject.
+//!
+//! A message is a JSON list whose first member is its type. The *subject* of a refusal is the event or the
+//! subscription that it is about, so that the relay's reply can name that id.
 
 use std::borrow::Cow;
 
@@ -111,6 +114,7 @@ impl<'a> MessageParser<'a> {
         }
     }
 
+    /// Returns the event's unparsed JSON, and makes its id the subject if the id can be found.
     fn event(&mut self) -> Result<&'a [u8]> {
         self.expect_member("an event")?;
         let rest = trim(&self.frame[self.scanner.position()..]);
@@ -130,7 +134,8 @@ impl<'a> MessageParser<'a> {
         Ok(trim(body))
     }
 
-    /// Reads the next id, which becomes part of the subject.
+    /// Reads the id of a subscription or a reconciliation. `subject` turns the id into the subject of later
+    /// refusals.
     fn id(&mut self, subject: impl Fn(&str) -> Subject) -> Result<Cow<'a, str>> {
         self.expect_member("an id")?;
         if self.scanner.peek() != Some(b'"') {
@@ -169,6 +174,7 @@ impl<'a> MessageParser<'a> {
         }
     }
 
+    /// Reads one filter. `number` is its position in the message, counted from 1, for the error text.
     fn filter(&mut self, number: usize) -> Result<Filter> {
         Filter::read(&mut self.scanner).map_err(|error| {
             // An unknown field may be valid in a later version of NIP-01.
@@ -199,7 +205,9 @@ impl<'a> MessageParser<'a> {
         }
     }
 
+    /// Returns `true` if the message has another member.
     fn more(&mut self) -> Result<bool> {
+        // `false`: the first member, the type, is already read, so a comma must precede the next one.
         self.scanner.more(b']', &mut false).map_err(malformed)
     }
 

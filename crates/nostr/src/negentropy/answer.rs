@@ -1,4 +1,12 @@
-//! The answer to a message.
+//! Computes one side's answer to a negentropy message (NIP-77), by which two sides compare their sets of events.
+//!
+//! A message is a series of ranges of *items*, each of which is an event's time and id. For each range, it has a
+//! *claim*: skip the range, a fingerprint of the sender's items, or their ids. A range whose fingerprints differ is
+//! divided, until it is small enough to list its ids.
+//!
+//! A `Set` stores its items in *runs* of neighbours. It knows each run's `Sum` (the count and the sum of the ids),
+//! from which fingerprints are made, but may not have loaded the run's items. If an answer touches such a run, the
+//! answer is discarded, and the caller gets `Step::Load`.
 
 use std::collections::HashSet;
 
@@ -52,8 +60,7 @@ const COMPARE_MAX: u64 = 50_000;
 const RESERVED_BYTES: usize = 1500;
 
 impl Set {
-    /// Creates an initiator's first message. A `message` has at most `max` bytes, and `max` is at least
-    /// [`MESSAGE_MIN`].
+    /// Creates an initiator's first message, of at most `max` bytes. A `max` below [`MESSAGE_MIN`] is raised to it.
     pub fn begin(&self, max: usize) -> Step {
         let mut answer = AnswerBuilder::new(self, Role::Initiator, max);
         answer.divide(Item::START, Item::END);
@@ -64,7 +71,8 @@ impl Set {
     pub fn answer(&self, role: Role, message: &[u8], max: usize) -> Result<Step, NegentropyError> {
         let ranges = match message.split_first() {
             Some((&VERSION, ranges)) => ranges,
-            // The responder names its version, and the initiator may begin again with that one.
+            // The bytes 0x60 to 0x6F are protocol versions. The responder names its own, and the initiator may
+            // begin again with that one.
             Some((0x60..=0x6F, _)) if role == Role::Responder => {
                 return Ok(Step::Done(Answer {
                     message: Some(vec![VERSION]),
@@ -107,8 +115,11 @@ impl Set {
 
 /// Builds an answer, range by range.
 struct AnswerBuilder<'s> {
+    /// Reads the set, and records the runs that were `used` and those that are `missing` because they are not
+    /// loaded.
     view: SetView<'s>,
     role: Role,
+    /// The size limit of the message, in bytes.
     max: usize,
     out: Writer,
     have: Vec<EventId>,
@@ -157,12 +168,15 @@ impl<'s> AnswerBuilder<'s> {
         let mut start = lower;
         let mut before_start = before_lower;
         for part in 1..PARTS {
+            // The number of items before the end of this part. It adds `count * part / PARTS`, computed without
+            // overflow.
             let rank = before_lower.count + count / PARTS * part + count % PARTS * part / PARTS;
             let bound = if count > EVEN_DIVISION_MAX {
                 self.view.start_after(rank)
             } else {
                 self.view.after(rank)
             };
+            // A bound that is not strictly inside the rest of the range is skipped, which joins two parts.
             if let Some((bound, sum)) = bound
                 && start < bound
                 && bound < upper
@@ -179,6 +193,7 @@ impl<'s> AnswerBuilder<'s> {
 
     /// Lists the responder's ids in a range. If only some of them fit, returns the bound at which the list ends.
     fn list(&mut self, lower: Item, upper: Item) -> Option<Item> {
+        // An id takes 32 bytes. One extra item is read, to learn whether the list is cut short, and where.
         let ids_max = (self.max - self.out.len()).saturating_sub(RESERVED_BYTES / 2) / 32;
         let mut items = self.view.between(lower, upper, ids_max + 1);
         let first_omitted = (items.len() > ids_max).then(|| items.pop()).flatten();
@@ -199,6 +214,7 @@ impl<'s> AnswerBuilder<'s> {
 
         let ours = self.view.between(lower, upper, usize::MAX);
         let mut theirs: HashSet<_> = theirs.iter().copied().map(EventId).collect();
+        // Removing the shared ids leaves in `theirs` the ids that only the responder has.
         let only_ours = ours.iter().filter(|item| !theirs.remove(&item.id));
         self.have.extend(only_ours.map(|item| item.id));
         self.need.extend(theirs);

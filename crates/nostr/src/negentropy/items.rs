@@ -1,4 +1,7 @@
-//! The parts of a set: events as the protocol orders them, and sums of their ids.
+//! The values that negentropy (NIP-77) compares: events in the protocol's order, and sums of their ids.
+//!
+//! Two sides reconcile their events by comparing a fingerprint for each range of items. A fingerprint is the hash
+//! of a `Sum`. Sums can be subtracted, so the sum of a range is the difference of two prefix sums.
 
 use sha2::{Digest, Sha256};
 
@@ -36,7 +39,7 @@ impl Item {
         }
     }
 
-    /// The shortest bound between two neighbours.
+    /// Returns the bound with the shortest id prefix that is greater than `before` and not greater than `after`.
     pub(super) fn between(before: &Self, after: &Self) -> Self {
         let mut bound = Self::at(after.time);
         if before.time == after.time {

@@ -1,4 +1,8 @@
 //! Finds the oldest items of a responder's set, in a few small messages.
+//!
+//! In negentropy (NIP-77), the *initiator* (a client) sends fingerprints of ranges of events, ordered by time. If a
+//! fingerprint differs, the *responder* (a relay) answers with the fingerprints of the range's parts, or with its
+//! ids if the range is small.
 
 use super::{
     Item, NegentropyError,
@@ -16,12 +20,15 @@ const ANSWERS_MAX: u32 = 64;
 /// be listed.
 #[derive(Debug, Clone)]
 pub struct Oldest {
-    /// The range that has the oldest items.
+    /// The inclusive start of the range that has the oldest items.
     lower: Item,
+    /// The exclusive end of that range.
     upper: Item,
+    /// The ids in that range, once the responder has listed them. The search is then over.
     ids: Option<Vec<EventId>>,
     /// The number of ranges that followed the first one in the responder's answers. Each counts as at least one item.
     later_ranges: usize,
+    /// The number of answers so far.
     answers: u32,
 }
 
@@ -41,6 +48,7 @@ impl Oldest {
     /// The next message for the responder, or `None` at the end.
     pub fn message(&self) -> Option<Vec<u8>> {
         let mut message = Writer::new();
+        // Zeros match no real fingerprint, so the responder must divide or list the range.
         message.fingerprint(self.lower, self.upper, [0; 16]);
         self.ids.is_none().then(|| message.finish())
     }
@@ -73,6 +81,7 @@ impl Oldest {
                 self.upper = upper;
                 self.ids = Some(ids.iter().copied().map(EventId).collect());
             }
+            // The first range has a fingerprint, so the search narrows to it.
             Some((upper, _)) => self.upper = upper,
         }
         Ok(())

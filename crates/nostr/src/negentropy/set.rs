@@ -7,6 +7,10 @@
 //! - The sum of a run is known whether or not its items are loaded.
 //! - A [`SetView`] treats a run that is not loaded as empty, and records it. The answer is then discarded, and computed
 //!   again once the run is loaded.
+//!
+//! This is one side of a negentropy reconciliation (NIP-77). An *item* is an event's time and id, a *bound* is a
+//! position between items, and a `Sum` is the count of some items with the sum of their ids. An *answer* is the
+//! next message for the other side. A run is identified by its index.
 
 use super::{Item, Sum};
 
@@ -32,9 +36,11 @@ pub struct Set {
 
 #[derive(Debug, Clone)]
 struct Run {
+    /// The inclusive lower bound of the run.
     start: Item,
     /// The sum of all runs before this one.
     before: Sum,
+    /// `None` while the run is not loaded.
     items: Option<RunItems>,
 }
 
@@ -142,6 +148,7 @@ impl Set {
         added.retain(|item| (Item::START..Item::END).contains(item));
         added.sort_unstable();
 
+        // Each run's `before` grows by the sum of the added items that precede the run.
         let mut rest = &added[..];
         let mut added_before = Sum::default();
         for run in &mut self.runs {
@@ -185,6 +192,8 @@ impl Set {
     pub fn replace(&mut self, run: usize, items: Vec<Item>) {
         self.load(run, items);
 
+        // `new` and `old` are the sum of all items up to the end of this run. Every later prefix sum moves by their
+        // difference.
         let Run { before, items, .. } = &self.runs[run];
         let run_sum = items.as_ref().map(|items| items.prefix_sum(items.sorted.len()));
         let new = *before + run_sum.unwrap_or_default();
@@ -302,6 +311,7 @@ impl<'s> SetView<'s> {
         found
     }
 
+    /// The number of items in a run, whether or not it is loaded.
     fn count(&self, run: usize) -> usize {
         let runs = &self.set.runs;
         let end = runs.get(run + 1).map_or(self.set.total, |next| next.before);
@@ -315,6 +325,8 @@ impl<'s> SetView<'s> {
     }
 
     /// The bound after the first `count` items, and their sum.
+    ///
+    /// Returns `None` if the set has too few items, or if the run with that bound must be loaded first.
     pub(super) fn after(&mut self, count: u64) -> Option<(Item, Sum)> {
         let run = self
             .set
@@ -348,6 +360,8 @@ pub fn cut(items: &[Item], size: usize) -> Vec<(Item, &[Item])> {
         let (run, after) = rest.split_at(end);
         runs.push((start, run));
 
+        // The next run starts at its first item's second. If both runs share that second, the id prefix separates
+        // them.
         if let (Some(last), Some(next)) = (run.last(), after.first()) {
             start = Item::at(next.time);
             if last.time == next.time {

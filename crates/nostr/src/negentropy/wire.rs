@@ -1,5 +1,9 @@
 //! The wire format of a message: a version byte, then ranges in ascending order. A range states only its upper
 //! bound, and begins where the previous range ends.
+//!
+//! This is the format of negentropy (NIP-77), by which two sides compare their sets of events. A *bound* is an
+//! `Item`: a time and an id prefix. After its bound, a range has a *mode* and that mode's data, which together form
+//! a `Claim`.
 
 use super::{Item, NegentropyError};
 use crate::EventId;
@@ -18,6 +22,7 @@ pub(super) enum Claim<'m> {
     Ids(&'m [[u8; 32]]),
 }
 
+// The numbers of the modes on the wire.
 const SKIP: u64 = 0;
 const FINGERPRINT: u64 = 1;
 const IDS: u64 = 2;
@@ -89,6 +94,7 @@ impl<'m> Reader<'m> {
         Ok(bound)
     }
 
+    /// Reads groups of seven bits, the most significant first. A byte's high bit is set if another byte follows.
     fn varint(&mut self) -> Result<u64, NegentropyError> {
         let mut number = 0_u64;
         loop {
@@ -166,6 +172,8 @@ impl Writer {
         write_number(&mut self.out, mode);
     }
 
+    /// Writes a bound: one plus its distance in time from the previous bound (0 for infinity), and then its id
+    /// prefix.
     fn bound(&mut self, bound: Item) {
         let delta = bound.time.abs_diff(self.end.time);
         let time = if bound.time == i64::MAX { 0 } else { delta + 1 };

@@ -1,7 +1,9 @@
 //! One connection's cache of the replies of read plugins (RELAY-31).
 //!
-//! The client chooses the size of its filters, and a reply that narrows them repeats them. A key is therefore a
-//! hash, and the cache is emptied when it is full. The session charges it to the memory budget (RELAY-18).
+//! A *read plugin* is an external program that accepts, refuses or narrows a client's filters, and replies with one
+//! line. The client chooses the size of its filters, and a reply that narrows them is about as large. To bound
+//! memory, the cache keeps only a hash of each request, and is emptied when it is full. The connection counts the
+//! cache against the relay's memory budget (RELAY-18).
 
 use std::collections::HashMap;
 
@@ -11,7 +13,7 @@ use tokio::time::Instant;
 /// The most replies that are cached.
 const REPLIES_MAX: usize = 100;
 
-/// The most bytes that they use together. A larger reply is cached alone.
+/// The most bytes that all cached replies use together. A single larger reply is cached alone.
 const BYTES_MAX: usize = 256 << 10;
 
 /// The memory of an entry without its reply's text.
@@ -45,6 +47,7 @@ impl ReplyCache {
         (Instant::now() < reply.expires_at).then_some(&reply.line)
     }
 
+    /// Caches a reply. It first drops the expired replies, and then all others if the new one still does not fit.
     pub(crate) fn insert(&mut self, key: CacheKey, line: &str, expires_at: Instant) {
         let now = Instant::now();
         self.0.retain(|_, reply| now < reply.expires_at);

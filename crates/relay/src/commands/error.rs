@@ -1,4 +1,11 @@
 //! The reasons why a command on a relay's state fails.
+//!
+//! A *room* is what NIP-29 calls a group. A command can *adopt* stored events by making a room for them, or move a
+//! group in from another relay. A reply is *held*, so that only its author can read it, while its parent is missing
+//! and may belong to a private room.
+//!
+//! A *restore* replaces the *previous* store by a backup. A *merge* brings in the events of another store. The
+//! *relay key* signs the relay's own events, and so tells whether two stores belong to the same relay.
 
 use std::net::SocketAddr;
 
@@ -14,7 +21,7 @@ pub enum CommandError {
     /// Rooms are turned off.
     #[error("this relay hosts no rooms; set `rooms.enabled = true`")]
     RoomsDisabled,
-    /// A room with this id exists, and it is deleted or has another origin.
+    /// A room with this id exists, and it is deleted or did not move in from the same relay.
     #[error("this relay already has a room `{0}`")]
     RoomExists(String),
     /// A room was deleted while the command adopted it.
@@ -69,10 +76,10 @@ pub enum CommandError {
     /// The relay's key or state could not be loaded.
     #[error(transparent)]
     Relay(#[from] crate::error::Error),
-    /// A write turn failed.
+    /// A write transaction failed.
     #[error(transparent)]
     Turn(#[from] TurnError),
-    /// The work of a service, or of a part of the relay's state, failed.
+    /// Background work that the command ran, or a check, repair or restore of the relay's state, failed.
     #[error(transparent)]
     Service(#[from] ServiceError),
 }

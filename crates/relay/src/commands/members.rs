@@ -1,4 +1,8 @@
 //! Members and invites, as the commands of the program `esker` see and change them.
+//!
+//! A *member* is a key that the relay allows by name, and an *invite* is a code with which keys become members.
+//! `Administration` is a command's access to the relay's stores, through a node that serves no clients. Commands
+//! act as `Operator::Local`, who has every permission.
 
 use esker_nostr::PublicKey;
 
@@ -41,8 +45,9 @@ impl Administration {
         Invites(&self.node.settings()).lapse_of(invite, now)
     }
 
-    /// Allows an author for some seconds, and returns the number of the change.
+    /// Makes a change that allows an author, and ends that membership after `seconds`. Returns the change's number.
     pub async fn allow_for(&self, change: Change, seconds: i64) -> Result<i64, ChangeError> {
+        // The record of the membership's end commits together with the change.
         let until =
             |change: &Change, now: i64| vec![Record::until(&change.entry, now.saturating_add(seconds))];
         self.node.change_with(Operator::Local, change, until).await
@@ -58,7 +63,7 @@ impl Administration {
         self.node.settings().limits_readers()
     }
 
-    /// True if a key may sign in to the console.
+    /// True if a key may sign in to the console, the relay's web interface for operators.
     pub fn may_sign_in(&self, key: PublicKey) -> bool {
         self.node.settings().may(Operator::Key(key), Action::Look).is_ok()
     }

@@ -1,4 +1,11 @@
 //! Restores, merges and a new key, as the commands of the program `esker` make them.
+//!
+//! A *restore* replaces the *previous* store by an older backup, and then *carries over* the later restrictions,
+//! such as bans. A *merge* brings in the events of another store. *Grants* are memberships and roles; they are
+//! carried over only with `takes_grants`.
+//!
+//! The relay signs its own events with the *relay key*, and remembers its former keys. Two stores belong to the
+//! same relay if they share any of these keys.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -16,7 +23,8 @@ use crate::{
     state::{self, AccessRule, Merged},
 };
 
-/// A relay that is not running: its two stores, and its configuration.
+/// A relay that is not running: its event store, its coordination store (which has its settings and key), and its
+/// configuration.
 #[derive(Clone)]
 pub struct Relay(pub Arc<dyn EventStore>, pub Store, pub Rules);
 
@@ -37,6 +45,8 @@ impl Relay {
 
     /// Gives the relay the key with this secret, unless its state is damaged. Returns a node that has the new key.
     async fn change_key(&self, node: &Node, secret: Vec<u8>) -> Result<Arc<Node>, CommandError> {
+        // Check each kind of state without repairing it (`false`). A problem in derived data, such as a signed
+        // list, does not prevent the change.
         for part in &node.extensions.parts {
             let problems = part.check(node, false).await?;
             if let Some(problem) = problems.into_iter().find(|problem| !problem.is_derived) {
@@ -44,6 +54,7 @@ impl Relay {
             }
         }
 
+        // Adopting a key leaves the node unusable. A new node then deletes what the former keys have signed.
         state::adopt_key(node, secret).await?;
         let node = self.node().await?;
         state::retire_keys(&node).await?;
@@ -63,7 +74,8 @@ fn keys(node: &Node) -> HashSet<PublicKey> {
         .collect()
 }
 
-/// Moves a store's offsets and fences past any that were handed out before another tool restored it.
+/// Advances a store's counters after another tool has restored it, so that no stream offset or lock fencing token
+/// is handed out a second time. It does nothing for a store without database tables.
 pub async fn jump(store: &Store) -> Result<(), Error> {
     match engine(store).tables() {
         Some(tables) => tables.jump().await,
@@ -82,6 +94,7 @@ pub async fn carry_over(
     let mut node = restored.node().await?;
     let Ok(earlier) = previous.node().await else {
         // The previous store's state cannot be read, so only its deletion requests and requests to vanish are repeated.
+        // The two flags below are `has_state` and `takes_grants`.
         let Relay(events, coordination, rules) = previous.clone();
         return Ok(state::carry_over(super::node(events, coordination, rules), node, false, false).await?);
     };
@@ -101,7 +114,9 @@ pub async fn carry_over(
         node = restored.change_key(&node, secret).await?;
     }
 
+    // `true`: the previous store's state is readable.
     let mut carried = state::carry_over(earlier, node, true, takes_grants).await?;
+    // Add the new key to the report, as a label and a count.
     carried.kept.extend(secret.map(|_| ("new relay key", 1)));
     Ok(carried)
 }
@@ -111,6 +126,7 @@ pub async fn merge(source: &Relay, relay: &Relay, takes_grants: bool) -> Result<
     let source = source.node().await?;
     let node = relay.node().await?;
 
+    // Two stores that never had a key count as the same relay.
     let has_keys = !keys(&source).is_empty() || !keys(&node).is_empty();
     let is_same_relay = !has_keys || !keys(&source).is_disjoint(&keys(&node));
     if takes_grants && !is_same_relay {
@@ -137,6 +153,7 @@ pub async fn finish_restore(restored: &Relay) -> Result<Vec<AccessRule>, Command
     let node = restored.node().await?;
     Timeline::note_restore(&node).await?;
     let missing = state::mark_access_restored(&node).await?;
+    // `true`: the store went back in time, so clients may have newer lists, and the relay's lists need new dates.
     state::republish(&node, true).await?;
     Ok(missing)
 }

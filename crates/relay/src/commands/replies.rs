@@ -1,6 +1,10 @@
 //! Held replies, as the commands of the program `esker` see and change them (RELAY-157).
 //!
 //! A reply is *held* while its parent is missing and may belong to a private room. Only its author can read it.
+//!
+//! A *room* is what NIP-29 calls a group. `Administration` is a command's access to the relay's stores, through a
+//! node that serves no clients. To *settle* is to move each held reply whose parent has arrived to that parent's
+//! room, or to make it public if the parent is.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +18,10 @@ use super::{Administration, CommandError};
 const REPLIES_PER_COMMIT: usize = 250;
 
 impl Administration {
-    /// The rule by which a sync holds replies and declines private events.
+    /// Returns the rule by which a sync with another relay holds replies. The rule declines private events unless
+    /// `includes_private` is set.
     ///
-    /// Call [`screen`](Self::screen) first, which reads the rooms.
+    /// Call [`screen`](Self::screen) first, because it loads the rooms that the rule depends on.
     pub fn hold_rule(&self, includes_private: bool) -> HoldRule {
         self.node.hold_rule(includes_private)
     }

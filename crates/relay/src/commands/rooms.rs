@@ -6,6 +6,18 @@
 //! - *Moving in* makes a room from another relay's group, and then copies the group's events.
 //!
 //! In both, the room is stored before any event becomes visible in it, so a private room's events are never public.
+//!
+//! A *room* is what NIP-29 calls a group. A *record* is a numbered event in which the relay signs a change of its
+//! rooms, as a list of edits. A *list* is a replaceable event in which the relay describes a room to clients, such
+//! as its metadata or members. A *notice* is an event that announces that a key was added to a room (kind 9000) or
+//! removed (kind 9001). An event's *audience* is the room under which the store files it: the room in its `h` tag,
+//! or else the room of the event that it answers. An *answer* is a reply, reaction, zap or report. A deleted room
+//! keeps its events, hidden, and can be brought back until it is *purged*.
+//!
+//! `Administration` is a command's access to the relay's stores, through a node that serves no clients. A *turn*
+//! (write turn) is a transaction during which all other writers wait. Dropping it rolls it back. A `RoomDraft`
+//! collects the edits of one turn: `edit` returns their record, `confirm` returns their notices, and `finish` signs
+//! the lists that are out of date.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -226,7 +238,8 @@ impl Administration {
             .collect())
     }
 
-    /// A screen that accepts or refuses events from another relay by the rules of rooms (RELAY-115).
+    /// Returns the callback with which a sync accepts or refuses each event from another relay, by the rules of
+    /// rooms (RELAY-115).
     pub async fn screen(&self) -> Result<Screen, CommandError> {
         self.index_rooms().await?;
         let node = Arc::clone(&self.node);
@@ -241,9 +254,11 @@ impl Administration {
                 }
 
                 let rule = &node.extensions.visibility;
+                // `None`: the event comes from another relay, so it has no time of arrival.
                 rule.admits_answer(&node, &event, None)
                     .await
                     .map_err(|error| error.to_string())?;
+                // `admits` returns `None` for an event that concerns no room, which is accepted.
                 rule.admits(&node, &event).unwrap_or(Ok(())).map_err(String::from)
             })
         });
@@ -256,6 +271,8 @@ impl Administration {
         filters: Vec<Filter>,
     ) -> Result<(Arc<dyn EventStore>, Vec<Filter>), CommandError> {
         self.index_rooms().await?;
+        // `Node::public_view` returns a view of the store, and the filter for that view. One view serves all
+        // filters.
         let filters = filters.into_iter().map(|filter| self.node.public_view(filter).1);
         Ok((self.node.public_view(Filter::default()).0, filters.collect()))
     }
@@ -283,6 +300,7 @@ impl Administration {
         let mut references = BTreeMap::<_, Vec<_>>::new();
         let mut pages = RoomEvents::new(source, id);
         while let Some(events) = pages.next().await? {
+            // Events that change the room (`ROOM_CONTROL`) are skipped, except for a moderator's deletions.
             let is_new = |event: &&Event| {
                 (event.kind() == DELETE_EVENT || !ROOM_CONTROL.contains(&event.kind()))
                     && asked.insert(event.id())
@@ -341,6 +359,7 @@ impl Administration {
             let events = events.into_iter().filter(belongs);
             let (events, refused): (Vec<_>, Vec<_>) = events
                 // Each event is assigned to the room here, so the order of arrival does not matter.
+                // It has no former offset (`None`), and is not marked as an early reply (`false`).
                 .map(|event| Arc::new(event.with_audience(id, None, false)))
                 .partition(|event| takes_all || had_right(&room, &moderators, event));
 
@@ -384,10 +403,11 @@ impl Administration {
         // Of the room's events, only those that moderate it are needed.
         filters[1] = filters[1].clone().kinds([PUT_USER, REMOVE_USER, DELETE_EVENT]);
         let found = source.query(filters.into()).await?;
+        // A query returns the newest event first, but the import needs the oldest first.
         let events: Vec<_> = found.into_iter().rev().flat_map(Event::from_canonical).collect();
         let origin = origin.map_or_else(|| only_signer(&events), Ok)?;
 
-        // The room comes first, so that its events are never without their guard.
+        // The room commits before its events are copied, so that they are never stored without its access rules.
         let mut turn = node.begin_short().await?;
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
         let import = RoomImport {
@@ -396,6 +416,7 @@ impl Administration {
         };
         let known = draft.get(id);
         let mut edits = import.edits().map_err(CommandError::InvalidGroup)?;
+        // The first edit is always the room's description.
         if let Some(Edit::About(about)) = edits.first_mut() {
             about.adopted_at = Some(draft.now);
         }
@@ -436,6 +457,7 @@ async fn assign_audiences(source: &dyn EventStore, id: &str) -> Result<(), Comma
     audience::assign_stored(source).await?;
     if let Some(audiences) = source.audiences() {
         let filter = Filter::default().kinds(audience::DELETIONS).tag('h', [id]);
+        // A deleted event is missing, so its answers can get their room only from the deletion that names it.
         let (deletions, _) = audience::read(audiences, vec![filter], &Reach::ALL).await?;
         let lacking = PendingMoves::among(audiences, &deletions.iter().collect::<Vec<_>>()).await?;
         audiences.assign(lacking).await?;

@@ -4,6 +4,9 @@
 //! accept a new version only if it has a later date, so a burst of changes dates a list ahead of the clock.
 //! Once a list is [`AHEAD`] seconds ahead, further versions keep its date and are marked as [`PROVISIONAL`].
 //! `provisional_lists.rs` signs them again when the clock has caught up.
+//!
+//! The lists are derived from the relay's state, so a wrong one can be signed again. A *room* is what NIP-29 calls
+//! a group. A *turn* (write turn) is a transaction during which all other writers wait. Dropping it rolls it back.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -16,8 +19,9 @@ use crate::{
     tags::owned,
 };
 
-/// The most tags of a list, and their largest total size. Both are within the default limits of an event.
+/// The most tags of a list. This and `BYTES_MAX` are within the default limits of an event.
 pub(super) const TAGS_MAX: usize = 5000;
+/// The largest total size of a list's tags, as JSON.
 const BYTES_MAX: usize = 450_000;
 
 /// The seconds by which a burst of changes may date a list ahead. Further versions keep the date (RELAY-113).
@@ -51,6 +55,7 @@ impl List {
         let d = esker_nostr::kind::is_addressable(kind).then(|| tag(["d", name]));
         let mut bytes = 0;
         let tags = d.into_iter().chain(tags).take(TAGS_MAX).take_while(|tag| {
+            // The JSON of a tag has two brackets, and two quotes and a comma for each element.
             bytes += 2 + tag.iter().map(|element| element.len() + 3).sum::<usize>();
             bytes <= BYTES_MAX
         });
@@ -100,7 +105,7 @@ impl SignedLists {
         stored.is_some_and(|stored| stored.tags().map(owned).eq(list.tags.iter().cloned()))
     }
 
-    /// The time at which a new version wins over the stored one.
+    /// Returns the earliest date from `now` on with which a new version replaces the stored one.
     pub(crate) fn next_time(&self, list: &List, now: i64) -> i64 {
         let stored = self.version(list);
         stored.map_or(now, |stored| now.max(stored.created_at().saturating_add(1)))
@@ -162,6 +167,8 @@ pub(super) fn problems(lists: Vec<(u16, String)>, is_repaired: bool) -> Vec<Prob
 }
 
 /// Deletes the relay's own notices about some keys. A notice announces that a key was added or removed.
+///
+/// `kinds` are the kinds of those two notices.
 pub(super) async fn delete_notices(
     node: &Node,
     kinds: [u16; 2],
@@ -170,6 +177,7 @@ pub(super) async fn delete_notices(
     let keys: Vec<_> = keys.map(ToString::to_string).collect();
     let own = node.settings().own_key;
 
+    // Several small filters keep each deletion bounded.
     for keys in keys.chunks(300) {
         let notices = Filter::default()
             .authors(own)

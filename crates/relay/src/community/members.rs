@@ -2,6 +2,11 @@
 //! RELAY-53, 54).
 //!
 //! The settings decide who is a member. They also store the invites, as their [`Annex`].
+//!
+//! The settings are a stream of *records*. The annex is the state that this feature builds from its own records in
+//! that stream. A *list* is a replaceable event in which the relay publishes its members or roles, and a *notice*
+//! announces that one key was added or removed. A *turn* (write turn) is a transaction during which all other
+//! writers wait. Dropping it rolls it back.
 
 pub(super) mod handler;
 pub(crate) mod invites;
@@ -27,7 +32,8 @@ use crate::{
     settings::{Annex, Call, Change, MemberRecord, Operator, Record, Settings},
 };
 
-/// The feature "members": the node's extension for memberships, and a part of the relay's state.
+/// Connects memberships to a node. As `Membership`, it answers the node's calls about invites and lists. As `Part`,
+/// it takes part in checks, restores and requests to vanish (NIP-62).
 pub(crate) struct Members;
 
 impl Membership for Members {
@@ -48,6 +54,7 @@ impl Membership for Members {
         Box::pin(lists::sign(node, turn, diff))
     }
 
+    /// Returns the record that gives a role its colour and sort order, or nothing if memberships are off.
     fn style_role(
         &self,
         settings: &Settings,
@@ -64,6 +71,7 @@ impl Membership for Members {
             .collect()
     }
 
+    /// Answers a method of the management API (NIP-86) that creates, deletes or lists invites.
     fn call<'n>(
         &'n self,
         node: &'n Node,
@@ -75,6 +83,7 @@ impl Membership for Members {
             match call {
                 Call::Invite => invite(node, Invite::new(Some(code), by)).await?,
                 Call::Uninvite => uninvite(node, by, &code).await?,
+                // The remaining method lists the codes that are still valid.
                 _ => {
                     let settings = node.settings();
                     let open = Invites(&settings)
@@ -87,6 +96,7 @@ impl Membership for Members {
         })
     }
 
+    /// True if a `REQ` asks for an invite. `answer` then returns the event with the code.
     fn is_asked(&self, settings: &Settings, filters: &[Filter]) -> bool {
         settings.rules.has_members && filters.iter().any(asks_for_invite)
     }
@@ -105,8 +115,8 @@ fn asks_for_invite(filter: &Filter) -> bool {
     filter.kinds.as_deref() == Some(&[INVITE])
 }
 
-/// This part consists of the signed lists and notices. They are events, so it owns no item and needs no
-/// copier.
+/// This part of the state consists of the signed lists and notices. They are events, which are copied with all
+/// others, so it owns no other stored item and needs no copier.
 impl Part for Members {
     fn owns(&self, _: Item<'_>) -> bool {
         false
@@ -138,6 +148,8 @@ impl Part for Members {
         Box::pin(async move {
             let settings = restore.node.snapshot();
             let mut records = Vec::new();
+            // `restore.later` has the records that the backup lacks. `keep` and `lose` count what is carried over
+            // and what is lost, for the report.
             for record in &restore.later {
                 let Record::Members(MemberRecord::Other(json)) = record else {
                     continue;
@@ -168,6 +180,7 @@ impl Part for Members {
         })
     }
 
+    /// Signs the outdated lists again after a recovery, by running the check with a repair.
     fn republish<'n>(&'n self, node: &'n Node, _went_back: bool) -> Work<'n> {
         Box::pin(async move { self.check(node, true).await.map(drop) })
     }
@@ -176,6 +189,7 @@ impl Part for Members {
         &[MEMBER_ADDED, MEMBER_REMOVED]
     }
 
+    /// Deletes the notices about the keys that have asked to vanish, unless they are still members.
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
         Box::pin(async move {
             let settings = node.snapshot();

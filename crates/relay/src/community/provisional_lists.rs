@@ -1,7 +1,9 @@
 //! Replaces each provisional list by one with a later date, which clients accept (RELAY-113).
 //!
-//! A list is *provisional* if a burst of changes made it keep the date of its previous version: see
-//! `lists.rs`.
+//! A *list* is a replaceable event in which the relay describes its members or a room. Each version needs a later
+//! date than the one before, so a burst of changes dates a list ahead of the clock. Once a list is `AHEAD` seconds
+//! ahead, further versions keep its date, and are marked as *provisional* in their content. Clients may ignore
+//! those, so this service signs them again when the clock allows. It runs on one node, the leader.
 
 use std::sync::Arc;
 
@@ -32,6 +34,7 @@ async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
         .await;
 
     let own = node.signer().await?.public_key();
+    // `news` wakes the loop when a provisional list commits. The observer lives as long as `_observing`.
     let news = Arc::new(Notify::new());
     let heard = Arc::clone(&news);
     let _observing = Observing::new(&node.store, move |changes| {
@@ -56,6 +59,7 @@ async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
             continue;
         };
 
+        // From this time on, the date `oldest + 1` is at most `AHEAD` seconds ahead.
         node.clock.sleep_until(oldest + 1 - AHEAD).await;
         sign_again(&node, lists.clone().since(oldest)).await?;
     }

@@ -8,6 +8,9 @@
 //! - `state.rs` follows the records, and `loading.rs` reads all of them.
 //! - `visibility.rs` decides what a reader sees.
 //! - `part.rs` and `restore.rs` check, copy and restore the rooms.
+//!
+//! An event names its room in an `h` tag. A reply without that tag *inherits* the room of its parent, the event
+//! that it answers.
 
 pub(super) mod answers;
 pub(crate) mod deletion;
@@ -60,12 +63,14 @@ pub(crate) type Edits = Vec<(String, Edit)>;
 /// Finds a room by its id.
 pub(crate) type Lookup<'l> = &'l (dyn Fn(&str) -> Option<Arc<Room>> + Sync);
 
-/// Returns the ids of the rooms that an event names in `h` tags, or else the room that it has inherited from
-/// its parent.
+/// Returns the ids of the rooms that an event names in `h` tags, or else the room that it has inherited.
 ///
-/// Marmot's group messages use the same tag for groups that no relay knows, so they have no room.
+/// The group messages of Marmot, a protocol for encrypted chats, use the same tag for groups that no relay knows,
+/// so they have no room.
 pub(crate) fn rooms_of(event: &Event) -> impl Iterator<Item = &str> {
     let named = values(event, "h").filter(|_| event.kind() != kind::GROUP_MESSAGE);
+    // `event.room()` is the room under which the store has filed the event. It is inherited if the event names none
+    // itself (`audience::own`). `HELD` is no room: it marks a reply that waits for its missing parent.
     named.chain(
         event
             .room()

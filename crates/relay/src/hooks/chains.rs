@@ -1,18 +1,24 @@
 //! Counts the answers in a row, so that hooks cannot answer each other forever (RELAY-111).
 //!
-//! An event that no program has printed has depth 0. An answer is one deeper than the event that it answers. A blob holds
-//! the depth until the follower enqueues the answer's jobs. From then on, it is the negated priority of those jobs.
+//! A *hook* turns each matching event into a job that runs a program. The events that the program prints are its
+//! *answers*, and may match hooks in turn. An event that no program has printed has *depth* 0, and an answer is one
+//! deeper than the event that it answers.
+//!
+//! The *follower* is the task that reads newly stored events and enqueues their jobs. Until it reaches an answer,
+//! the depth is kept in a blob of the event store. From then on, the jobs carry the depth as their negated
+//! priority. The blob is read and saved within one `Turn`, an exclusive write transaction.
 
 use esker_coord_api::{Attempt, NewJob};
 use esker_events_turn::{Turn, TurnError};
 use esker_nostr::EventId;
 
+/// The name of the blob, which is a series of entries, the oldest first.
 pub(super) const BLOB: &str = "relay.hooks.depths";
 
 /// The most answers that are remembered. Without a limit, an answer that is removed before the follower reads it would stay forever.
 const REMEMBERED: usize = 10_000;
 
-/// The first eight bytes of an id, and then the depth.
+/// The first eight bytes of an answer's id, and then its depth as a big-endian `u32`.
 type Entry = [u8; 12];
 
 pub(super) fn depth_of(job: &Attempt) -> u32 {
@@ -50,6 +56,7 @@ impl Depths {
         job.priority(-i64::from(depth))
     }
 
+    /// Drops the depth of an event that the follower has passed.
     pub(super) fn forget(&mut self, id: EventId) {
         let before = self.entries.len();
         self.entries.retain(|entry| entry[..8] != id.0[..8]);

@@ -1,4 +1,9 @@
-//! The filter that a hook had when an event arrived. A corrected filter applies only to later events (RELAY-52).
+//! Remembers the filter that a hook had when an event arrived. A changed filter applies only to later events
+//! (RELAY-52).
+//!
+//! A *hook* turns each stored event that matches its filter into a job. It follows the store's change log, in which
+//! each event has an increasing *offset*, and may lag behind the log's end when its filter changes. The history is
+//! stored as a JSON blob, which is read and saved within a `Turn`, an exclusive write transaction.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +22,7 @@ pub(super) struct FilterHistory(BTreeMap<String, Versions>);
 
 #[derive(Serialize, Deserialize)]
 struct Versions {
+    /// The current filter, as JSON.
     present: String,
     /// The earlier filters, oldest first, each with the last offset to which it applied.
     former: Vec<(i64, String)>,
@@ -32,7 +38,8 @@ impl FilterHistory {
         Ok(turn.save_state(BLOB, Some(serde_json::to_vec(self)?)).await?)
     }
 
-    /// Records the filter with which a hook starts at `position`. If it has changed, the old one applies up to `end`, the log's end.
+    /// Records a hook's filter when the hook starts. `position` is the offset up to which the hook has read, and
+    /// `end` is the log's end. If the filter has changed, the old one applies up to `end`.
     pub(super) fn note(&mut self, hook: &Hook, position: i64, end: i64) {
         let filter = hook.filter.to_string();
         let versions = self.0.entry(hook.name.clone()).or_insert_with(|| Versions {
@@ -43,10 +50,11 @@ impl FilterHistory {
             let former = std::mem::replace(&mut versions.present, filter);
             versions.former.push((end, former));
         }
+        // Drop the filters whose events the hook has already read.
         versions.former.retain(|(until, _)| *until > position);
     }
 
-    /// The filter that applied at an offset, unless that is the present one.
+    /// Returns the former filter that applied at an offset, or `None` if the present one applies.
     pub(super) fn at(&self, hook: &Hook, offset: i64) -> Option<Filter> {
         let former = &self.0.get(&hook.name)?.former;
         let (_, filter) = former.iter().find(|(until, _)| offset <= *until)?;

@@ -1,6 +1,11 @@
-//! Follows the change log, and enqueues a job for each event that a hook matches.
+//! The *follower* reads the change log, and enqueues a job for each event that a hook matches.
 //!
-//! Every node follows, so hooks do not pause while a leader is chosen.
+//! Every node (a process of the relay) runs a follower, so hooks do not pause while a leader is chosen.
+//!
+//! A *hook* is a filter whose matches become jobs for a program, a web hook or a queue. The events that a program
+//! prints are its *answers*. The change log lists the stored events in commit order, and an *offset* is a place in that
+//! log. A *write turn* (`Turn`) is a transaction that excludes all other writers. It can save jobs and named blobs
+//! ("states").
 //!
 //! # Invariants
 //!
@@ -34,7 +39,7 @@ use crate::{
     settings::has,
 };
 
-/// The name of the positions among the states of the event store.
+/// The name of the blob in which the event store keeps the `Positions`.
 pub(super) const POSITIONS_BLOB: &str = "relay.hooks";
 
 /// The number of changes without a match after which the positions are saved. A restart reads the unsaved ones again.
@@ -58,6 +63,7 @@ impl Positions {
         }))
     }
 
+    /// Saves the positions, and commits them together with everything else in the turn.
     async fn commit(self, mut turn: Turn<'_>) -> Result<(), ServiceError> {
         turn.save_state(POSITIONS_BLOB, Some(serde_json::to_vec(&self)?))
             .await?;
@@ -68,6 +74,7 @@ impl Positions {
 /// The answers that a hook has printed with another key's signature, and that its own filter matches. They are remembered
 /// until the follower has passed them, so that the hook gets no job for them.
 pub(super) struct OwnAnswers {
+    /// The name of the blob that holds the ids, 32 bytes each.
     name: String,
     pub(super) ids: Vec<EventId>,
 }
@@ -90,6 +97,7 @@ impl OwnAnswers {
     }
 }
 
+/// Returns the follower as a background service. Its preparation step gives new hooks their positions.
 pub(super) fn service(hooks: Hooks) -> Service {
     let prepared = Arc::clone(&hooks);
     let service = Service::on_every_node("hooks", move |node| follow(node, Arc::clone(&hooks)));
@@ -109,6 +117,7 @@ async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> 
     let mut turn = node.begin_short().await?;
     let mut positions = Positions::read(&mut turn).await?;
     let mut first = end.offset();
+    // A changed filter applies only to later events, so the history records up to which offset the old one applies.
     let mut filters = FilterHistory::read(&mut turn).await?;
     for hook in hooks.iter() {
         let position = *positions.0.entry(hook.name.clone()).or_insert(end.offset());
@@ -118,6 +127,7 @@ async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> 
 
     filters.save(&mut turn).await?;
     positions.commit(turn).await?;
+    // Hooks get no jobs for removals, so the reader does not need the removals before the end of the log.
     Ok(LogPosition::new(end.epoch(), first).without_removals(end))
 }
 
@@ -128,11 +138,14 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
     let mut matching = HookIndex::new(&node.store, &hooks);
     let start = start(&node, &hooks).await?;
     let mut tail = LogTail::new(Arc::clone(&node.store), Some(start)).ignoring_removals();
+    // The offset of the last commit of the positions.
     let mut saved = start.offset();
-    // Each event up to this offset was read at its first place, before it could get an audience and move in the log.
+    // An event moves to a new offset when the store later assigns it to a room. The follower has read every event up to
+    // `seen` at its original offset, so it ignores those events when they appear again.
     let mut seen = start.offset();
 
     loop {
+        // `HookIndex` observes each commit. If it knows that no hook matches the next changes, they need not be read.
         let before = tail.position().unwrap_or(start);
         let skipped = matching.skip(before.offset());
         if matching.has_lost_commits() {
@@ -164,7 +177,8 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
     }
 }
 
-/// Returns `true` for an event that had an offset up to `seen` before it got its audience (STORE-A03). It is not new to the hooks.
+/// Returns `true` for an event that had an offset up to `seen`, and has moved in the log because the store assigned it
+/// to a room, its *audience* (STORE-A03). It is not new to the hooks.
 fn is_moved_from(change: &Change, seen: i64) -> bool {
     matches!(change, Change::Accepted(accepted) if accepted.event.former_offset().is_some_and(|former| former <= seen))
 }
@@ -173,13 +187,16 @@ fn is_moved_from(change: &Change, seen: i64) -> bool {
 async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64) -> Result<(), ServiceError> {
     let mut turn = node.begin_short().await?;
     let mut positions = Positions::read(&mut turn).await?;
+    // `restored` has the events that return from the quarantine, where bans hide events. The log shows them as new.
     let restored = Restored::read(node, &mut turn, offset).await?;
     let filters = FilterHistory::read(&mut turn).await?;
+    // An answer's depth is the number of answers in a row that led to it. Its jobs inherit the depth, so that hooks
+    // cannot answer each other forever.
     let mut depths = Depths::read(&mut turn).await?;
     let ids: Vec<_> = matches.values().flatten().map(|(_, event)| event.id()).collect();
     let private_kinds = node.settings().fixed.private_kinds.clone();
 
-    // The events' authors may have asked to vanish since the log was read.
+    // The events' authors may have asked to vanish (to have their events deleted, NIP-62) since the log was read.
     let owners = matches.values().flatten().map(|(_, event)| event.owner());
     let requests = turn
         .query([Filter::default().kinds([kind::VANISH]).authors(owners)])
@@ -198,6 +215,7 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
                 && !restored.has(event.id())
                 && !has_vanished(event, &vanished)
         });
+        // Only programs have a key. Drop the answers that this program printed with another key, and forget their ids.
         if own.is_some() && !events.is_empty() {
             let mut answers = OwnAnswers::read(&mut turn, hook).await?;
             let before = answers.ids.len();
@@ -210,10 +228,13 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
         // Drop the events that the hook may not see, or that its filter did not match when they arrived.
         let visibility = hook.visibility(node, &hook.filter);
         visibility.catch_up(offset).await?;
+        // Private kinds, such as direct messages, reach a hook only if its filter lists kinds.
         let may_see = |filter: &Filter, visibility: &Visibility, event: &Event| {
             (filter.kinds.is_some() || !has(&private_kinds, &event.kind()))
                 && visibility.sees(Canonical::new(event.stored()))
         };
+        // `filters.at` returns the hook's former filter, or `None` if the present one applied at that offset. The
+        // argument `true` lets the matcher evaluate a filter's `search`.
         let was_wanted = |former: Filter, event: &Event| {
             may_see(&former, &hook.visibility(node, &former), event)
                 && Matcher::new([former].into(), true).matches(&Candidate::new(event))
@@ -237,6 +258,7 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
         hook.jobs(node)?.enqueue_batch_in(turn.effects(), jobs).await?;
     }
 
+    // The jobs carry the depths from this commit on.
     for id in ids {
         depths.forget(id);
     }

@@ -1,5 +1,8 @@
 //! Finds the hooks that match an event. It also observes each commit, so that the follower can skip the parts of the change
 //! log in which no hook matches.
+//!
+//! A *hook* is a filter whose matches become jobs. The *follower* (`follower.rs`) reads the change log, in which each
+//! change has an increasing *offset*, and enqueues those jobs.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,20 +19,24 @@ use super::Hook;
 /// The matching events with their offsets, by the index of their hook.
 pub(super) type Matches = BTreeMap<usize, Vec<(i64, Arc<Event>)>>;
 
+/// The hooks' filters, indexed for matching. A hook is known by its index in the list of hooks.
 pub(super) struct HookIndex {
     /// Finds the candidates among the hooks.
     index: FilterIndex<usize>,
     /// Each hook's full condition, including its search.
     conditions: Vec<Matcher>,
+    /// What the observer has learned from the commits.
     summary: Arc<Mutex<CommitSummary>>,
+    /// Keeps the observer registered with the store until it is dropped.
     _observing: Observing,
 }
 
 /// A summary of the observed commits, which arrive in log order.
 #[derive(Default)]
 struct CommitSummary {
-    /// No hook matches a change after the first of these offsets, up to the second.
+    /// The latest *quiet range*, as `(after, last)`: no hook matches a change with `after < offset <= last`.
     quiet: Option<(i64, i64)>,
+    /// True once the store has reported that commits were lost, so that known offsets are no longer reliable.
     has_lost_commits: bool,
 }
 
@@ -42,6 +49,7 @@ fn index_of(hooks: &[Arc<Hook>]) -> FilterIndex<usize> {
 }
 
 impl HookIndex {
+    /// Indexes the hooks, and starts to observe the store's commits.
     pub(super) fn new(store: &Arc<dyn EventStore>, hooks: &Arc<[Arc<Hook>]>) -> Self {
         let summary = Arc::<Mutex<CommitSummary>>::default();
         let observer = {
@@ -71,6 +79,7 @@ impl HookIndex {
             }
         };
 
+        // `true` lets the matcher evaluate a filter's `search`.
         let condition = |hook: &Arc<Hook>| Matcher::new([hook.filter.clone()].into(), true);
         Self {
             index: index_of(hooks),
@@ -84,12 +93,14 @@ impl HookIndex {
         self.summary.lock().has_lost_commits
     }
 
-    /// The offset to which a reader may jump, if no hook matches on the way.
+    /// Returns the offset to which a reader at `offset` may jump, because no hook matches a change on the way. Returns
+    /// `None` if the reader must read the log.
     pub(super) fn skip(&self, offset: i64) -> Option<i64> {
         let (after, last) = self.summary.lock().quiet?;
         (after..last).contains(&offset).then_some(last)
     }
 
+    /// Returns the newly stored events among the changes that each hook matches.
     pub(super) fn find(&mut self, changes: &[Change]) -> Matches {
         let mut matches = Matches::new();
         for change in changes {

@@ -1,4 +1,7 @@
-//! The hooks in the console (RELAY-66).
+//! Shows the hooks on the "Work" page of the operators' web console, and in the health report (RELAY-66).
+//!
+//! A *hook* turns matching events into jobs in a queue. A background service of the relay delivers those jobs, unless
+//! the queue belongs to an app. A job is *dead* when it has failed for good.
 
 use esker_coord_api::{Controls, Inspection, QueueInspection};
 use maud::{Markup, html};
@@ -38,6 +41,7 @@ impl HookPanel {
 }
 
 impl Panel for HookPanel {
+    /// Lists the hooks. It takes their services' statuses out of `statuses`, so that the page does not show them twice.
     fn card(&self, statuses: &mut Vec<Status>, inspection: &Inspection, controls: &Controls) -> Markup {
         let hook = |hook: &HookSummary| {
             let worker = statuses
@@ -51,6 +55,7 @@ impl Panel for HookPanel {
         html! { section.card { h2 { "Hooks" } (hooks) } }
     }
 
+    /// Warns if a hook has dead jobs. Returns `None` if there are no hooks.
     fn health(&self, _: &mut Vec<Status>, inspection: &Inspection) -> Option<Finding> {
         self.0.first()?;
         let is_own = |queue: &&QueueInspection| self.0.iter().any(|hook| hook.queue == queue.name);
@@ -91,6 +96,7 @@ fn hook_item(
         |status| (status.health, status.text),
     );
 
+    // The first matching arm wins. A hook's job is scheduled for later only when it awaits a retry.
     let badge = match queue {
         _ if is_paused => html! { span.badge.warn { "paused" } },
         _ if health != Health::Working => badge(health),

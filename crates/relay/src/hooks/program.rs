@@ -1,4 +1,12 @@
 //! Runs the program of a hook, and commits the events that it prints together with the end of its job.
+//!
+//! A *hook* turns each event that matches its filter into a job. The program gets that event on its standard input.
+//! Each line that it prints is an *answer*: a signed event, or a template that is signed with the hook's key. The
+//! answers and the job's acknowledgement commit in one *turn*, a transaction that excludes other writers. So a retried
+//! job never stores its answers twice.
+//!
+//! Answers can match hooks too. An event's *depth* is the number of answers in a row that led to it, and `max_chain`
+//! limits that depth. `JobError::retry` runs a job again later, and `JobError::fail` ends it for good.
 
 use std::{io, process::Stdio, sync::Arc, time::Duration};
 
@@ -29,7 +37,7 @@ const OUTPUT_BYTES: usize = 4 << 20;
 /// the previous version is deleted instead.
 const AHEAD_MAX_SECS: i64 = 30;
 
-/// An event for the hook's own key.
+/// An unsigned event that a program has printed. It is signed with the hook's own key.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Template {
@@ -48,7 +56,7 @@ struct PrintedEvent {
     is_undated: bool,
 }
 
-/// Runs the program for one job, and stores its answers.
+/// Runs the program for one job, and stores its answers. `all` has every hook of the relay, including this one.
 pub(super) async fn deliver(
     hook: &Hook,
     all: &[Arc<Hook>],
@@ -76,6 +84,7 @@ pub(super) async fn deliver(
     }
 
     let error = || format!("the program ended with {status}: {errors}");
+    // With the exit code `EXIT_FAIL`, a program says that a retry would not help.
     match status.code() {
         _ if output.len() > OUTPUT_BYTES => {
             return Err(JobError::fail(format!(
@@ -126,6 +135,7 @@ async fn make_distinct(
             continue;
         }
 
+        // A *rival* is an event with the same id, or a version of the same replaceable event that is at least as new.
         // Find the rivals among the stored events and among this job's earlier answers.
         let has_versions = kind::is_replaceable(event.kind()) || kind::is_addressable(event.kind());
         let filter = if has_versions {
@@ -154,6 +164,7 @@ async fn make_distinct(
                 turn.delete([id]).await?;
                 at = newest;
             }
+            // A `nonce` tag (NIP-13) changes the id. Its last value, 0, claims no proof of work.
             Some(_) => tags.push(vec!["nonce".into(), fastrand::u64(..).to_string(), "0".into()]),
         }
         events.push(Arc::new(keys.sign(event.kind(), at, &tags, &event.content())));
@@ -170,10 +181,12 @@ async fn store(
     job: &Attempt,
     answers: Vec<PrintedEvent>,
 ) -> Result<(), JobError> {
+    // Handlers are the code that decides about events inside a turn. `None` begins a turn in which any of them may run.
     let mut turn = handlers.begin(None).await?;
     let answers = make_distinct(&mut turn, keys, answers).await?;
 
-    // The answers that the follower would otherwise give back to this hook.
+    // The answers that the follower, which enqueues the hooks' jobs, would otherwise give back to this hook. It
+    // recognises the answers with the hook's own key without help.
     let mut returning = Vec::new();
     let mut depths = Depths::read(&mut turn).await?;
     for (answer, handled) in answers.iter().zip(handlers.insert(&mut turn, &answers).await?) {
@@ -182,6 +195,7 @@ async fn store(
                 if answer.pubkey() != keys.public() && hook.filter.matches(&**answer) {
                     returning.push(answer.id());
                 }
+                // Record the answer's depth if another program may continue the chain.
                 let may_answer = |other: &Arc<Hook>| {
                     other.is_program() && other.name != hook.name && other.filter.matches(&**answer)
                 };
@@ -190,6 +204,7 @@ async fn store(
                 }
                 continue;
             }
+            // `reply` returns the fields of the `OK` message: whether the relay has the event, and the text.
             Handled::Inserted(outcome) if !outcome.reply().0 => outcome.reply().1,
             Handled::Refused(reason) => reason.into_owned(),
             Handled::Inserted(_) | Handled::Accepted(_) => continue,
@@ -238,6 +253,7 @@ fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<PrintedE
     Ok(PrintedEvent { event, is_undated })
 }
 
+/// Runs the command in a shell, with the job's event as one line of input. Stops it after `timeout`.
 async fn run(command: &str, job: &Attempt, timeout: Duration) -> io::Result<Finished<()>> {
     let mut command = shell(command);
     command
@@ -248,6 +264,7 @@ async fn run(command: &str, job: &Attempt, timeout: Duration) -> io::Result<Fini
         .stderr(Stdio::piped());
     let exchange = Exchange {
         input: &[job.payload.as_bytes(), b"\n"].concat(),
+        // The extra byte lets the caller detect an output that is too long.
         output_limit: OUTPUT_BYTES as u64 + 1,
         ..Exchange::default()
     };

@@ -1,7 +1,12 @@
-//! Keeps hooks from getting an event twice when it returns from the quarantine, where the change log shows it as new (RELAY-52).
+//! Keeps hooks from getting an event twice when it returns from the quarantine (RELAY-52).
 //!
-//! Events return in *slices*. Each slice is announced in a blob of its own, with the log's end before the slice and the
-//! prefixes of its ids. The follower reads a slice only while it is within it, so the work is linear.
+//! A ban moves events into the *quarantine*. Lifting the ban restores them, and the change log then shows them as new.
+//! The *follower*, which reads that log and enqueues the hooks' jobs, must skip them.
+//!
+//! Events return in numbered batches, called *slices*. Before a slice is restored, it is *announced* in a blob of its
+//! own. The blob has the offset of the log's end at that time, and the prefixes of the events' ids. A slice's events
+//! therefore lie between its own offset and that of the next slice. The follower reads a slice only while it is within
+//! that range, so the work is linear. A `Turn` is a transaction that excludes other writers.
 
 use std::{collections::HashSet, ops::Range};
 
@@ -14,18 +19,21 @@ use crate::{
     services::ServiceError,
 };
 
-/// The blob in which a copy passes on the source's announcements. Its offset is that of the last announced event.
+/// The blob in which a copy of a store gets the source's announcements, all in one. Its offset is the end of the copy's
+/// log, so no announced event lies beyond it. This name is also the prefix of the slices' names.
 pub(super) const CARRIED: &str = "relay.restored";
 
 /// The blob with the numbers of the first slice and of the next one.
 const SLICES: &str = "relay.restored.slices";
 
+/// The first eight bytes of an event's id.
 type Prefix = [u8; 8];
 
 fn prefix(id: EventId) -> Prefix {
     id.0.as_chunks().0[0]
 }
 
+/// The name of a slice's blob.
 fn name(slice: u64) -> String {
     format!("{CARRIED}.{slice}")
 }
@@ -36,6 +44,7 @@ fn split(blob: Option<&Vec<u8>>) -> Option<(i64, &[Prefix])> {
     Some((i64::from_be_bytes(*offset), prefixes))
 }
 
+/// Encodes a blob: the offset in eight big-endian bytes, and then the prefixes.
 fn join(offset: i64, prefixes: impl Iterator<Item = Prefix>) -> Vec<u8> {
     offset
         .to_be_bytes()
@@ -44,6 +53,7 @@ fn join(offset: i64, prefixes: impl Iterator<Item = Prefix>) -> Vec<u8> {
         .collect()
 }
 
+/// The numbers of the slices whose blobs exist.
 async fn slices(node: &Node) -> Result<Range<u64>, esker_events_api::Error> {
     Ok(node.blob(SLICES).await?.unwrap_or_default())
 }
@@ -53,8 +63,8 @@ async fn save_slices(turn: &mut Turn<'_>, slices: &Range<u64>) -> Result<(), Tur
     turn.save_state(SLICES, blob).await
 }
 
-/// Announces a slice before its events are restored. An empty slice must follow the last one. It does nothing in a store that
-/// never had a hook.
+/// Announces a slice before its events are restored. After the last slice, the caller must announce an empty one, which
+/// marks where the restored events end. Does nothing in a store that never had a hook.
 pub(super) async fn announce(node: &Node, ids: &[EventId]) -> Result<(), ServiceError> {
     let log = node.store.log();
     if log.state_of(follower::POSITIONS_BLOB.to_owned()).await?.is_none() {
@@ -96,7 +106,8 @@ pub(super) async fn copy(transfer: &Transfer) -> Result<(), ServiceError> {
 pub(super) struct Restored(HashSet<Prefix>);
 
 impl Restored {
-    /// Reads the announcements up to an offset, and deletes the slices that the turn moves the hooks past.
+    /// Reads the announcements up to `offset`, to which this turn moves the hooks. Deletes the slices that end before
+    /// it.
     pub(super) async fn read(node: &Node, turn: &mut Turn<'_>, offset: i64) -> Result<Self, TurnError> {
         let mut restored = Self::default();
         if let Some((last, prefixes)) = split(turn.state(CARRIED).await?.as_ref()) {
@@ -107,6 +118,7 @@ impl Restored {
         }
 
         let slices = slices(node).await?;
+        // The first slice that must be kept.
         let mut first = slices.start;
         for slice in slices.clone() {
             let blob = turn.state(&name(slice)).await?;

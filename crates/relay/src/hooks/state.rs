@@ -1,4 +1,9 @@
 //! Hooks as a part of the relay's state: their keys, positions and jobs (RELAY-100).
+//!
+//! A *hook* turns matching events into jobs. Its *position* is the offset in the change log up to which it has its
+//! jobs. Each feature implements `Part` for its stored data, so that operations on the whole relay include that data.
+//! For hooks, those are a copy to another store, a request to vanish (NIP-62), and the return of banned events.
+//! `Vanished` maps each key that has asked to vanish to the time up to which its events are deleted.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +40,7 @@ impl HookState {
     }
 }
 
+/// Returns `true` for the queues, secrets and blobs in which hooks keep their data.
 fn owns(item: Item<'_>) -> bool {
     match item {
         Item::Queue(name) | Item::Secret(name) => name.starts_with(PREFIX),
@@ -52,6 +58,7 @@ impl Part for HookState {
         Some(Box::new(HookCopier))
     }
 
+    /// Deletes the jobs for the events of vanished authors, because each job contains its event.
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
         Box::pin(async move {
             // A hook that has left the configuration may have left jobs.
@@ -64,6 +71,7 @@ impl Part for HookState {
         })
     }
 
+    /// Notes events that are about to return after a ban, so that they get no second job.
     fn restoring<'n>(&'n self, node: &'n Node, ids: &'n [EventId]) -> Work<'n> {
         Box::pin(restored::announce(node, ids))
     }
@@ -78,6 +86,7 @@ pub(super) fn has_vanished(event: &Event, vanished: &Vanished) -> bool {
 /// Deletes a queue's jobs for the events of vanished authors. Live jobs come first, since one may die meanwhile.
 async fn delete_jobs(node: &Node, name: &str, vanished: &Vanished) -> Result<(), ServiceError> {
     let queue = node.coordination.inspected_queue(name)?;
+    // `None` lists the live jobs.
     for phase in [None, Some(Phase::Dead)] {
         let mut page = JobPage::default().phase(phase).limit(1000);
         loop {
@@ -104,7 +113,8 @@ async fn delete_jobs(node: &Node, name: &str, vanished: &Vanished) -> Result<(),
 struct HookCopier;
 
 impl Copier for HookCopier {
-    /// The positions are read before the jobs. If the source still runs, an event may then get two jobs, but never none.
+    /// Copies the hooks' data once the events are copied. The positions are read before the jobs. If the source still
+    /// runs, an event may then get two jobs, but never none.
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             let Some(Positions(positions)) = transfer.source.blob(follower::POSITIONS_BLOB).await? else {
@@ -115,6 +125,8 @@ impl Copier for HookCopier {
             transfer
                 .copy_objects(ObjectKind::Queue, |name| owns(Item::Queue(name)))
                 .await?;
+            // The follower also needs the ids of restored events, the hooks' former filters, and the lengths of the
+            // chains in which hooks answer each other.
             restored::copy(transfer).await?;
             FilterHistory::copy(transfer).await?;
             transfer.copy_blob(chains::BLOB).await?;

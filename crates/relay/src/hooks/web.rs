@@ -1,4 +1,7 @@
 //! Posts events to a web hook, signed as the Standard Webhooks specification describes.
+//!
+//! Each job holds one event. `JobError` tells the queue what to do next: `retry` tries again later, `snooze` does so
+//! without using up an attempt, and `fail` makes the job *dead*, so that it is not tried again.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -68,7 +71,8 @@ impl Endpoint {
         format!("v1,{}", STANDARD.encode(signature.into_bytes()))
     }
 
-    /// Succeeds on a status of 2xx. After 410 the job is dead at once. Redirects are not followed.
+    /// Posts a job's event. Succeeds on a status of 2xx. After 410 the job is dead at once. Redirects are not followed.
+    /// A `Retry-After` header pauses all of this node's deliveries to the endpoint.
     pub(super) async fn deliver(&self, hook: &Hook, job: &Attempt, now: i64) -> Result<(), JobError> {
         let paused_until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(left) = paused_until.and_then(|until| until.checked_duration_since(Instant::now())) {
@@ -93,7 +97,9 @@ impl Endpoint {
             (_, Some(pause)) => {
                 *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) =
                     Some(Instant::now() + Duration::from_secs(pause.cast_unsigned()));
-                // Jobs count whole seconds. A short pause must not use up the attempts sooner than none would.
+                // `usual` is the normal backoff: 5 seconds, doubled after each attempt, up to nine times. A short pause
+                // must not use up the attempts sooner than that. Jobs count whole seconds, so one more ensures that the
+                // pause is over.
                 let usual = 5 << (job.attempts - 1).clamp(0, 9);
                 Err(JobError::retry_after(error, (pause + 1).max(usual)))
             }

@@ -1,4 +1,7 @@
 //! Requests that a key has signed (NIP-98, RELAY-40).
+//!
+//! The client sends a signed Nostr event in the `Authorization` header. Its tags name the request's URL (`u`), its
+//! `method` and the hash of its body (`payload`).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use esker_coord_api::Error;
@@ -62,6 +65,9 @@ impl SignedRequest {
             return Err(format!("the `method` tag must be {}", request.method));
         }
 
+        // The `u` tag must name this path at one of the relay's URLs. A client on the relay's machine may also name a
+        // loopback URL, but only with the port in `Host`, because a program on another port could have asked for the
+        // signature.
         let is_local = request
             .extensions
             .get::<Peer>()
@@ -86,7 +92,8 @@ impl SignedRequest {
 
     /// Marks the signature as used, on all nodes. Returns `false` if it was used before.
     pub(super) async fn mark_used(&self, node: &Node) -> Result<bool, Error> {
-        // Two honest requests in one second have the same id, but only the key's holder can make another signature.
+        // The hash covers the whole event with its signature. The id would not do, because two honest requests in one
+        // second have the same id. Only the key's holder can make another signature.
         node.use_token(hex::encode(&Sha256::digest(self.event.json())))
             .await
     }

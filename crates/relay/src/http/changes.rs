@@ -1,4 +1,11 @@
 //! `/changes`: the changes of the store as server-sent events (RELAY-15).
+//!
+//! Each server-sent event is called a *record*, to tell it from a Nostr event. A record's id has the form
+//! `OFFSET@EPOCH`. The *offset* is a position in the store's change log. The *epoch* identifies that log, and changes
+//! when the store is restored.
+//!
+//! The request is translated into the `CHANGES` message of the WebSocket protocol, so the same limits and read policies
+//! apply.
 
 use std::sync::Arc;
 
@@ -65,6 +72,7 @@ async fn begin(
 
     let stream = EventStream::new(&changes_request, settings, peer.permit.account());
     tokio::spawn(async move {
+        // The stream has its own stall timeout, so the HTTP connection's time limit is suspended while it runs.
         peer.progress.suspend();
         let account = peer.permit.account();
         connection::run(
@@ -78,6 +86,7 @@ async fn begin(
         peer.progress.note();
     });
 
+    // The outer error means that the task ended without a reply. The inner one is the relay's refusal.
     let begun = stream.begun.await;
     begun.map_err(|_| PrefixedReason::error("the relay is shutting down"))??;
 

@@ -14,6 +14,7 @@ pub(super) fn chart(hours: &[u64]) -> Markup {
         } else {
             format!(", {ago} h ago")
         };
+        // The 0 is the bar's number of failures, which this chart does not show.
         Bar::new(*events, 0, format!("{}{when}", counted(*events, "event")))
     };
 
@@ -23,6 +24,7 @@ pub(super) fn chart(hours: &[u64]) -> Markup {
         number(most)
     );
 
+    // Number the hours from the end, so that each index is an age in hours, but keep the oldest first.
     let bars: Vec<_> = hours.iter().rev().enumerate().rev().map(bar).collect();
     bar_chart(
         "New events per hour",

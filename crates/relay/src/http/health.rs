@@ -1,4 +1,7 @@
 //! The health report, which the console, `esker doctor` and the metrics share (RELAY-107).
+//!
+//! The report is a list of *findings*. Each is the result of one check, with a level, a text and possibly a remedy. A
+//! *node* is one process of the relay, and the *leader* is the node that does the shared background work.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -52,8 +55,10 @@ const READ_LOG: &str = "the relay's log names the cause";
 #[derive(Default)]
 pub(crate) struct Health {
     write_failure: Cached<Option<WriteFailure>>,
+    /// Limits how often a failure to write is logged.
     write_warning: Warning,
     report: Cached<Vec<Finding>>,
+    /// The check of the events that bans and removals have hidden, and that await deletion.
     quarantine: QuarantineCheck,
     /// When the last report was made, and what the wall clock said then.
     clock: Mutex<Option<(Instant, i64)>>,
@@ -90,7 +95,9 @@ impl Health {
         WriteFailure::Other
     }
 
+    /// Checks that the store is writable, and that the last insert has not failed.
     async fn writes(&self, node: &Node) -> Finding {
+        // The time of the last failed insert. It is 0 if there was none, or if an event was stored since.
         let failed_at = node.counters.failed_at.load(Relaxed);
         let problem = |found| Level::Problem.of("writes", found);
         match self.write_failure(&*node.store).await {
@@ -108,6 +115,7 @@ impl Health {
     /// Returns the seconds by which the wall clock has jumped within the last hour, or 0.
     fn jump(&self, now: i64) -> i64 {
         let before = self.clock.lock().replace((Instant::now(), now));
+        // A jump is the difference between how far the wall clock and the monotonic clock have moved.
         let moved = before.map_or(0, |(at, then)| now - then - at.elapsed().as_secs().cast_signed());
 
         let mut jump = self.jump.lock();
@@ -144,6 +152,7 @@ impl Health {
 /// Runs all checks side by side. The report is cached for a second.
 pub(super) async fn report(site: &Site) -> Vec<Finding> {
     let ask = async {
+        // *Probes* are blocking checks that features add. If they panic or time out, the report omits them.
         let probes = site.surface.probes.clone();
         let running = spawn_blocking(move || probes.iter().map(|probe| probe()).collect::<Vec<_>>());
         let (writes, outside, stored) = tokio::join!(
@@ -184,11 +193,13 @@ async fn store_findings(site: &Site) -> Result<Vec<Finding>, ServiceError> {
         damage(node).await?,
         site.health.quarantine.run(node).await?,
     ];
+    // A *part* is one kind of the relay's stored state, and has checks of its own.
     for part in &node.extensions.parts {
         findings.extend(part.findings(node).await?);
     }
 
-    // A panel takes the statuses of its own services. The last finding covers the rest.
+    // A *panel* reports on one feature, such as hooks, and takes the statuses of that feature's background services out
+    // of `statuses`. The last finding covers the remaining services.
     let panels = site.surface.panels.iter();
     findings.extend(panels.filter_map(|panel| panel.health(&mut statuses, &inspection)));
     statuses.retain(|status| status.health == status::Health::Failing);
@@ -202,7 +213,8 @@ async fn store_findings(site: &Site) -> Result<Vec<Finding>, ServiceError> {
     Ok(findings)
 }
 
-/// Says when something that has been hidden since a time is deleted, if the relay keeps running.
+/// Says when events that were hidden at `since` will be deleted, if the relay keeps running. They are kept for the undo
+/// period, towards which only the relay's running time counts. `Timeline` measures that time.
 pub(crate) async fn deadline(node: &Node, since: i64) -> Result<String, Error> {
     let timeline = Timeline::read(node).await?;
     let left = node.settings().undo_seconds() - timeline.elapsed(since);
@@ -213,6 +225,7 @@ pub(crate) async fn deadline(node: &Node, since: i64) -> Result<String, Error> {
     })
 }
 
+/// Reports the corrupt events and records that this node has come across.
 async fn damage(node: &Node) -> Result<Finding, Error> {
     let events = node.damaged().await?.len() as u64;
     let problem = |found: &str| Level::Problem.of("damage", found).remedy("run `esker check`");

@@ -101,7 +101,7 @@ pub(crate) fn problem(status: StatusCode, text: &str) -> Response {
     response
 }
 
-/// A text with a button that copies it.
+/// A text with a button that copies it. The button is hidden until the page's script shows it.
 pub(crate) fn copyable(text: &str, what: &str) -> Markup {
     let text = text.replace(is_direction_mark, "");
     html! { div.copy { code { (text) } button type="button" data-copy=(text) title={ "Copy " (what) } hidden { "Copy" } } }
@@ -118,6 +118,7 @@ pub(crate) fn qr_code(text: &str) -> Markup {
     let mut path = String::new();
     for (x, y) in (0..code.size()).flat_map(|y| (0..code.size()).map(move |x| (x, y))) {
         if code.get_module(x, y) {
+            // Each dark module is a square of 1 by 1 in the SVG path.
             let _ = write!(path, "M{} {}h1v1h-1z", x + MARGIN, y + MARGIN);
         }
     }
@@ -141,7 +142,7 @@ pub(crate) fn field(form: &[u8], name: &str) -> String {
     fields(form, name).next().unwrap_or_default()
 }
 
-/// A time in the past, as people say it.
+/// Words an age in seconds, such as "3 hours ago". Up to a minute in the future counts as "just now".
 pub(crate) fn ago(seconds: i64) -> String {
     let (number, unit) = match seconds {
         ..-60 => {

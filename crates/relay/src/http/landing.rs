@@ -39,7 +39,7 @@ pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Marku
     }
 }
 
-/// The figures, which update themselves.
+/// The relay's activity in numbers and as a chart. The page's script refreshes them from `/figures`.
 pub(super) fn figures(site: &Site) -> Markup {
     let hours = site.activity.hours(site.node.clock.now());
     let counters = &site.node.counters;
@@ -94,7 +94,7 @@ fn joining(settings: &Settings) -> Markup {
     }
 }
 
-/// The events that the relay takes, and from whom.
+/// The section that says who may write and read, and what the relay's limits are.
 fn rules(settings: &Settings) -> Markup {
     let limits = &settings.fixed.limits;
     let rules = &settings.rules;
@@ -110,6 +110,8 @@ fn rules(settings: &Settings) -> Markup {
         (false, _, false) => "everybody",
     };
 
+    // `may_read(&[], &[])` asks whether a client without keys may read at all. `is_public` is true if such a client may
+    // also use every filter.
     let readers = match (settings.limits_readers(), settings.may_read(&[], &[])) {
         (true, _) => "allowed authors only",
         (false, Err(_)) => "authenticated users",

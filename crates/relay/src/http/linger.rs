@@ -33,7 +33,8 @@ pub(super) async fn close(relay: &Relay, socket: Socket) {
     }
 }
 
-/// Reads and drops the input, within the time limits of an accepted upload.
+/// Reads and drops the input, within the time limits of an accepted upload. Stops when the input ends, or when
+/// `UPLOAD_PROGRESS` bytes do not arrive within `stall_timeout`.
 async fn discard(mut input: impl AsyncRead + Unpin, stall_timeout: Duration) {
     let reading = async {
         loop {

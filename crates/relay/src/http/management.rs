@@ -1,4 +1,8 @@
 //! The management of the relay by programs (NIP-86, RELAY-10).
+//!
+//! A *call* is one JSON-RPC request, signed with an operator's key (NIP-98). `METHODS` maps each method's name to a
+//! `Call`, which says what the method does. Most methods make one *change* of the settings: they allow, deny or clear
+//! an *entry* (such as a key) of a *subject* (such as the authors). NIP-86 calls an invite a claim.
 
 use std::collections::BTreeMap;
 
@@ -84,6 +88,7 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
     // Another node may have changed the operator's rights a moment ago.
     node.read_changes().await.map_err(failed)?;
     let settings = node.snapshot();
+    // Every operator has the right `Look`. A key without it gets further only if it may create invites.
     let may_look = settings.may(by, Action::Look);
     if !settings.may_invite(by) {
         may_look.clone().map_err(refuse(StatusCode::FORBIDDEN))?;
@@ -104,6 +109,8 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
         return Err((StatusCode::OK, error));
     };
 
+    // A caller who is not an operator is refused. An operator continues, except with the methods for invites, because
+    // all operators may read, and each change checks the operator's rights itself.
     if !settings.may_call(by, method) {
         may_look.map_err(refuse(StatusCode::FORBIDDEN))?;
         if call.is_for_invites() {
@@ -138,8 +145,10 @@ async fn run_call(
         _ => None,
     };
     let needed = |index| parameter(index).ok_or_else(|| format!("`{method}` needs {} parameters", index + 1));
+    // The entry of a right is its holder, a space, and the role or method that is granted.
     let right = || Ok::<_, String>(format!("{} {}", needed(0)?, needed(1)?));
     let reason = parameter(1).unwrap_or_default();
+    // Lists a subject's allowed or denied entries. `field` is the JSON key under which each entry appears.
     let list = |subject, field: &str, allowed: bool| {
         let entries = settings.stored.entries(subject);
         let listed = entries.filter(|(_, value)| matches!(value, Value::Allowed(_)) == allowed);
@@ -183,6 +192,8 @@ async fn run_call(
         Call::Deny(subject) => Change::new(subject, needed(0)?, Some(Value::Denied(reason))),
         Call::Describe(name) => Change::new(Subject::Relay, name, Some(Value::Text(needed(0)?))),
         Call::Role => {
+            // The parameters are the role's id, name, description, colour and order. The name and the description are
+            // stored as one text.
             let text = [1, 2]
                 .map(|index| parameter(index).unwrap_or_default())
                 .join(": ");

@@ -20,6 +20,8 @@ use crate::{
     finding::{Finding, Level},
 };
 
+/// Serves the metrics. A client outside the relay's own network (`is_inside` is false) gets fewer of them, and none if
+/// the relay limits its readers.
 pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extension<Peer>) -> Response {
     if peer.is_encrypted {
         return plain(
@@ -49,6 +51,7 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
     MetricFamily::new(&mut text, "esker_leader", "1 if this node is the leader.").sample(&[], is_leader);
     levels(&mut text, &findings, peer.is_inside);
 
+    // Optional features, such as mirrors and uploads, append their own metrics.
     for panel in &site.surface.panels {
         panel.metrics(&mut text, peer.is_inside);
     }
@@ -58,7 +61,8 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
     plain(StatusCode::OK, text)
 }
 
-/// Writes the counters. Those that strfry has too use its names, so that existing dashboards keep working.
+/// Writes the counters. Those that the relay strfry has too use its names, so that existing dashboards keep working.
+/// `overflows` counts the clients that were disconnected for reading too slowly.
 fn write(text: &mut String, counters: &Counters, slow_queries: &Counter, overflows: &Counter) {
     let reasons = Refusal::ALL.map(|reason| (reason.name(), counters.refused(reason).get()));
     let received = MetricFamily::new(text, "nostr_client_messages_total", "Messages from clients.");
@@ -99,7 +103,8 @@ fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overf
     }
 }
 
-/// Writes the level of each health check. Strangers do not get the gauges behind them.
+/// Writes the level of each health check. Some checks also have a gauge, such as the number of dead jobs. Only clients
+/// on the relay's own network get those gauges.
 fn levels(text: &mut String, findings: &[Finding], is_inside: bool) {
     let help = "The result of a check: 0 is fine, 1 a warning, 2 a problem.";
     let mut health = MetricFamily::new(text, "esker_health", help);

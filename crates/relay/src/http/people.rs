@@ -75,6 +75,7 @@ pub(crate) fn avatar(key: PublicKey) -> Markup {
 
     let mut path = String::new();
     for (x, y) in (0..5_u8).flat_map(|x| (0..5_u8).map(move |y| (x, y))) {
+        // Each square takes one of 15 bits. Columns at the same distance from the middle one share their bits.
         if bits >> (5 * x.abs_diff(2) + y) & 1 == 1 {
             let _ = write!(path, "M{x} {y}h1v1h-1z");
         }

@@ -1,6 +1,8 @@
-//! `/proxyz`: whether a request's proxy has passed on the host and the client's address (RELAY-76). `esker doctor` asks this.
+//! `/proxyz`: whether a request's reverse proxy has passed on the host and the client's address (RELAY-76).
 //!
-//! Anybody may ask, because a broken proxy makes strangers look local. So the answer has verdicts only, and no address.
+//! `esker doctor` sends this request, with its own IP address in the parameter `from`. Anybody may ask, because a
+//! broken proxy makes remote clients look local, so a restriction would not hold. The answer therefore has verdicts
+//! only, and no address.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -47,7 +49,11 @@ async fn answer(
     response
 }
 
-/// Compares the address in the proxy's header with the one that the client says it has.
+/// Compares the address in the proxy's header with `from`, the address that the client says it has. `peer` is the other
+/// end of the connection.
+///
+/// Returns `missing` if the header has no address, `untrusted` if `peer` is not a trusted proxy, and otherwise `same`
+/// or `other`.
 fn verdict(proxies: &Proxies, peer: IpAddr, headers: &HeaderMap, from: Option<IpAddr>) -> &'static str {
     let Some(last) = proxies.named(headers).next() else {
         return "missing";
@@ -55,7 +61,8 @@ fn verdict(proxies: &Proxies, peer: IpAddr, headers: &HeaderMap, from: Option<Ip
     if !proxies.has(peer) {
         return "untrusted";
     }
-    // A client on the proxy's machine has a trusted address itself.
+    // `client_behind` skips trusted addresses. It finds none for a client on the proxy's machine, whose own address is
+    // trusted, so the header's last address counts then.
     let client = proxies.client_behind(peer, headers).unwrap_or(last);
     if Some(client) == from { "same" } else { "other" }
 }

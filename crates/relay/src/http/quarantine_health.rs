@@ -2,6 +2,9 @@
 //!
 //! Such events are in the quarantine, grouped in *cases*. A case comes from a ban, or from a *sudden removal*: events that
 //! became overdue all at once, which suggests a changed rule or a wrong clock.
+//!
+//! The *quarantine* keeps hidden events for some days, so that they can be restored. A case has the number of the
+//! change of the settings that created it.
 
 use std::time::Duration;
 
@@ -62,7 +65,8 @@ impl QuarantineCheck {
 /// The cases of bans and of sudden removals, the next to be deleted first.
 fn pending(settings: &Settings, cases: &[Case]) -> Vec<PendingCase> {
     let stored = &settings.stored;
-    // In a full store, a ban hides events without moving them.
+    // In a full store, a ban hides events without moving them into the quarantine. `deferred` has those bans, and the
+    // history has their numbers of events.
     let unmoved = stored
         .deferred
         .keys()
@@ -73,6 +77,7 @@ fn pending(settings: &Settings, cases: &[Case]) -> Vec<PendingCase> {
 
     let mut pending = Vec::new();
     for (number, events) in moved.map(|case| (case.number, case.events)).chain(unmoved) {
+        // Only a case that is waiting for its time counts, and not one that is being restored or purged.
         if let Hold::Since(since) = settings.hold(number) {
             let cause = stored.removals.get(&number).map(|removal| removal.cause);
             pending.push(PendingCase {
@@ -87,7 +92,7 @@ fn pending(settings: &Settings, cases: &[Case]) -> Vec<PendingCase> {
     pending
 }
 
-/// An operator has asked for each ban, so only sudden removals are a warning.
+/// Builds the finding for these cases. An operator has asked for each ban, so only sudden removals are a warning.
 async fn describe(node: &Node, cases: &[Case]) -> Result<Finding, Error> {
     let (removals, bans): (Vec<_>, Vec<_>) = pending(&node.settings(), cases)
         .into_iter()

@@ -1,5 +1,8 @@
 //! The queries of the console's pages. Each reads a limited number of events, and only those that the operator
 //! could read as a client (RELAY-32).
+//!
+//! The *console* is the operators' web interface. A *room* is a NIP-29 group, which may be private. The *quarantine*
+//! holds the events that bans have hidden. An *offset* is an event's position in the store's change log.
 
 mod arrivals;
 mod reports;
@@ -29,9 +32,11 @@ pub(crate) const EVENTS: u64 = 50;
 /// The store, as one operator sees it.
 pub(crate) struct ConsoleQueries<'r> {
     relay: &'r Relay,
+    /// Decides which private events, such as direct messages, the operator's key may read.
     access: Access,
     /// The store without the rooms that are closed to the operator.
     store: Guarded,
+    /// Decides which events of rooms the operator sees, for the reads that bypass `store`.
     visibility: Visibility,
 }
 
@@ -54,6 +59,7 @@ impl<'r> ConsoleQueries<'r> {
 
     /// Calls `visit` for each event that a filter finds. Only one page of events is in memory at a time.
     pub(crate) async fn each(&self, mut filter: Filter, mut visit: impl FnMut(Event)) -> Result<(), Error> {
+        // Each page waits for a permit in the same fair queue as clients' queries. `share` tracks this query's usage.
         let share = Share::default();
         self.access.restrict(&mut filter);
         let mut pager = Pager::new((!filter.matches_nothing()).then(|| Query::new([filter])));
@@ -142,6 +148,7 @@ impl<'r> ConsoleQueries<'r> {
             let last = changes.last().and_then(Change::offset);
             offsets.retain(|offset| last.is_some_and(|last| *offset > last));
 
+            // The rooms' state must be at least as new as the events that it judges.
             self.visibility.catch_up(last.unwrap_or_default()).await?;
             found.extend(changes.into_iter().filter_map(|change| match change {
                 Change::Accepted(new) if self.sees(&new.event) && test(&new.event) => {

@@ -79,6 +79,7 @@ pub(super) async fn finish(
 ) -> Response {
     set_date(&mut response, site.node.clock.now());
     if peer.is_encrypted && response.extensions().get::<KeepAlive>().is_some() {
+        // Restart the connection's time limit for the next request.
         peer.progress.note();
     } else if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let headers = response.headers_mut();
@@ -87,7 +88,7 @@ pub(super) async fn finish(
     response
 }
 
-/// Lets pages of every origin read the document (NIP-11).
+/// Answers a browser's CORS preflight, so that pages of every origin can read the relay's NIP-11 document.
 pub(super) fn preflight() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
@@ -113,7 +114,8 @@ pub(super) fn allow_all_origins(response: &mut Response) {
     headers.insert(VARY, HeaderValue::from_static("accept"));
 }
 
-/// Lets pages of every origin read a response (RELAY-179). It must not depend on a cookie or on the client's network.
+/// Lets pages of every origin read a response (RELAY-179). The response must not depend on a cookie or on the client's
+/// network.
 pub(super) fn with_cors(mut response: Response) -> Response {
     allow_all_origins(&mut response);
     response

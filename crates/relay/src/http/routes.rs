@@ -1,4 +1,7 @@
 //! The routes of each relay, and the choice of a relay by the host that a request names (RELAY-09, 33).
+//!
+//! One server can host several relays. A `Site` is the HTTP state of one of them, and its `surface` has what optional
+//! features and the embedding program add to the routes.
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -77,6 +80,7 @@ fn routes(site: &Arc<Site>) -> Router {
                 .layer(from_fn_with_state(Arc::clone(site), endpoint)),
         )
         .layer(from_fn_with_state(Arc::clone(site), intercept))
+        // This route comes after the layer `intercept`, so that it sees the proxy's own address.
         .route("/proxyz", super::proxy_check::route())
         .layer(map_response_with_state(Arc::clone(site), response::finish))
         .with_state(Arc::clone(site))
@@ -100,6 +104,7 @@ async fn intercept(
     }
 
     request.extensions_mut().insert(peer);
+    // A feature, such as file uploads, may take the request. `Err` gives back a request that is not for it.
     if let Some(interceptor) = &site.surface.interceptor {
         request = match Arc::clone(interceptor).answer(&site, request) {
             Ok(answer) => return answer.await,
@@ -134,6 +139,7 @@ async fn endpoint(
 /// Determines the client's IP address, from a proxy's header if there is one (RELAY-22). Refuses an address that
 /// is blocked, or has too many connections through the proxy.
 fn identify_client(site: &Site, peer: Peer, request: &Request) -> Result<Peer, (StatusCode, &'static str)> {
+    // The TLS port is never behind a proxy, so its forwarding headers are ignored.
     let forwarded_address = site
         .proxies
         .client_behind(peer.client.address(), request.headers())
@@ -148,9 +154,11 @@ fn identify_client(site: &Site, peer: Peer, request: &Request) -> Result<Peer, (
     let settings = site.node.snapshot();
     let mut client = Client::new(forwarded_address.unwrap_or(peer.client.address()));
     let address = client.address();
+    // A client is *inside* if it connects directly from the relay's machine or private network.
     let is_inside =
         !peer.is_encrypted && !is_forwarded(&site.proxies, request.headers()) && is_private(address);
-    // A relay in a container sees the clients of its own machine at a private address.
+    // A client is *local* if it is on the relay's machine. A relay in a container sees such clients at a private
+    // address, so a relay without a configured URL counts every inside client as local.
     client.is_local = is_inside && (address.is_loopback() || settings.fixed.urls.is_empty());
 
     // Without this exception, an operator who blocks their own address could not undo it.

@@ -26,13 +26,14 @@ pub(super) const FORWARDED_PROTO: &str = "x-forwarded-proto";
 
 /// What a feature adds to the console's page "Work", to the health report and to the metrics.
 pub(crate) trait Panel: Send + Sync {
-    /// Returns its card, and takes the statuses that it shows there out of the list.
+    /// Returns the feature's card. `statuses` describes all background services, and the card removes those that it
+    /// shows. `inspection` is a snapshot of the job queues, and `controls` says which of them are paused.
     fn card(&self, statuses: &mut Vec<Status>, inspection: &Inspection, controls: &Controls) -> Markup;
 
     /// Returns its line of the health report, if it is configured, and takes the statuses that this covers out of the list.
     fn health(&self, statuses: &mut Vec<Status>, inspection: &Inspection) -> Option<Finding>;
 
-    /// Appends its metrics. `is_inside` is false for a stranger.
+    /// Appends its metrics. `is_inside` is false for a client outside the relay's own network.
     fn metrics(&self, _text: &mut String, _is_inside: bool) {}
 }
 
@@ -62,17 +63,25 @@ pub(crate) struct SiteFeatures {
 
 /// One relay, as HTTP sees it.
 pub(crate) struct Site {
+    /// This process's stores, settings and counters.
     pub(crate) node: Arc<Node>,
+    /// The state that the clients' connections share.
     pub(crate) relay: Arc<Relay>,
+    /// The background services, whose statuses the pages show.
     pub(crate) services: Services,
+    /// The trusted reverse proxies.
     pub(crate) proxies: Proxies,
+    /// The number of new events per hour, for the charts.
     pub(super) activity: Arc<Activity>,
+    /// The routes, pages and checks of optional features.
     pub(super) surface: SiteFeatures,
+    /// The compressors that the WebSockets share.
     pub(super) deflate: Arc<DeflatePool>,
     pub(super) health: Health,
-    /// The epoch of the store's change log, as it was last read.
+    /// The number that identifies the store's change log, as it was last read. A restore changes it.
     pub(super) epoch: Cached<Option<u64>>,
-    /// The key of the console's sessions, with the number of the record that was its latest rotation.
+    /// The cached key that signs the console's sessions. The number identifies the key's latest rotation at the time of
+    /// loading, so that a later rotation invalidates the cache.
     pub(super) session_key: Mutex<Option<(i64, Signer)>>,
 }
 
@@ -115,10 +124,12 @@ impl Site {
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) client: Arc<Client>,
+    /// Counts the connection against the limits on connections and memory, until it is dropped.
     pub(crate) permit: Arc<ConnectionPermit>,
     /// True if the client is on the relay's machine or its private network, and not behind a proxy.
     pub(super) is_inside: bool,
     /// True if the client connected to the TLS port, which is never behind a proxy.
     pub(super) is_encrypted: bool,
+    /// The connection's time limit, which each sign of progress restarts.
     pub(crate) progress: Arc<ProgressTimer>,
 }

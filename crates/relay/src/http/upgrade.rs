@@ -33,6 +33,7 @@ pub(super) fn websocket(site: &Arc<Site>, peer: &Peer, request: &mut Request) ->
         _ if let Some(response) = refuse_wrong_path(&site.node, request.uri()) => response,
         Ok(handshake) => {
             let upgrade = hyper::upgrade::on(request);
+            // If compression was negotiated, `deflate` has its parameters and the response header that confirms them.
             let agreed = handshake.deflate.as_ref();
             let deflate = agreed.map(|(agreement, _)| Deflating::new(Arc::clone(&site.deflate), *agreement));
             tokio::spawn(serve(Arc::clone(site), peer.clone(), upgrade, deflate));
@@ -72,6 +73,7 @@ async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: Option<
 
     let (source, sink) = websocket::split(parts.io.into_inner(), parts.read_buf, settings);
     connection::run(relay, peer.client, peer.permit.account(), source, sink).await;
+    // The permit counts the connection against the relay's limits, so it is held until the WebSocket has ended.
     drop(peer.permit);
 }
 

@@ -26,7 +26,8 @@ const OVERHEAD: u64 = 256;
 /// Entries expire, so that a file's loss or repair in the storage shows.
 const LIFETIME: Duration = Duration::from_secs(10);
 
-/// Names are random and never reused, so all relays of a process share one cache.
+/// The cached files, by their names in the storage. Names are random and never reused, so all relays of a process share
+/// one cache.
 static CACHE: LazyLock<Cache<String, Entry, ByteWeighter>> =
     LazyLock::new(|| Cache::with_weighter(FILES, CAPACITY, ByteWeighter));
 

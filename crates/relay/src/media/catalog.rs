@@ -10,6 +10,10 @@
 //! | `media.usage` | the [`Usage`] |
 //! | `media.loose` | the [`Unreferenced`] bytes |
 //!
+//! A file's *bytes* are kept apart from these records, in a folder or a bucket, under a random name. Its *owners* are
+//! the keys that have uploaded it. A *tombstone* records that an owner's upload was deleted, so that restoring or
+//! merging a backup does not bring it back. A *loss* records that an upload was lost by accident, and may come back.
+//!
 //! # Invariants
 //!
 //! - Bytes are recorded as unreferenced before they are written. They stay so until a file refers to them, or they are
@@ -26,6 +30,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{node::Node, settings::Target};
 
+// The names of the records in the table above, or the prefixes of those names. `ALL` is the prefix of every record.
 pub(super) const ALL: &str = "media.";
 pub(super) const FILES: &str = "media.file.";
 pub(super) const OWNERS: &str = "media.owner.";
@@ -52,7 +57,7 @@ pub(super) struct File {
     pub(super) is_inline: bool,
     /// True if it has no known type, and its bytes look random.
     pub(super) is_encrypted: bool,
-    /// False for the upload of a release that left no tombstones.
+    /// True if deleting the file leaves a tombstone. It is false for an upload to an older release, which wrote none.
     #[serde(default)]
     pub(super) is_tracked: bool,
     /// The keys of those who have uploaded it, each with the time.
@@ -83,13 +88,14 @@ pub(super) struct Reservation {
     pub(super) owner: String,
     pub(super) size: u64,
     pub(super) began: i64,
-    /// A random number that keeps changing while the upload runs. Nodes of 0.1.1 send none.
+    /// A random number that keeps changing while the upload runs, so that the leader notices when the uploading node
+    /// has crashed. It is `None` for a node of release 0.1.1, and in a copy of the store.
     #[serde(default)]
     pub(super) heartbeat: Option<u32>,
 }
 
-/// The name of the record that an owner's file was deleted. It reveals neither the hash nor the owner, because it outlives a
-/// request to vanish.
+/// Returns the name of the tombstone for an owner's upload of a file. The name reveals neither the hash nor the owner,
+/// because it outlives a request to vanish, with which an author has their data deleted.
 pub(super) fn tombstone(hash: &str, owner: &str) -> String {
     format!("{TOMBSTONES}{}", digest(hash, owner))
 }
@@ -118,7 +124,7 @@ pub(super) async fn file(node: &Node, hash: &str) -> Result<Option<File>, Error>
     read(&*node.store, format!("{FILES}{hash}")).await
 }
 
-/// Returns `false` if a file was deleted or uploaded anew since its record was read.
+/// Returns `false` if a file was deleted or uploaded anew since its record `read` was read.
 pub(super) async fn is_current(node: &Node, hash: &str, read: &File) -> Result<bool, Error> {
     Ok(file(node, hash).await?.is_some_and(|now| now.name == read.name))
 }
@@ -161,6 +167,7 @@ pub(super) async fn owned(node: &Node, owner: &str) -> Result<Vec<OwnedFile>, Er
 pub(super) struct Records<'s> {
     store: &'s dyn EventStore,
     prefix: &'static str,
+    /// The name of the last record that was returned.
     after: String,
 }
 
@@ -195,6 +202,7 @@ pub(super) struct CatalogEdit<'n> {
     pub(super) unreferenced: Unreferenced,
     /// The owners' lists that it has read. The commit writes them back.
     owners: BTreeMap<String, Vec<OwnedFile>>,
+    /// True once a file's record has changed, so that the commit must also write the usage and the owners' lists.
     changes_files: bool,
     /// False if the files that it removes were lost by accident, so that a recovery may bring them back.
     pub(super) leaves_tombstones: bool,
@@ -225,6 +233,7 @@ impl<'n> CatalogEdit<'n> {
         self.get(&format!("{FILES}{hash}")).await
     }
 
+    /// Returns an owner's list of files, which is read only once per transaction.
     pub(super) async fn owned(&mut self, owner: &str) -> Result<&mut Vec<OwnedFile>, TurnError> {
         let mut stored = None;
         if !self.owners.contains_key(owner) {
@@ -277,6 +286,7 @@ impl<'n> CatalogEdit<'n> {
         } else {
             self.usage.latest.retain(|latest| latest != hash);
         }
+        // A file without earlier owners is a new upload.
         if earlier.is_empty() {
             self.usage.latest.push(hash.to_owned());
             self.usage
@@ -343,6 +353,7 @@ pub(super) async fn save<T: Serialize>(
 
 /// Takes from an author the files that they have uploaded up to a time, and ends the uploads that had begun by then.
 pub(super) async fn disown_all(node: &Node, owner: &str, until: i64) -> Result<(), TurnError> {
+    // An upload whose reservation is removed can no longer be stored, and its bytes await removal.
     let is_own = |upload: &Reservation| upload.owner == owner && upload.began <= until;
     if unreferenced(node).await?.values().flatten().any(is_own) {
         let mut edit = CatalogEdit::begin(node).await?;

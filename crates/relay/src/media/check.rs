@@ -1,4 +1,12 @@
 //! Compares the files' records with each other, and with the storage (RELAY-148).
+//!
+//! This is the part of `esker check` for uploaded files. Each file has a *record* in the store, and its *bytes* under a
+//! random name in a folder or a bucket. The owners' lists of files and the usage (the total count and size) are
+//! *derived* from the records, and can be rebuilt. *Unreferenced* bytes belong to a running upload or await removal.
+//! *Stray* bytes are unknown to the store.
+//!
+//! To *give up* a file (`--set-aside`) is to remove its record. The relay may run during the check, so each step allows
+//! for concurrent uploads and deletions. A *turn* is a transaction that excludes other writers.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -26,6 +34,7 @@ use crate::{
 /// The subfolder into which `--set-aside` moves the bytes that no file refers to.
 const UNLISTED: &str = "unlisted";
 
+/// What is wrong with a file's bytes. The text stands between the names of the file and of the storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 enum FileFault {
     #[error("is missing from")]
@@ -148,6 +157,7 @@ async fn check_lost(
         .iter()
         .filter(|lost| lost.fault == FileFault::Missing)
         .count() as u64;
+    // If every file is missing, the folder or bucket is probably the wrong one, so nothing is given up.
     if options.sets_aside && missing > 0 && missing == files {
         return Ok(vec![Problem::unrepaired(format!(
             "no file was given up, because all are missing from {storage}; check the mount and the configuration. If they cannot be recovered, upload a new file and run this again"
@@ -171,6 +181,8 @@ async fn check_lost(
             if edit.file(&hash).await?.is_none_or(|now| now.name != name) {
                 continue;
             }
+            // The file was lost and not deleted, so it gets no tombstone, and a backup may bring it back. Its bytes
+            // leave the list of unreferenced ones, so that the relay does not remove them.
             edit.leaves_tombstones = false;
             edit.disown(&hash, |_| true).await?;
             edit.unreferenced.remove(&name);
@@ -191,6 +203,7 @@ async fn check_lost(
     Ok(problems)
 }
 
+/// Moves bytes into the subfolder `UNLISTED`.
 fn set_aside(folder: &Path, name: &str) -> io::Result<()> {
     let aside = folder.join(UNLISTED);
     fs::create_dir_all(&aside)?;
@@ -237,6 +250,7 @@ async fn check_records(
     usage: Option<Vec<u8>>,
     options: FileCheck,
 ) -> Result<Vec<Problem>> {
+    // Sorts a list by the time of upload, and then by hash.
     let sorted = |mut owned: Vec<OwnedFile>| {
         owned.sort_by(|a, b| (a.2, &a.0).cmp(&(b.2, &b.0)));
         owned
@@ -258,6 +272,7 @@ async fn check_records(
         }
     }
 
+    // The stored sums must match the files. A missing record means zero, and an unreadable one never matches.
     let counted = usage
         .as_ref()
         .map_or(Some(Usage::default()), |usage| serde_json::from_slice(usage).ok());
@@ -273,6 +288,7 @@ async fn check_records(
         is_derived: false,
     });
     let mut problems: Vec<_> = damaged.collect();
+    // Replace each unreadable record with a note that its file was lost.
     for name in expected.damaged.iter().filter(|_| options.sets_aside) {
         let mut turn = node.begin_short().await?;
         catalog::save(&mut turn, &catalog::loss(&name[FILES.len()..], None), Some(&true)).await?;

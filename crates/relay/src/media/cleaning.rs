@@ -1,4 +1,6 @@
 //! Removes the metadata of pictures that are uploaded to `/media`, within a fixed amount of memory (RELAY-177).
+//!
+//! A *spool* is the local file that holds an upload until it is stored.
 
 use std::{
     collections::HashMap,
@@ -43,11 +45,14 @@ static CLEANING: AsyncMutex<()> = AsyncMutex::const_new(());
 pub(super) struct CleaningQueue(Mutex<HashMap<PublicKey, Weak<AsyncMutex<()>>>>);
 
 impl CleaningQueue {
+    /// Waits for the author's earlier pictures, and then for the process-wide lock. The caller holds both while it
+    /// cleans.
     async fn acquire(&self, author: PublicKey) -> (MutexGuard<'static, ()>, OwnedMutexGuard<()>) {
         let author_guard = self.author_lock(author).lock_owned().await;
         (CLEANING.lock().await, author_guard)
     }
 
+    /// Returns an author's lock, and forgets the locks that nobody holds or awaits.
     fn author_lock(&self, author: PublicKey) -> Arc<AsyncMutex<()>> {
         let mut locks = self.0.lock();
         locks.retain(|_, lock| lock.strong_count() > 0);

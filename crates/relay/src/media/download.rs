@@ -1,4 +1,7 @@
 //! Serves a file, or a range of it, to a client that may read it (RELAY-144, 145).
+//!
+//! A file is known by its SHA-256, and its *owners* are the keys that have uploaded it. If the relay limits its
+//! readers, a client needs a *token*, a signed event that authorises the request, unless `by_link` exempts the file.
 
 use std::{
     ops::Range,
@@ -35,7 +38,7 @@ use crate::{
     settings::{Settings, Target},
 };
 
-/// A ban must reach shared caches within a day.
+/// The `Cache-Control` values. A file never changes, but a ban must reach shared caches within a day.
 const PUBLIC: &str = "public, max-age=86400, immutable";
 const PRIVATE: &str = "private, max-age=86400, immutable";
 
@@ -52,7 +55,7 @@ pub(super) fn is_hidden(settings: &Settings, hash: &str, file: &File) -> bool {
 }
 
 impl Media {
-    /// `GET /HASH`. A stranger who may not read a file gets the same answer whether or not it exists.
+    /// `GET /HASH`. A client who may not read a file gets the same answer whether or not it exists.
     pub(super) async fn download(
         self: &Arc<Self>,
         node: &Node,
@@ -62,10 +65,12 @@ impl Media {
         let file = catalog::file(node, hash).await?;
         let settings = node.snapshot();
         settings
+            // This fails while a record of the settings is unreadable, because that record might be a ban.
             .check_readable(&[])
             .map_err(|reason| FileRefusal::new(RefusalReason::Unavailable, reason))?;
         let file = file.filter(|file| !is_hidden(&settings, hash, file));
 
+        // True if a client without keys may read from the relay.
         let is_public = settings.may_read(&[], &[]).is_ok();
         let is_by_link = match self.options.by_link {
             ByLink::All => true,
@@ -105,6 +110,7 @@ impl Media {
             .header(CACHE_CONTROL, caching)
             .header(ACCEPT_RANGES, "bytes")
             .header(X_CONTENT_TYPE_OPTIONS, "nosniff");
+        // A file that is not safe for a browser to show is sent as a sandboxed download.
         if !file.is_inline {
             let name = format!(
                 "attachment; filename=\"{hash}.{}\"",
@@ -115,6 +121,7 @@ impl Media {
                 .header(CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'");
         }
 
+        // True if the client has the file in its cache.
         let is_known = header_text(&request.headers, IF_NONE_MATCH)
             .is_some_and(|known| known == "*" || known.contains(&tag));
         let range = match requested_range(&request.headers, &tag, file.size) {
@@ -169,6 +176,7 @@ impl Media {
         peer.progress.note();
         let mut chunks = opened.map_err(|error| self.failed_to_read(hash, &error))?;
 
+        // The chunk in flight counts against the connection's memory budget until the stream is dropped.
         let mut memory = Charge::new(peer.permit.account());
         let media = Arc::clone(self);
         let hash = hash.to_owned();

@@ -1,4 +1,8 @@
 //! Tells running uploads from those of a node that has crashed (RELAY-176).
+//!
+//! A running upload has a *reservation* in the store, which holds its share of the quotas. Its node keeps writing a new
+//! random number, the *heartbeat*, into that reservation. The leader, the one node that cleans up, treats an upload as
+//! abandoned once its heartbeat has stopped changing. `Unreferenced` maps the names of uploads to their reservations.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -12,6 +16,7 @@ use super::{
 use crate::node::Node;
 
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// The time after which an unchanged heartbeat means that the node has crashed.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Media {
@@ -36,6 +41,7 @@ impl Media {
 pub(super) struct HeartbeatMonitor(HashMap<String, (u32, Instant)>);
 
 impl HeartbeatMonitor {
+    /// Notes which heartbeats have changed, and forgets the uploads that have ended.
     pub(super) fn observe(&mut self, unreferenced: &Unreferenced) {
         self.0 = unreferenced
             .iter()
@@ -50,6 +56,7 @@ impl HeartbeatMonitor {
             .collect();
     }
 
+    /// Returns `true` if an upload's heartbeat has stopped. An upload that never had one does not time out.
     pub(super) fn has_timed_out(&self, name: &str) -> bool {
         self.0
             .get(name)

@@ -5,6 +5,11 @@
 //!
 //! Bytes are removed in three steps, so that a crash or a late upload does no harm. One commit cancels their reservation,
 //! after which no upload can store them. Then they leave the storage, and a second commit removes their entry.
+//!
+//! The store lists all *unreferenced* bytes by their names in the storage. An entry with a *reservation* belongs to a
+//! running upload, and any other entry awaits removal. The *leader* is the one node that does the shared work. A
+//! *probe* stores and removes an empty file. The *alarm* is `Media::failure`, the storage's latest failure, which the
+//! health report shows for `FAILURE_SHOWN`.
 
 use std::{collections::HashSet, io, sync::Arc, time::Duration};
 
@@ -36,6 +41,7 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(30);
 const SLICE: usize = 100;
 
 impl Media {
+    /// Returns two background services: one for every node, and one for the leader.
     pub(crate) fn services(self: &Arc<Self>) -> [Service; 2] {
         let watching = Arc::clone(self);
         let tidying = Arc::clone(self);
@@ -74,11 +80,13 @@ impl Media {
 
     /// Keeps the health report up to date, so that it names wrong keys, rights or folders before a client meets them.
     async fn watch_storage(&self, node: &Node) -> Result<(), ServiceError> {
+        // True if the last probe succeeded.
         let mut works = false;
         loop {
             let usage = catalog::usage(node).await?;
             self.usage.lock().clone_from(&usage);
 
+            // Probe the storage until it accepts a write. Then read one recent upload as a sample.
             works = works || self.probe(false).await;
             if let Some(hash) = usage.latest.first().filter(|_| works)
                 && let Err(error) = self.try_reading(node, hash).await
@@ -98,6 +106,8 @@ impl Media {
         }
     }
 
+    /// Returns `true` if the latest failure is one that a successful probe would end. That excludes failures to read,
+    /// and failures that only a real upload can disprove, such as a full disk.
     fn has_outage(&self) -> bool {
         self.failure
             .lock()
@@ -105,12 +115,14 @@ impl Media {
             .is_some_and(StorageFailure::is_outage)
     }
 
-    /// Tries to write to the storage, raises or ends the alarm, and returns whether it worked.
+    /// Tries to write to the storage, raises or ends the alarm, and returns whether it worked. `worked_before` is the
+    /// result of the previous probe.
     async fn probe(&self, worked_before: bool) -> bool {
         let Err(error) = self.storage.probe().await else {
             let mut latest = self.failure.lock();
             if let Some(failure) = latest.as_mut() {
-                // If no probe has failed, the storage may be refusing only files with content.
+                // If a write has failed although no probe has, the storage may be refusing only files with content.
+                // Then only a successful upload ends the alarm.
                 failure.needs_upload |= worked_before && failure.is_of_writing;
             }
             latest.take_if(|failure| failure.is_outage());
@@ -161,6 +173,7 @@ impl Media {
 
     /// The leader's loop. A change of the settings may have made a ban final, so it triggers a check of the bans.
     async fn tidy(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
+        // `swaps` reports each change of the settings.
         let mut swaps = node.swaps();
         let mut settled = HashSet::new();
         let mut bans_due = Instant::now();
@@ -173,6 +186,7 @@ impl Media {
             }
             while self.remove_slice(&node, &mut monitor).await? {}
             if timeout(POLL_INTERVAL, swaps.changed()).await.is_ok() {
+                // A short pause lets one check cover a burst of changes.
                 sleep(POLL_INTERVAL / 10).await;
                 bans_due = Instant::now();
             }
@@ -185,6 +199,8 @@ impl Media {
         let now = node.clock.now();
         monitor.observe(&unreferenced);
 
+        // An entry is over if it has no reservation, or if its upload has run for too long. `abs` also catches a clock
+        // that was set back.
         let is_over = |upload: &Option<Reservation>| {
             upload
                 .as_ref()
@@ -223,7 +239,8 @@ impl Media {
         let _left = self.remove(node, vec![name.to_owned()]).await;
     }
 
-    /// Ends an upload, unless a commit whose answer was lost has stored its file.
+    /// Cancels an upload and removes its bytes. If a commit that seemed to fail has stored the file, the bytes are no
+    /// longer unreferenced, and stay.
     pub(super) async fn abandon(&self, node: &Node, name: &str) -> Result<(), TurnError> {
         let unused = cancel_reservations(node, vec![name.to_owned()]).await?;
         // The client must not wait for a storage that is down, so the leader removes the bytes in that case.
@@ -237,6 +254,7 @@ impl Media {
 /// Cancels reservations, so that no upload can store their bytes any more. Returns the names that are still unreferenced.
 async fn cancel_reservations(node: &Node, mut names: Vec<String>) -> Result<Vec<String>, TurnError> {
     let mut edit = CatalogEdit::begin(node).await?;
+    // `take` clears the reservation, and leaves the entry in place.
     names.retain(|name| edit.unreferenced.get_mut(name).map(Option::take).is_some());
     edit.commit().await?;
     Ok(names)
@@ -250,6 +268,8 @@ async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), S
 
     for (&case, ban) in &bans.stored.bans {
         let settings = node.snapshot();
+        // A ban is final if an operator has purged what it hid, or if the relay has run for the whole undo period
+        // since. `case` is the ban's number.
         let is_final = match settings.hold(case) {
             Hold::Purged => settings.stored.bans.contains_key(&case),
             Hold::Since(since) => timeline.elapsed(since) >= settings.undo_seconds(),
@@ -261,6 +281,7 @@ async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), S
 
         match ban.target {
             Target::Author(key) => catalog::disown_all(node, &key.to_string(), i64::MAX).await?,
+            // A file is banned like an event, with its hash as the id.
             Target::Event(id) if catalog::count(node, ban.target).await? > 0 => {
                 let mut edit = CatalogEdit::begin(node).await?;
                 edit.disown(&id.to_string(), |_| true).await?;

@@ -1,4 +1,7 @@
 //! Gives another folder the bytes of a store's files, for a backup, a restore or a copy (RELAY-147).
+//!
+//! The store has only a *record* of each uploaded file, which is keyed by the file's SHA-256. The record gives the
+//! size, and the random name under which the bytes lie in a folder.
 
 use std::{
     fs,
@@ -47,6 +50,7 @@ impl FileMirror {
         Ok(counts)
     }
 
+    /// Handles one page of records, each a name and its JSON. Returns `before` with this page's counts added.
     fn fill_page(&self, page: &[(String, Vec<u8>)], before: FileCounts) -> io::Result<FileCounts> {
         let folder = &self.folder.path;
         let mut counts = before;
@@ -101,7 +105,7 @@ impl FileMirror {
             .any(|copy| (self.may_link)(copy) && fs::hard_link(copy, &unfinished).is_ok());
         if !is_linked && let Err(error) = self.copy(first, &unfinished, file.size) {
             let _missing = fs::remove_file(&unfinished);
-            // Its owner may have deleted it just now.
+            // If the source is gone, its owner has just deleted the file, which then counts as missing.
             return if first.exists() { Err(error) } else { Ok(false) };
         }
         fs::rename(unfinished, path).map(|()| true)

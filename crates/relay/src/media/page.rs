@@ -1,4 +1,8 @@
-//! The console's page with the usage, the reported files and the latest ones (RELAY-149).
+//! The page of the operators' web console for uploaded files: the usage, the reported files and the latest ones
+//! (RELAY-149).
+//!
+//! A report (NIP-56) names files by their hashes in `x` tags. It is *open* until an operator dismisses it. A file is
+//! banned like an event, with its hash as the id. It is *hidden* if it is banned, or if all who uploaded it are.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -31,7 +35,7 @@ use crate::{
     text::excerpt,
 };
 
-/// The most files that count of one report.
+/// The most files that are taken from one report.
 const FILES_PER_REPORT: usize = 5;
 
 /// The most reported files on the page.
@@ -111,6 +115,7 @@ impl Media {
             }));
         }
 
+        // A notice about the reports in private rooms that this operator cannot read, if there are any.
         let private = private_reports(&console).await?;
         let no_reports = if private.is_some() {
             "No other reports are open."
@@ -201,6 +206,7 @@ impl FileRow {
     fn item(&self, console: &Console, people: &People) -> Markup {
         let Self { hash, file, reports } = self;
         let is_hidden = is_hidden(&console.settings, hash, file);
+        // A dismissal allows each report's own event. One form can make at most `TOGETHER` changes.
         let dismissal = html! {
             @for report in reports.iter().take(TOGETHER) { (hidden("entry", &report.id.to_string())) }
             (hidden("reason", DISMISSED)) (hidden("confirmed", "yes"))

@@ -1,5 +1,9 @@
 //! The files' records as a part of the relay's state: how they are copied, restored, and forgotten when their owner asks to
 //! vanish (RELAY-146, 147).
+//!
+//! Each feature implements `Part` for its stored data, so that operations on the whole relay include that data. The
+//! *records* describe the uploaded files (see `catalog.rs`). The files' *bytes* are in a folder or a bucket, and this
+//! file does not copy them. *Unreferenced* bytes belong to a running upload, which has a reservation, or await removal.
 
 use std::collections::HashSet;
 
@@ -23,6 +27,7 @@ const COPIED: &str = "copy.media";
 /// The seconds by which a client's clock may be behind, so that its request to vanish seems older than its last upload.
 pub(super) const CLOCK_SKEW: i64 = 300;
 
+/// The `Part` and the `Copier` for uploaded files.
 pub(crate) struct Files;
 
 async fn blob(node: &Node, name: &str) -> Result<Option<Vec<u8>>, Error> {
@@ -42,6 +47,7 @@ impl Part for Files {
         Box::pin(catalog::count(node, target))
     }
 
+    /// Takes from each vanished author the files that they uploaded up to the time of their request (NIP-62).
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
         Box::pin(async move {
             for (key, until) in vanished {
@@ -51,6 +57,7 @@ impl Part for Files {
         })
     }
 
+    /// Repeats in a restored backup the uploads and deletions of the store that it replaces.
     fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(async move {
             // A damaged record must not keep deletion requests from being carried over.
@@ -62,12 +69,14 @@ impl Part for Files {
         })
     }
 
+    /// Adds the uploads and deletions of a backup to a live store.
     fn merge<'n>(&'n self, restore: &'n Restore, is_same_relay: bool) -> Work<'n> {
         Box::pin(recovery::merge(restore, is_same_relay))
     }
 }
 
 impl Copier for Files {
+    /// Copies the records once the events are copied. A copy can be repeated to catch up with the source.
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             let Transfer { source, target, .. } = transfer;
@@ -85,6 +94,7 @@ impl Copier for Files {
                 }
                 return Ok(());
             }
+            // No file has changed since the last copy, but the unreferenced bytes may have.
             if usage == copied {
                 return take_unreferenced(source, target, Vec::new()).await;
             }
@@ -101,9 +111,11 @@ impl Copier for Files {
 
 /// Replaces the target's records with the source's.
 async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
+    // The names of the records that the target keeps. `UNREFERENCED` is merged at the end instead of copied.
     let mut names = HashSet::from([UNREFERENCED.to_owned()]);
     // The names of the bytes that the target's files no longer refer to.
     let mut dropped = Vec::new();
+    // The name of a file's bytes, or `None` if the record is not a file's.
     let bytes_of = |record: &[u8]| serde_json::from_slice(record).ok().map(|file: File| file.name);
 
     // Copy the records that differ.

@@ -4,6 +4,12 @@
 //! that is merged.
 //!
 //! A store may lack a file because its owner has deleted it, or because the store never had it. A tombstone tells these apart.
+//!
+//! A *restore* replaces a store with a backup, and then *carries over* what happened since the backup. A *merge* adds a
+//! backup's data to a live store. In both, `restore.keep` and `restore.lose` only count items for the final report.
+//!
+//! A file's *owners* are the keys that have uploaded it. A *tombstone* records the time of an owner's upload that was
+//! deleted. A file's record names its *bytes*, which are in a folder or a bucket.
 
 use std::collections::HashSet;
 
@@ -28,13 +34,15 @@ pub(super) const UNREADABLE: &str = "unreadable records of files";
 
 /// Gives a restored store the uploads and deletions of the previous one.
 pub(super) async fn carry_over(restore: &Restore) -> Result {
+    // `false` is `is_merge`. Afterwards, the previous store's bytes that no restored file uses are marked for removal.
     repeat_all_deletions(restore, false).await?;
     let mut unused = add_files(restore, false).await?;
     unused.extend(catalog::unreferenced(&restore.previous).await?.into_keys());
     remove_unused(&restore.node, unused).await
 }
 
-/// Adds the files that a store has never had, and repeats the deletions that it has missed.
+/// Adds the files that a store has never had, and repeats the deletions that it has missed. The files of another relay
+/// are only counted as lost.
 pub(super) async fn merge(restore: &Restore, is_same_relay: bool) -> Result {
     if !is_same_relay {
         let files = catalog::usage(&restore.previous).await?.files;
@@ -51,8 +59,9 @@ async fn has_tombstone(node: &Node, hash: &str, owner: &str, at: i64) -> Result<
     Ok(deleted.is_some_and(|deleted| at <= deleted))
 }
 
-/// Guesses whether a store has deleted an upload of an older release, which left no tombstones. It has if its relay was
-/// running at the time of the upload, unless the file was given up as lost.
+/// Guesses whether a store that lacks an upload has deleted it. This applies only to uploads to an older release, which
+/// wrote no tombstones (`is_tracked` is false). If the store's relay was running at the time of the upload, the store
+/// must have had the file, and so has deleted it, unless the file was given up as lost.
 async fn seems_deleted(node: &Node, hash: &str, file: &File, owner: &str, at: i64) -> Result<bool> {
     if file.is_tracked || catalog::usage(node).await? == Usage::default() {
         return Ok(false);
@@ -94,7 +103,8 @@ async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: 
 
         let is_recorded = has_tombstone(previous, hash, owner, *at).await?;
         let is_deleted = if is_merge {
-            // A store that has both the file and the tombstone got the file again within a second.
+            // If the live store has both the file and the tombstone, the owner has uploaded the file again within the
+            // same second. That newer upload must stay.
             is_recorded && !has_tombstone(&restore.node, hash, owner, *at).await?
         } else {
             is_recorded || seems_deleted(previous, hash, file, owner, *at).await?
@@ -129,6 +139,7 @@ async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>>
     while let Some(page) = records.next().await? {
         for (name, record) in page {
             let hash = &name[FILES.len()..];
+            // `own` is `None` if the record is unreadable, and `Some(None)` if `restore.node` lacks the file.
             let own = catalog::file(&restore.node, hash).await.ok();
             match serde_json::from_slice::<File>(&record).ok().zip(own) {
                 Some((file, own)) if own.as_ref() == Some(&file) => {}
@@ -161,10 +172,12 @@ async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -
     let mut edit = CatalogEdit::begin(node).await?;
     let own = edit.file(hash).await?;
 
-    // The store that ran last knows which bytes the storage has. In a merge that is this store, and in a restore the previous one.
+    // The store that ran last knows which bytes the storage has. In a merge that is `restore.node`, and in a restore
+    // the previous store. The owners always begin as those in `restore.node`.
     let mut file = own.as_ref().filter(|_| is_merge).unwrap_or(other).clone();
     file.owners = own.as_ref().map(|own| own.owners.clone()).unwrap_or_default();
 
+    // The label for the report if no owner remains.
     let mut reason = "files that are deleted or banned";
     for (owner, at) in &other.owners {
         let stays_out = has_vanished(restore, owner, *at)
@@ -190,11 +203,13 @@ async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -
     Ok(())
 }
 
+/// Returns `true` if the owner's request to vanish (NIP-62) covers an upload, allowing for a client's slow clock.
 fn has_vanished(restore: &Restore, owner: &str, uploaded_at: i64) -> bool {
     let until = PublicKey::from_hex(owner).and_then(|key| restore.vanished.get(&key));
     until.is_some_and(|until| uploaded_at <= until.saturating_add(CLOCK_SKEW))
 }
 
+/// Returns `true` if the owner or the file is banned. A file is banned like an event, with its hash as the id.
 fn is_banned(restore: &Restore, hash: &str, owner: &str) -> bool {
     let author = PublicKey::from_hex(owner).map(Target::Author);
     let file = EventId::from_hex(hash).map(Target::Event);

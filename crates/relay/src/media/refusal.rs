@@ -41,6 +41,7 @@ pub(super) enum RefusalReason {
 }
 
 impl RefusalReason {
+    /// Returns the HTTP status, and the reason's label in the metrics and the log.
     fn status_and_label(self) -> (StatusCode, &'static str) {
         match self {
             Self::BannedFile => (StatusCode::FORBIDDEN, "banned_file"),
@@ -108,6 +109,7 @@ impl FileRefusal {
         }
     }
 
+    /// The refusal for an error of the folder or bucket. It does not reveal the cause, unless space has run out.
     pub(super) fn of_storage(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NO_SPACE,

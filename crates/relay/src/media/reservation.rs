@@ -2,6 +2,11 @@
 //!
 //! An upload reserves its size before it writes anything. If its size is unknown, it updates the reservation as it grows.
 //! The limits are checked in the write turn that stores the reservation, so concurrent uploads cannot exceed a quota together.
+//!
+//! A *write turn* (`CatalogEdit`) is a transaction that excludes other writers. Reservations are stored in
+//! `Unreferenced`, the list of bytes that no file refers to yet. An entry without a reservation awaits removal by the
+//! leader, the node that cleans up. The leader also cancels a reservation that is too old, or whose random *heartbeat*
+//! has stopped changing because its node crashed. A *spool* is the local file that takes an upload while it arrives.
 
 use std::sync::Arc;
 
@@ -72,13 +77,15 @@ impl<'a> ReservationGuard<'a> {
     /// Checks the limits for an upload whose size or hash has changed, and reserves its new size.
     pub(super) async fn update(&mut self, request: &UploadRequest) -> Result<(), FileRefusal> {
         let mut edit = CatalogEdit::begin(self.node).await?;
+        // The upload's own entry is taken out, so that the limits do not count it twice.
         let Some(previous) = edit.unreferenced.remove(&self.name).flatten() else {
-            // The bytes may have been created after the leader had removed their entry.
+            // The reservation was cancelled. The bytes may have been created after the leader had removed their entry,
+            // so they are listed for removal again.
             edit.unreferenced.insert(self.name.clone(), None);
             edit.commit().await?;
             return Err(FileRefusal::EXPIRED);
         };
-        // The spool checks the free space as it grows.
+        // `None` skips the check of the free space, which the spool checks as it grows.
         self.commit(edit, request, previous.began, None).await
     }
 
@@ -124,6 +131,7 @@ impl<'a> ReservationGuard<'a> {
 
 impl Drop for ReservationGuard<'_> {
     fn drop(&mut self) {
+        // `maintenance.rs` sends heartbeats for the running reservations, and releases the dropped ones.
         self.media.running_reservations.lock().remove(&self.name);
         if self.is_armed {
             self.media.dropped_reservations.lock().insert(self.name.clone());
@@ -159,6 +167,7 @@ impl Media {
         unreferenced: &Unreferenced,
         free_space: Option<u64>,
     ) -> Result<u64, FileRefusal> {
+        // `/media` removes a picture's metadata in memory, so it has a limit of its own.
         let file_limit = match request.endpoint {
             Endpoint::Upload => self.options.file_bytes,
             Endpoint::Media => self.options.file_bytes.min(esker_pictures::MAX_BYTES as u64),
@@ -199,6 +208,7 @@ impl Media {
             return Ok(remaining.min(file_headroom));
         }
 
+        // The author's quota covers their stored files (`file.1` is the size), this upload, and their other uploads.
         let stored_with_request = files
             .iter()
             .map(|file| file.1)
@@ -239,6 +249,7 @@ fn incoming_bytes(request: &UploadRequest, unreferenced: &Unreferenced) -> u64 {
         .fold(request.size, u64::saturating_add)
 }
 
+/// Returns `true` if the free space is enough or unknown. Nothing fits on a full disk, not even a size of 0.
 fn fits(size: u64, free_space: Option<u64>) -> bool {
     free_space.is_none_or(|free_space| free_space > 0 && size <= free_space)
 }

@@ -1,4 +1,8 @@
 //! The requests of Blossom, which are at the root of the relay's host (RELAY-140).
+//!
+//! Blossom is the HTTP protocol for Nostr clients' files, and its specifications are called BUDs. A file is known by
+//! its SHA-256, and its *owners* are the keys that have uploaded it. A `Token` is a signed event that authorises one
+//! type of request. `Action::Look` is the basic right that every operator has.
 
 use std::sync::Arc;
 
@@ -43,7 +47,9 @@ const LISTED: usize = 1000;
 const REPORT_MAX: usize = 16 << 10;
 
 enum Route {
+    /// `/upload` stores a file as it is, and `/media` removes a picture's metadata first.
     Upload(Endpoint),
+    /// `/mirror` asks the server to fetch a URL, which this relay refuses.
     Mirror,
     Report,
     List(PublicKey),
@@ -70,7 +76,7 @@ impl Route {
     }
 }
 
-/// Returns a SHA-256 in lower case, if the text is one.
+/// Returns a SHA-256 in lower case, if the text is one. It has the same form as an event's id.
 pub(super) fn parse_hash(text: &str) -> Option<String> {
     let hash = text.to_ascii_lowercase();
     EventId::from_hex(&hash).map(|_| hash)
@@ -81,6 +87,7 @@ pub(super) fn peer_of(request: &Parts) -> &Peer {
 }
 
 impl Interceptor for Media {
+    /// Answers a Blossom request. Returns any other request as the error, so that the relay's own routes get it.
     fn answer(
         self: Arc<Self>,
         site: &Arc<Site>,
@@ -122,6 +129,7 @@ impl Interceptor for Media {
 }
 
 impl Media {
+    /// Handles a request, turns a refusal into its response, and counts it.
     async fn respond(self: Arc<Self>, site: Arc<Site>, route: Route, request: Parts, body: Body) -> Response {
         let answer = Arc::clone(&self).route(&site, route, &request, body).await;
         let response = answer.unwrap_or_else(FileRefusal::into_response);
@@ -159,13 +167,15 @@ impl Media {
         }
     }
 
-    /// Anybody may delete their own files, also after a ban or the end of a membership.
+    /// `DELETE /HASH`: takes a file from its owner. Its bytes are removed once it has no owner. Anybody may delete
+    /// their own files, also after a ban or the end of a membership.
     async fn delete(&self, site: &Site, request: &Parts, hash: &str) -> Result<Response, FileRefusal> {
         let token = Token::of(&site.node, request, &["delete"])?;
         token.check_names(hash)?;
         let owner = token.key.to_string();
 
-        // A stranger must not make others wait for a write turn.
+        // Ownership is checked before the transaction, so that a client without the file cannot make other writers
+        // wait. Only operators learn that somebody else's file exists.
         let file = catalog::file(&site.node, hash).await?;
         if !file.ok_or(FileRefusal::NOT_FOUND)?.owners.contains_key(&owner) {
             let may_know = site.node.settings().may(Operator::Key(token.key), Action::Look);
@@ -184,6 +194,7 @@ impl Media {
         edit.commit().await?;
 
         if file.owners.is_empty() {
+            // The wait for the storage does not count against the connection's time limit.
             let progress = &peer_of(request).progress;
             progress.suspend();
             self.remove_soon(&site.node, &file.name).await;
@@ -291,7 +302,7 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Fi
     event
         .verify()
         .map_err(|error| wrong(format!("the report is invalid: {error}")))?;
-    // Only the relay's port for clients knows the rules of rooms.
+    // An `h` tag names a room (a NIP-29 group). The rules of rooms apply only to events that arrive over the WebSocket.
     if event.tags().any(|tag| tag.name() == "h") {
         return Err(wrong("publish a report for a room to the relay itself".into()));
     }
@@ -306,6 +317,7 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Fi
         return Err(FileRefusal::new(reason, message));
     }
 
+    // `mark_reply` makes the store hold the report back while the event that it names is missing and may be private.
     match site
         .node
         .store

@@ -18,9 +18,12 @@ static HASHING: Semaphore = Semaphore::const_new(1);
 
 /// A buffered writer that hashes what it writes.
 pub(super) struct SpoolWriter {
+    /// The destination: a spool, or a direct upload to a bucket.
     sink: Sink,
     hasher: Sha256,
+    /// The first `HEAD` bytes, which tell the file's type.
     head: Vec<u8>,
+    /// At most one `CHUNK` of bytes that are neither written nor hashed yet.
     buffer: BytesMut,
 }
 

@@ -1,4 +1,8 @@
 //! The bytes of files, in a folder or a bucket, under random names. They never change once they are written.
+//!
+//! This is the storage for uploaded files. A *spool* is the local file that takes an upload while it arrives. In a
+//! folder, the spool is written under the file's final name. For a bucket, it is a temporary file that is sent when
+//! complete.
 
 mod bucket;
 mod folder;
@@ -32,6 +36,7 @@ pub enum Storage {
 /// Takes the bytes of an upload while they arrive.
 pub(super) enum Sink {
     Spool(Spool),
+    /// Sends the bytes straight to a bucket, when the local disk has no space for a spool.
     Direct(DirectUpload),
 }
 
@@ -60,7 +65,8 @@ impl Storage {
         }
     }
 
-    /// Creates the spool for an upload. `name` must be noted as unreferenced, because in a folder the spool already is that file.
+    /// Creates the spool for an upload. In a folder, that already creates the final file. So the caller must first list
+    /// `name` among the catalog's unreferenced bytes, which are removed after a crash.
     pub(super) async fn spool(&self, name: &str) -> io::Result<Spool> {
         let mut spool = match self {
             Self::Folder(folder) => folder.create(name).await?,
@@ -128,6 +134,7 @@ impl Storage {
     pub(super) fn usable_space(&self) -> Option<u64> {
         match self {
             Self::Folder(folder) => folder.usable_space(),
+            // A spool folder that is not writable counts as full.
             Self::Bucket(bucket) if bucket.spool_folder.temporary_file().is_err() => Some(0),
             Self::Bucket(bucket) => bucket.spool_folder.usable_space(),
         }

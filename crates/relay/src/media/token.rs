@@ -1,4 +1,8 @@
 //! The signed event with which a client authorizes a request about files (BUD-11, RELAY-141).
+//!
+//! Such an event is a *token*. It arrives in base64 in the `Authorization` header. Its `t` tag holds a *verb*, the
+//! action that it allows, such as `upload`. Its `x` tags name files by their SHA-256, and its `server` tags name the
+//! servers that may accept it. The BUDs are the specifications of Blossom, Nostr's protocol for files.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use esker_nostr::{Event, EventFields as _, PublicKey};
@@ -7,6 +11,7 @@ use hyper::{header::AUTHORIZATION, http::request::Parts};
 use super::{FileRefusal, RefusalReason};
 use crate::{http::Peer, node::Node, url::Url};
 
+/// The kind of a token's event.
 const KIND: u16 = 24242;
 
 /// The seconds by which a client's clock may be ahead.
@@ -17,6 +22,7 @@ const BEHIND: i64 = 60;
 
 /// A valid token. It may be used any number of times.
 pub(super) struct Token {
+    /// The key that signed the token.
     pub(super) key: PublicKey,
     /// The hashes of the files that it names.
     pub(super) hashes: Vec<String>,
@@ -24,6 +30,7 @@ pub(super) struct Token {
     names_server: bool,
 }
 
+/// Creates the refusal for a missing or unacceptable token.
 pub(super) fn invalid(reason: impl Into<String>) -> FileRefusal {
     FileRefusal::new(RefusalReason::Token, reason.into())
 }
@@ -47,6 +54,7 @@ impl Token {
         Self::parse(header.unwrap_or_default(), verbs, &hosts, node.clock.now())
     }
 
+    /// Checks the value of an `Authorization` header. `hosts` are the host names of this relay.
     fn parse(header: &str, verbs: &[&str], hosts: &[String], now: i64) -> Result<Self, FileRefusal> {
         let (_, encoded) = header
             .split_once(' ')
@@ -83,7 +91,8 @@ impl Token {
             ));
         }
 
-        // Some clients name the server in `u`, and sign for any that asks.
+        // Some clients name the server in a `u` tag instead. They sign a token for any server that asks, so that tag
+        // must be checked too. A token that names no server is valid on all.
         let is_own = |named: &str| {
             Url::parse(named)
                 .or_else(|| Url::of_host(named))
@@ -112,7 +121,8 @@ impl Token {
             .ok_or_else(|| invalid("the token's `x` tag must be the SHA-256 of the file"))
     }
 
-    /// Checks that the token may read a file. One that names this server reads any file, because some clients reuse their first token.
+    /// Checks that the token may read a file. A token that names no file may read any. So may a token that names this
+    /// server, because some clients reuse their first token.
     pub(super) fn check_reads(&self, hash: &str) -> Result<(), FileRefusal> {
         if self.names_server || self.hashes.is_empty() {
             return Ok(());

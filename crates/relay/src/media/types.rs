@@ -1,11 +1,16 @@
 //! The type of a file (RELAY-185), whether it is encrypted (RELAY-184), and whether a browser may show it on the console's origin (RELAY-145).
+//!
+//! The type that a client declares is not trusted. It is compared with the file's *signature*, the magic bytes at its
+//! start, which the `infer` crate recognises. Files share their origin with the console, the operators' web interface,
+//! so a browser may show only raster pictures and recordings, which cannot run scripts.
 
 /// The type of a file about which nothing is known, such as an encrypted one.
 pub(super) const UNKNOWN: &str = "application/octet-stream";
 
-/// The first bytes of a file that tell its type.
+/// The number of bytes at the start of a file (its `head`) from which its type is determined.
 pub(super) const HEAD: usize = 8 << 10;
 
+/// The types of pictures that a browser may show. SVG is not among them, because it can contain scripts.
 const RASTER: [&str; 9] = [
     "image/avif",
     "image/bmp",
@@ -45,7 +50,7 @@ pub(super) struct FileType {
     pub(super) media_type: String,
     /// A browser may show the file.
     pub(super) is_inline: bool,
-    /// The file is ciphertext, which `media.by_link` may open to strangers.
+    /// The file is ciphertext. The setting `media.by_link` may let anybody who has its link read such a file.
     pub(super) is_encrypted: bool,
 }
 
@@ -75,6 +80,7 @@ pub(super) fn judge(declared: &str, head: &[u8]) -> FileType {
         Some(declared) => declared,
     };
 
+    // The declared type and the signature must agree that the file is a picture, or that it is a recording.
     let is_inline = found.is_some_and(|found| {
         (RASTER.contains(&media_type) && RASTER.contains(&found))
             || (is_recording(media_type) && is_recording(found))
@@ -141,8 +147,10 @@ fn looks_encrypted(head: &[u8]) -> bool {
         && !has_repeated_sequence(head)
 }
 
+/// True if the file begins with a known signature that is unlikely to occur by chance.
 fn has_signature(head: &[u8]) -> bool {
     // Random bytes often have a signature of two bytes. BMP, MP3 and AAC are recognised by their headers and frames instead.
+    // `start` keeps only the first two bytes. If `infer` finds the same type in it, the signature is that short.
     let mut start = [0; 64];
     start[..2].copy_from_slice(&head[..2]);
     infer::get(head).is_some_and(|found| infer::get(&start) != Some(found))
@@ -163,13 +171,15 @@ fn has_audio_frames(head: &[u8]) -> bool {
         && head.windows(2).filter(|bytes| head.starts_with(bytes)).count() >= min_frames
 }
 
+/// True if all byte values are about equally frequent.
 fn is_evenly_distributed(head: &[u8]) -> bool {
     let mut counts = [0_usize; 256];
     for &byte in head {
         counts[usize::from(byte)] += 1;
     }
     let squares: usize = counts.iter().map(|count| count * count).sum();
-    // Pearson's chi-squared is about 255 for random bytes, give or take 23.
+    // This is Pearson's chi-squared statistic, which is about 255 for random bytes, give or take 23. The limit is 15
+    // such deviations higher, so that ciphertext practically always passes.
     256 * squares / head.len() - head.len() < 600
 }
 
@@ -197,6 +207,7 @@ fn essence(declared: &str) -> Option<String> {
     (is_name(family) && is_name(name)).then_some(essence)
 }
 
+/// Returns the file name extension for a type, or `bin` if it has none.
 pub(super) fn extension(media_type: &str) -> &'static str {
     match usual_name(media_type) {
         "image/jpeg" => "jpg",

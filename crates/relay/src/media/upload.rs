@@ -1,4 +1,10 @@
 //! Uploads (RELAY-142, 143, 176, 177): space is reserved, the body is spooled and checked, and then the file is stored.
+//!
+//! The bytes are stored under a new *name*, and the *catalog* maps each file's SHA-256 to such a name and to its
+//! owners, the keys that have uploaded it. A *reservation* is an entry of the catalog that holds the name and the space
+//! while the upload runs. To *spool* is to write to a temporary local file. To *clean* a picture is to remove its
+//! metadata. If the catalog already has an intact file with the same hash, the uploader becomes one of its owners, and
+//! the new bytes are discarded.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -38,18 +44,21 @@ pub(super) const UPLOAD_SECONDS_MAX: i64 = UPLOAD_TIMEOUT.as_secs().cast_signed(
 /// An upload that has passed the checks of its headers.
 struct Upload<'a> {
     media: &'a Media,
+    /// The relay that the request is for.
     site: &'a Site,
     request: &'a Parts,
+    /// The signed event that authorizes the upload.
     token: Token,
+    /// What the headers say about the file. Its size and hash are updated as they become known.
     declared: UploadRequest,
     reservation: ReservationGuard<'a>,
 }
 
 impl Upload<'_> {
-    /// Receives and stores the file. Returns the answer, and whether the new bytes are used.
+    /// Receives and stores the file. Returns the response, and `true` if the catalog refers to the new bytes.
     async fn run(&mut self, body: Body) -> Result<(Response, bool), FileRefusal> {
         let received = timeout(UPLOAD_TIMEOUT, self.receive(body)).await;
-        // The rest is the relay's own work, which has its own time limits.
+        // Suspend the connection's time limit. The rest is the relay's own work, which has its own time limits.
         peer_of(self.request).progress.suspend();
         let received = received.map_err(|_| FileRefusal::EXPIRED)??;
         self.check_hash(&received.hash)?;
@@ -107,6 +116,7 @@ impl Upload<'_> {
 
         let name = &self.reservation.name;
         let sink = match self.declared.endpoint {
+            // The local disk has no space for a spool, so the bytes go straight to the bucket.
             Endpoint::Upload if !self.reservation.fits_on_disk => {
                 media.storage.direct(name, self.declared.size)
             }
@@ -120,6 +130,8 @@ impl Upload<'_> {
             let part =
                 part.map_err(|_| FileRefusal::new(RefusalReason::Incomplete, "the upload has ended early"))?;
             let size = writer.size() + part.len() as u64;
+
+            // Each `UPLOAD_PROGRESS` bytes restart the connection's time limit, so a mere trickle times out.
             if size / UPLOAD_PROGRESS > writer.size() / UPLOAD_PROGRESS {
                 peer.progress.note();
             }
@@ -217,6 +229,9 @@ impl Media {
         };
 
         let stored = Box::pin(upload.run(body)).await;
+
+        // If the catalog refers to the new bytes, the commit has turned the reservation into a file. Otherwise the
+        // reserved space is given back.
         if matches!(stored, Ok((_, true))) {
             upload.reservation.disarm();
         } else {
@@ -226,7 +241,8 @@ impl Media {
         Ok(stored?.0)
     }
 
-    /// Gives the file to its owner. Returns the answer, and whether the new bytes are used.
+    /// Adds the file to the catalog, or only its owner if the file is known. Returns the response, and `true` if the
+    /// catalog refers to the new bytes.
     async fn store(
         &self,
         site: &Site,
@@ -237,7 +253,7 @@ impl Media {
     ) -> Result<(Response, bool), FileRefusal> {
         let node = &site.node;
 
-        // Uploading a lost file again restores it.
+        // A known file is lost if its bytes are missing or have the wrong size. The new bytes then replace them.
         let mut lost = None;
         if let Some(known) = catalog::file(node, hash).await? {
             let found = self
@@ -248,7 +264,9 @@ impl Media {
             lost = (found != Some(known.size)).then_some(known.name);
         }
 
-        // The reservation is gone if the leader has cancelled the upload. Its bytes then await removal.
+        // `unreferenced` lists the names that belong to no file: with `Some` for a reservation, and with `None` for
+        // bytes that await removal. The reservation is gone if the leader, the node that does the relay's background
+        // work, has cancelled the upload.
         let mut edit = CatalogEdit::begin(node).await?;
         if !matches!(edit.unreferenced.get(&new.name), Some(Some(_))) {
             edit.unreferenced.insert(new.name, None);

@@ -1,4 +1,6 @@
 //! An upload request, and the checks that need only its headers (RELAY-142).
+//!
+//! A *token* is the signed event that authorizes the request. Its `x` tags name the hashes of the files that it covers.
 
 use esker_nostr::PublicKey;
 use hyper::http::request::Parts;
@@ -21,6 +23,7 @@ pub(super) enum Endpoint {
 }
 
 impl Endpoint {
+    /// Checks the request's token, which must allow the action of this path.
     pub(super) fn token(self, node: &Node, request: &Parts) -> Result<Token, FileRefusal> {
         match self {
             Self::Upload => Token::of(node, request, &["upload"]),
@@ -36,12 +39,17 @@ pub(super) struct UploadRequest {
     pub(super) owner: PublicKey,
     /// The size in bytes. Without a declared length, it starts at 0 and grows with the body.
     pub(super) size: u64,
+    /// True if the headers give the exact size in advance.
     pub(super) has_length: bool,
+    /// The expected SHA-256, from `X-SHA-256` or the token's only `x` tag. `None` if the token names several files and
+    /// no header picks one.
     pub(super) hash: Option<String>,
 }
 
 impl UploadRequest {
     /// Reads the headers, and checks that the token and its key allow the upload.
+    ///
+    /// `length_header` names the header with the file's size, which differs between `PUT` and `HEAD`.
     pub(super) fn from_request(
         node: &Node,
         endpoint: Endpoint,
@@ -87,6 +95,8 @@ pub(super) fn header<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
 }
 
 /// Checks that a key may upload, and that the file is not banned.
+///
+/// It also fails while the relay is closed because a record of its settings cannot be read.
 pub(super) fn check_rights(
     settings: &Settings,
     key: &PublicKey,

@@ -1,4 +1,7 @@
 //! The mirrors in the console and in the metrics (RELAY-47, 66).
+//!
+//! A *mirror* keeps the store in sync with another relay. The *console* is the operators' web interface. An event is
+//! *declined* if this relay's own rules keep it from being transferred, and *refused* if the other relay rejects it.
 
 use std::collections::BTreeMap;
 
@@ -23,10 +26,12 @@ use crate::{
     services::status::{Health, Status as ServiceStatus},
 };
 
+/// Reports on all mirrors, in the order of the configuration.
 pub(crate) struct MirrorPanel(pub(super) Vec<MirrorHandle>);
 
 impl Panel for MirrorPanel {
-    /// The first of `statuses` are those of the mirrors. This takes them out.
+    /// Renders the mirrors' section of the console. `statuses` lists the relay's background services, beginning with
+    /// one for each mirror. This removes those, and leaves the rest for the next panel.
     fn card(&self, statuses: &mut Vec<ServiceStatus>, _: &Inspection, _: &Controls) -> Markup {
         let mirror = |status: ServiceStatus| {
             item(
@@ -42,6 +47,7 @@ impl Panel for MirrorPanel {
         html! { section.card { h2 { "Mirrors" } (mirrors) } }
     }
 
+    /// Returns the mirrors' line of the health report. Like `card`, it removes their entries from `statuses`.
     fn health(&self, statuses: &mut Vec<ServiceStatus>, _: &Inspection) -> Option<Finding> {
         // A relay without mirrors has no such line.
         self.0.first()?;
@@ -87,9 +93,10 @@ impl Panel for MirrorPanel {
     }
 }
 
-/// The metrics of the mirrors that this node runs, numbered as in the configuration. Strangers do not learn
-/// their URLs.
+/// Appends the metrics of the mirrors that this node runs, numbered as in the configuration. `shows_urls` is false
+/// for a reader who must not learn their URLs.
 fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) {
+    // Extracts a metric's samples from a status, each with its `reason` label if it has one.
     type Values = fn(&Status) -> Vec<(Option<&str>, u64)>;
     fn by_reason(tallies: &BTreeMap<String, Tally>) -> Vec<(Option<&str>, u64)> {
         tallies
@@ -98,6 +105,7 @@ fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) {
             .collect()
     }
 
+    // The name, the help text and the samples of each metric.
     let families: [(&str, &str, Values); 8] = [
         (
             "up_to_date",

@@ -14,10 +14,15 @@ use crate::{client::subscriber_network, counters::Counters, limits::Limits};
 
 /// The connections that are open, against their limits.
 pub(crate) struct ConnectionLimit {
+    /// The most connections in all.
     total: u32,
+    /// A permit for each connection that may still be opened.
     free: Arc<Semaphore>,
+    /// The most connections from one address.
     per_address: u32,
+    /// The number of open connections of each address that has any.
     by_address: Mutex<HashMap<IpAddr, u32>>,
+    /// The memory that all connections may hold together. Each connection has an account in it.
     memory: Arc<Budget>,
     counters: Arc<Counters>,
 }
@@ -28,8 +33,9 @@ const CONNECTION_MEMORY: usize = 8 << 10;
 /// The right to one open connection; dropping it gives it back.
 pub(crate) struct ConnectionPermit {
     limit: Arc<ConnectionLimit>,
-    /// Its place among the connections of an address.
+    /// Its place among the connections of an address. Behind a proxy, it is set only once a request names the client.
     place: OnceLock<AddressPlace>,
+    /// The connection's fixed memory, as an item in its account.
     memory: Charge,
     _permit: OwnedSemaphorePermit,
 }
@@ -43,9 +49,9 @@ struct AddressPlace {
 /// The limit that a connection would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LimitReached {
-    /// `connections`.
+    /// The setting `limits.connections`.
     Total,
-    /// `connections_per_ip`.
+    /// The setting `limits.connections_per_ip`.
     Address,
 }
 
@@ -61,7 +67,8 @@ impl ConnectionLimit {
         })
     }
 
-    /// Counts a connection from `address`, unless a limit is reached. A proxy names the address later.
+    /// Counts a connection from `address`, unless a limit is reached. For a connection from a proxy, `address` is
+    /// `None`, and the caller uses `ConnectionPermit::count_for` once it knows the client.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         address: Option<IpAddr>,
@@ -140,13 +147,15 @@ impl ConnectionPermit {
     /// Counts the connection for its client's address.
     pub(crate) fn count_for(&self, address: IpAddr) -> Result<(), LimitReached> {
         if let Some(place) = self.limit.place(address)? {
+            // A connection keeps its first place. A further one is dropped, and so given back.
             let _ = self.place.set(place);
         }
         Ok(())
     }
 }
 
-/// The address that a connection counts for. Connections from this machine count for none: they come from a proxy.
+/// The address that a connection counts for, which in IPv6 is its /64 network. Connections from this machine count for
+/// none, because they usually come from a proxy.
 fn counted_address(address: IpAddr) -> Option<IpAddr> {
     (!address.is_loopback()).then(|| subscriber_network(address))
 }

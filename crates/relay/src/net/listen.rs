@@ -24,6 +24,7 @@ pub fn listen_beside(address: SocketAddr) -> Result<TcpListener, Error> {
     open(address, true).map_err(|source| Error::Listen { address, source })
 }
 
+/// Opens a listening socket. With `beside`, it joins the listeners that already share the port.
 fn open(address: SocketAddr, beside: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     system::allow_restart(&socket)?;
@@ -33,7 +34,8 @@ fn open(address: SocketAddr, beside: bool) -> io::Result<TcpListener> {
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
-    // Set after `listen`, which has failed if there is another listener.
+    // Let later listeners join. The first listener shares its port only after `listen`, so that it fails instead of
+    // joining if the address is already in use.
     match system::share_port(&socket) {
         Err(error) if error.kind() != io::ErrorKind::Unsupported => Err(error),
         _ => Ok(socket.into()),

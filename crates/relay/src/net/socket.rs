@@ -30,11 +30,13 @@ pub(crate) const READ_CHUNK: usize = 16 << 10;
 /// timeout.
 pub(crate) const TLS_BUFFER: usize = 32 << 10;
 
+/// The reading half of a socket.
 pub(crate) enum Reader {
     Plain(OwnedReadHalf),
     Encrypted(ReadHalf<Box<dyn Stream>>),
 }
 
+/// The writing half of a socket.
 pub(crate) enum Writer {
     Plain(OwnedWriteHalf),
     Encrypted(WriteHalf<Box<dyn Stream>>),
@@ -63,6 +65,7 @@ impl Reader {
                 input.reserve(READ_CHUNK);
                 match stream.try_read_buf(input) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                        // Free the reserved capacity, so that an idle connection holds no buffer.
                         *input = BytesMut::from(&input[..]);
                     }
                     read => return Poll::Ready(read),

@@ -43,7 +43,7 @@ pub(crate) trait Source: Send {
 /// The sending direction. A call fails if the peer reads nothing for the stall timeout.
 pub(crate) trait Sink: Send {
     /// Sends these frames in order, in as few writes as possible, and empties the list. `is_private` says
-    /// that strangers must not read some of them (RELAY-121).
+    /// that some of them may be secret. Compression must then not let their sizes reveal their content (RELAY-121).
     fn send(
         &mut self,
         frames: &mut Vec<Frame>,

@@ -1,5 +1,8 @@
 //! The *arrivals*: the latest events in the order in which they were stored, whatever date they claim (RELAY-62). The console
 //! uses them to show waves of spam. They are kept only in memory.
+//!
+//! A bot typically posts one text under many new keys. So each arrival has a fingerprint of its text, and a background
+//! service *looks up* each author in the store, to learn whether the key is new.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -21,6 +24,7 @@ const LETTERS_MIN: usize = 12;
 /// A stored event.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
+    /// Its position in the store's change log.
     pub(crate) offset: i64,
     /// The time at which it was stored.
     pub(crate) at: i64,
@@ -61,6 +65,8 @@ fn fingerprint(content: &str) -> Option<u64> {
     let letters = words
         .filter(|word| !word.iter().any(u8::is_ascii_digit))
         .flatten();
+
+    // A fast multiplicative hash, with the multiplier of `FxHash`.
     let (hash, count) = letters.fold((0_u64, 0), |(hash, count), letter| {
         let mixed = hash.rotate_left(5) ^ u64::from(letter.to_ascii_lowercase());
         (mixed.wrapping_mul(0x517c_c1b7_2722_0a95), count + 1)
@@ -68,12 +74,14 @@ fn fingerprint(content: &str) -> Option<u64> {
     (count >= LETTERS_MIN).then_some(hash)
 }
 
+/// The arrivals that one node remembers, with what it knows about their senders and authors.
 #[derive(Default)]
 pub(crate) struct Arrivals {
     stored: Mutex<ArrivalIndex>,
-    /// The IP addresses from which this node got events, each after the prefix of the event's id.
+    /// For each event that a client sent to this node, the prefix of its id and the client's address, oldest first.
     senders: Mutex<VecDeque<(u64, IpAddr)>>,
-    /// The authors who were looked up, with the time of their first event if the store had none before it.
+    /// The authors who were looked up. The value is the time of an author's first arrival if the key is new, and `None`
+    /// if the store had earlier events of it.
     pub(crate) first_seen: Mutex<HashMap<PublicKey, Option<i64>>>,
 }
 
@@ -87,6 +95,7 @@ struct ArrivalIndex {
 }
 
 impl Arrivals {
+    /// Remembers an arrival, and forgets the oldest if there are more than `REMEMBERED`.
     pub(crate) fn add(&self, arrival: Arrival) {
         let mut stored = self.stored.lock();
         if arrival.is_public {
@@ -127,7 +136,7 @@ impl Arrivals {
         let mut first_seen = self.first_seen.lock();
         let mut stored = self.stored.lock();
 
-        // Forget the authors whose arrivals are all forgotten.
+        // Forget the authors whose arrivals are all forgotten. The margin of an eighth keeps this scan rare.
         if first_seen.len() > REMEMBERED + REMEMBERED / 8 {
             let present: HashSet<_> = stored
                 .by_offset
@@ -148,6 +157,8 @@ impl Arrivals {
         // Commits wait for this lock, so a binary search rules out most arrivals without hashing their keys.
         let mut prefixes: Vec<_> = unknown.iter().map(|author| prefix(author.0)).collect();
         prefixes.sort_unstable();
+
+        // The scan runs from the oldest arrival, and `remove` succeeds only for each author's first.
         let is_oldest = |arrival: &&Arrival| {
             prefixes.binary_search(&prefix(arrival.author.0)).is_ok() && unknown.remove(&arrival.author)
         };

@@ -4,6 +4,11 @@
 //! and applies the records in order. The changes that one form or command makes are an *action*, and commit together.
 //!
 //! Operators know a record by its *number*. That is its offset, unless the record was copied from another store (`journal.rs`).
+//!
+//! A *node* is one of the processes that serve the relay. A record that is unreadable or missing might have been a ban,
+//! so it *closes* the relay to everybody but the operators of the configuration. The events of a ban wait in the
+//! *quarantine*, where they form a *case* that has the number of the ban's change. The *lists* are the events in which
+//! the relay publishes its members and rooms.
 
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
@@ -23,7 +28,7 @@ use crate::settings::{Action, Change, Operator, Record, Stored, Subject, Target,
 /// The most changes of one action.
 pub(crate) const TOGETHER: usize = 500;
 
-/// The longest wait for a wake, since one may be lost.
+/// The longest wait for a wake, the store's hint that the stream has new records. A wake may be lost.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const OUT_OF_ORDER: &str = "the records of the settings are out of order; run `esker check`";
@@ -57,6 +62,7 @@ pub(super) struct StreamPosition {
 }
 
 impl StreamPosition {
+    /// Updates `shifts` and `has_unsealed` for a record that was read.
     fn note(&mut self, entry: &JournalEntry) {
         self.has_unsealed |= entry.condition == Condition::Unsealed;
 
@@ -73,6 +79,9 @@ impl Node {
     /// Applies the records that any node has stored so far.
     pub(crate) async fn read_changes(&self) -> Result<(), Error> {
         let mut reading = self.reading.lock().await;
+
+        // Work on a copy of the cursor, so that after an error the same records are read again. `next` holds the new
+        // settings, and stays `None` until a record changes them.
         let mut cursor = reading.cursor.clone();
         let mut next = None::<Stored>;
         let mut has_started_over = false;
@@ -184,6 +193,7 @@ impl Node {
 
         let present = || Stored::clone(&self.settings().stored);
         match serde_json::from_str(&entry.json) {
+            // The stream also records each use of a single-use token, which changes no setting.
             Ok(Record::Used { token }) => self.tokens.lock().add(token, number, entry.created_at),
             Ok(record) => next.get_or_insert_with(present).apply(number, record),
             Err(_) if entry.condition == Condition::Unreadable => {
@@ -258,6 +268,7 @@ impl Node {
         let settings = self.snapshot();
 
         let check = |mut change: Change| {
+            // The operator may name a case by a repeated ban. Store the case's own number, that of the first ban.
             if change.subject == Subject::Quarantine
                 && let Ok(number) = change.entry.parse()
             {
@@ -281,6 +292,7 @@ impl Node {
         Ok(self.find_all(vec![id]).await?.remove(&id))
     }
 
+    /// As `find`, for several ids.
     async fn find_all(
         &self,
         mut ids: Vec<EventId>,
@@ -365,6 +377,8 @@ impl Node {
     }
 
     /// Removes an entry's allowance, or its ban if `allowed` is false. Returns the change's number, or `None` if there was none to remove.
+    ///
+    /// An *entry* is what a change is about, such as a key. An entry of the configuration cannot be lifted.
     pub(crate) async fn lift(
         &self,
         by: Operator,
@@ -407,6 +421,8 @@ impl Node {
                 )));
             }
 
+            // Undoing one change may take several. Only the first is checked, and the others commit with it, as does
+            // the record that restores a membership's earlier end.
             let mut undoing = made.undoing().into_iter();
             changes.extend(undoing.next());
             others.extend(undoing.map(|change| Record::Change { change, by, at }));
@@ -416,6 +432,9 @@ impl Node {
     }
 
     /// Returns when the leader has hidden, restored or deleted the events of a change, and of all before it.
+    ///
+    /// The leader is the node that does the relay's background work. `pending` holds the effects that it has yet to
+    /// carry out, by the numbers of their changes.
     pub(crate) async fn carried_out(&self, number: i64) {
         self.wait_for(|settings| {
             settings

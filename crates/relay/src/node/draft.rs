@@ -1,4 +1,8 @@
 //! Changes of the settings that are decided in a write turn, and commit together with the relay's lists (RELAY-54).
+//!
+//! A *write turn* is a transaction during which other writers wait. A *record* is one entry in the stream of settings.
+//! The *lists* are signed events in which the relay publishes its members and rooms, so they must change whenever those
+//! settings do.
 
 use std::sync::Arc;
 
@@ -10,7 +14,9 @@ use crate::settings::{Record, Settings};
 /// The settings inside a write turn, with the records that the turn has added so far.
 pub(crate) struct SettingsDraft<'n> {
     node: &'n Node,
+    /// The settings at the start of the turn.
     before: Arc<Settings>,
+    /// The settings as they will be once `records` have committed.
     pub(crate) after: Settings,
     records: Vec<Record>,
 }
@@ -28,6 +34,7 @@ impl<'n> SettingsDraft<'n> {
         })
     }
 
+    /// Applies records to `after`, and keeps them for `finish` to write.
     pub(crate) fn add(&mut self, records: Vec<Record>) {
         for record in records {
             self.after.anticipate(record.clone());
@@ -63,7 +70,8 @@ impl<'n> SettingsDraft<'n> {
 }
 
 impl Node {
-    /// Decides about records in a write turn, and commits them with the lists. Returns the number of the first, or 0.
+    /// Lets `decide` derive records from the newest settings in a write turn, and commits them with the lists. Returns
+    /// the number by which operators know the first record, or 0 if there is none.
     ///
     /// If the store has no space for the lists, the records commit alone. The lists follow once there is space (RELAY-98).
     pub(crate) async fn change_in_turn(

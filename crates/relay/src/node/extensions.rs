@@ -1,4 +1,12 @@
 //! The traits through which the core knows the optional features.
+//!
+//! A feature, such as rooms (NIP-29 groups) or files, keeps its stored state in a `Part`. The core visits all parts in
+//! these operations: a *copy* moves the relay to another store, a *restore* replaces the store with a backup, and a
+//! *merge* adds the events of another store to this one.
+//!
+//! A key has *vanished* if its owner has asked the relay to delete all its data (NIP-62). The *quarantine* holds
+//! removed events until they are restored or deleted. A *record* is one entry in the stream of settings, and a *list*
+//! is a signed event in which the relay publishes its members.
 
 use std::{any::Any, collections::HashMap, sync::Arc};
 
@@ -20,6 +28,7 @@ use crate::{
 pub(crate) struct Extensions {
     /// The relay's state, in the order in which it is loaded and copied.
     pub(crate) parts: Vec<Arc<dyn Part>>,
+    /// Hides events from some readers. The rooms implement it.
     pub(crate) visibility: Arc<dyn VisibilityRule>,
     pub(crate) membership: Arc<dyn Membership>,
 }
@@ -47,7 +56,7 @@ pub struct Problem {
     pub text: String,
     /// True if it was repaired.
     pub is_repaired: bool,
-    /// True if the faulty data follows from other data.
+    /// True if the faulty data can be derived again from other data.
     pub is_derived: bool,
 }
 
@@ -67,11 +76,13 @@ pub(crate) type Vanished = HashMap<PublicKey, i64>;
 /// The seconds by which a client's clock may be behind, so that its request to vanish seems older than its membership.
 const VANISH_SKEW: i64 = 300;
 
-/// True if a request to vanish ends a membership. One that begins in the future was dated by a wrong clock.
+/// True if a request to vanish ends a membership: the key had joined before the request. A membership that begins in
+/// the future was dated by a wrong clock, so it ends too.
 pub(crate) fn ends_membership(requested_at: i64, joined_at: i64, now: i64) -> bool {
     joined_at <= requested_at.saturating_add(VANISH_SKEW) || joined_at > now.saturating_add(VANISH_SKEW)
 }
 
+/// The boxed future that the methods of `Part` and `Copier` return.
 pub(crate) type Work<'w, T = ()> = BoxFuture<'w, Result<T, Box<dyn std::error::Error + Send + Sync>>>;
 
 /// The default of a method that has nothing to do.
@@ -126,7 +137,8 @@ pub(crate) trait Part: Any + Send + Sync {
         nothing()
     }
 
-    /// Notes the members and roles that only the other store has, and repeats them if the operator has asked for that (RELAY-163).
+    /// Notes the members and roles that only the replaced store or the source of a merge has, and grants them again if
+    /// the operator has asked for that (RELAY-163).
     fn carry_grants<'n>(&'n self, _restore: &'n Restore) -> Work<'n> {
         nothing()
     }
@@ -146,7 +158,7 @@ pub(crate) trait Part: Any + Send + Sync {
         true
     }
 
-    /// True for an event of a merge that more people could read here than in its source.
+    /// True for an event of a merge that more people could read in this store than in its source.
     fn exposes(&self, _source: &Node, _event: &Event) -> bool {
         false
     }
@@ -237,6 +249,8 @@ impl Node {
 
     /// The number of uploaded files that a ban hides, that its end brings back, or that its purge deletes.
     pub(crate) async fn count_files(&self, change: &Change) -> Result<u64, esker_events_api::Error> {
+        // A purge deletes the quarantined events of a ban. Its entry is the ban's number, which leads to the banned
+        // author or event.
         let purged = change
             .entry
             .parse()

@@ -1,6 +1,9 @@
 //! Reads the contact lists that give groups their members (RELAY-27).
 //!
 //! A group's *circle* is everybody whom some keys follow, directly or within a number of steps.
+//!
+//! A *group* is a set of authors with their own permissions and limits. The *quarantine* holds the events of bans until
+//! they are restored or deleted.
 
 use std::sync::Arc;
 
@@ -46,6 +49,9 @@ impl Lists {
             }
 
             let mut followed = Followed::new(&circle);
+
+            // Search breadth first: `at(hops)` gives the keys that are this many follows away from the circle's own
+            // keys, `circle.of`.
             for hops in 0..circle.steps {
                 for authors in followed.at(hops).chunks(AUTHORS_PER_QUERY) {
                     for list in self.of(store, authors).await? {

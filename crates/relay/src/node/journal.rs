@@ -6,6 +6,10 @@
 //! - `NUMBER` is the record's number in the store that it was copied from, or `-`. Then the number is the offset, or one more than
 //!   the number before if that is greater.
 //! - `CHECKSUM` is a hash of the rest of the key.
+//!
+//! A *record* is one entry of the stream, such as an operator's change. Its *offset* is its position in this store's
+//! stream. Its *number* is how operators know it, and stays the same when it is copied to another store. A lost record
+//! might be a ban, so the second copy lets a reader detect damage and usually recover from it.
 
 use esker_coord_api::{Error, NewEvent, Stream, StreamEvent};
 use esker_nostr::hex;
@@ -32,6 +36,7 @@ pub(crate) fn sealed(json: &str, number: Option<i64>) -> Result<NewEvent, Error>
     NewEvent::with_key(&seal(json, number), json)
 }
 
+/// Seals new records for the stream. They get their numbers when they are read.
 pub(crate) fn new_events(records: &[Record]) -> Result<Vec<NewEvent>, Error> {
     let json = |record| serde_json::to_string(record).expect("a record is JSON");
     records.iter().map(|record| sealed(&json(record), None)).collect()
@@ -84,6 +89,7 @@ impl JournalEntry {
         }
     }
 
+    /// Creates a placeholder for records that are missing from the stream.
     pub(super) fn missing(offset: i64, number: i64) -> Self {
         Self {
             offset,
@@ -102,6 +108,7 @@ impl JournalEntry {
 /// Checks a record against its key, and returns its condition, its number and its JSON. If any two of the payload, its id and
 /// its copy agree, they are right.
 fn unseal<'t>(key: &'t str, payload: &'t str) -> (Condition, Option<i64>, &'t str) {
+    // `fields` is the key's `NUMBER` and `JSON`, or `None` if its checksum is wrong.
     let intact = key
         .split_once(' ')
         .filter(|(sum, rest)| hash(rest.as_bytes()) == *sum);
@@ -109,6 +116,8 @@ fn unseal<'t>(key: &'t str, payload: &'t str) -> (Condition, Option<i64>, &'t st
     match fields {
         Some((number, copy)) if copy == payload => (Condition::Intact, number.parse().ok(), copy),
         Some((number, copy)) => (Condition::Damaged, number.parse().ok(), copy),
+        // The key is damaged, but the payload still matches the id or the copy in it. A payload of at most two bytes
+        // could match the key's end by chance.
         None if key.contains(&hash(payload.as_bytes())) || payload.len() > 2 && key.ends_with(payload) => {
             (Condition::Damaged, None, payload)
         }
@@ -116,7 +125,8 @@ fn unseal<'t>(key: &'t str, payload: &'t str) -> (Condition, Option<i64>, &'t st
     }
 }
 
-/// Without a checksum, only a change that makes no sense shows damage.
+/// Classifies a record that has no key, and so no checksum. It counts as damaged only if it resembles a change but is
+/// not a valid one.
 fn condition_without_key(payload: &str) -> Condition {
     match serde_json::from_str(payload) {
         Ok(Record::Change { change, .. })
@@ -133,11 +143,15 @@ fn condition_without_key(payload: &str) -> Condition {
 
 /// Returns `true` if records are missing between an offset that was read and a later one. The jump after a fail-over or a
 /// restore skips far more offsets than damage can.
+///
+/// `up_to` is the last offset that should have been read. A reader that has read nothing (0) sees no gap.
 pub(super) fn is_gap(read: i64, up_to: i64) -> bool {
     read > 0 && (1..1_000_000).contains(&(up_to - read))
 }
 
 /// A reader's position in the stream.
+///
+/// It holds the offset, the number and the id of the last record that was read.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JournalCursor {
     pub(crate) offset: i64,
@@ -164,6 +178,7 @@ impl JournalCursor {
         let mut entries = Vec::with_capacity(events.len());
         let mut before = self.offset;
         for event in &events {
+            // One placeholder stands for all records that are missing before this event.
             if is_gap(std::mem::replace(&mut before, event.offset), event.offset - 1) {
                 self.number += 1;
                 entries.push(JournalEntry::missing(event.offset - 1, self.number));

@@ -1,6 +1,11 @@
 //! What the parts of the state need to carry decisions over into a restored store (RELAY-104).
 //!
 //! A backup lacks everything that happened after it. Some of that, such as a ban, must not be undone by a restore.
+//!
+//! A *part* is one kind of the relay's stored state, such as the settings or the rooms. Each part gets a `Restore`,
+//! repeats such decisions in the restored store, and counts what it has kept and lost. A *merge*, which adds the events
+//! of another store to this one, uses the same type. A *grant* is a membership or a role. A key has *vanished* if its
+//! owner has asked for the deletion of all its data (NIP-62).
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -22,7 +27,7 @@ pub(crate) struct Restore {
     pub(crate) node: Arc<Node>,
     /// The records of the previous store's settings that the restored store lacks.
     pub(crate) later: Vec<Record>,
-    /// The authors and events that these records have banned, and that are still banned there.
+    /// The authors and events that `later` has banned, and that are still banned in `previous`.
     pub(crate) later_bans: HashSet<Target>,
     /// The keys that have vanished from the restored store.
     pub(crate) vanished: Vanished,
@@ -32,7 +37,7 @@ pub(crate) struct Restore {
     pub(crate) carried: Mutex<Carried>,
 }
 
-/// The memberships and roles that only the other store had.
+/// The memberships and roles that only the replaced store, or the source of a merge, had.
 #[derive(Debug, Default, Clone, Serialize)]
 #[non_exhaustive]
 pub struct LaterGrants {
@@ -40,7 +45,7 @@ pub struct LaterGrants {
     pub carried_over: bool,
     /// Their holders, each once for the relay and for each room.
     pub holders: BTreeSet<Holder>,
-    /// The number of others, which stay out because of a ban, a removal or a request to vanish.
+    /// The number of further grants that stay out because of a ban, a removal or a request to vanish.
     pub refused: u64,
 }
 
@@ -54,15 +59,15 @@ pub struct Holder {
     pub room: Option<String>,
 }
 
-/// The numbers of things that a restore has kept and lost, by their names.
+/// The report of a restore: how many items of each sort it has kept and lost, by the name of the sort.
 #[derive(Debug, Default, Clone, Serialize)]
 #[non_exhaustive]
 pub struct Carried {
-    /// Those that it has carried over.
+    /// The items that were carried over into the restored store.
     pub kept: BTreeMap<&'static str, u64>,
-    /// Those that only the previous store has.
+    /// The items that only the previous store has.
     pub lost: BTreeMap<&'static str, u64>,
-    /// Some are lost because they cannot be read.
+    /// True if some items are lost because they cannot be read.
     pub has_damage: bool,
     /// The later members and roles.
     pub grants: LaterGrants,
@@ -90,6 +95,7 @@ impl Restore {
         self.bans(Target::Author(*key)) || self.has_vanished(key, granted_at)
     }
 
+    /// Reports a grant that only `previous` has, in a room or (with `None`) in the relay. It does not grant anything.
     pub(crate) fn note_grant(&self, key: PublicKey, room: Option<&str>) {
         let mut carried = self.carried.lock();
         carried.grants.carried_over = self.takes_grants;
@@ -99,20 +105,22 @@ impl Restore {
         });
     }
 
+    /// Counts a grant that must not be carried over.
     pub(crate) fn refuse_grant(&self) {
         self.carried.lock().grants.refused += 1;
     }
 
-    /// Counts things that were carried over.
+    /// Counts items of the sort `name` that were carried over.
     pub(crate) fn keep(&self, name: &'static str, count: usize) {
         add(&mut self.carried.lock().kept, name, count);
     }
 
-    /// Counts things that only the previous store has.
+    /// Counts items of the sort `name` that only the previous store has.
     pub(crate) fn lose(&self, name: &'static str, count: usize) {
         add(&mut self.carried.lock().lost, name, count);
     }
 
+    /// As `lose`, for items that cannot be read.
     pub(crate) fn lose_to_damage(&self, name: &'static str, count: usize) {
         self.lose(name, count);
         self.carried.lock().has_damage |= count > 0;

@@ -12,6 +12,7 @@ use crate::settings::Record;
 /// The seconds for which a used token is remembered. That is longer than any token is valid.
 const REMEMBERED_SECS: i64 = 24 * 3600;
 
+/// The tokens whose use this node has read from the stream.
 #[derive(Default)]
 pub(super) struct UsedTokens {
     /// The number of the record of each token's first use.
@@ -21,6 +22,7 @@ pub(super) struct UsedTokens {
 }
 
 impl UsedTokens {
+    /// Notes a use by the record with this number, and forgets old tokens. Only a token's first use is kept.
     pub(super) fn add(&mut self, token: String, number: i64, at: i64) {
         while let Some((_, old)) = self
             .by_time
@@ -46,6 +48,8 @@ impl Node {
         if self.has_used(&token) {
             return Ok(false);
         }
+
+        // `publish` returns after this node has read the stream up to the new record, and passed each use to `add`.
         let number = self.publish([Record::Used { token: token.clone() }]).await?;
         Ok(self.tokens.lock().first_use.get(&token) == Some(&number))
     }

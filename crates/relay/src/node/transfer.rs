@@ -2,6 +2,10 @@
 //!
 //! An *object* is a queue, a stream or a schedule. A copy can be repeated, and must not overwrite what the destination has
 //! changed meanwhile. So the destination keeps a *baseline* for each object: its hashes in both stores after the last copy.
+//!
+//! A *part* is one kind of the relay's stored state. The *target* is the destination store. A *blob* is a named value
+//! of the event store, and a *secret* is a named value of the coordination store, whose row holds the name and then the
+//! value. A *run* is one execution of the copy.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -28,7 +32,7 @@ pub(crate) struct Transfer {
     pub(crate) first_offset: i64,
     /// Identifies the source among all that were copied into this destination.
     pub(crate) origin: u64,
-    /// The things that could not be copied, each with the reason.
+    /// One message for each item that could not be copied, with the reason.
     pub(crate) omissions: Mutex<BTreeSet<String>>,
 }
 
@@ -37,8 +41,9 @@ pub(crate) struct Transfer {
 struct Baseline {
     /// See [`Transfer::origin`]. Release 0.1.1 did not record it.
     origin: Option<u64>,
+    /// `None` while the object is being copied.
     source: Option<String>,
-    /// `None` while it is being written.
+    /// `None` while the object is being copied.
     target: Option<String>,
 }
 
@@ -50,11 +55,13 @@ fn baseline_name(prefix: &str, kind: ObjectKind, name: &str) -> String {
 #[derive(PartialEq)]
 struct Fingerprint {
     hash: String,
+    /// True if it has any row.
     exists: bool,
     /// False if it has no job, event, consumer or schedule.
     has_data: bool,
 }
 
+/// Returns raw access to the rows of a node's coordination store.
 fn tables(node: &Node) -> Result<&dyn Tables> {
     Ok(engine(&node.coordination)
         .tables()
@@ -66,6 +73,7 @@ struct TablePager<'n> {
     node: &'n Node,
     table: Table,
     name: &'n str,
+    /// The position after which the next page begins. `None` at the end.
     after: Option<[Cell; 2]>,
 }
 
@@ -95,6 +103,7 @@ impl<'n> TablePager<'n> {
     }
 }
 
+/// Hashes all rows of an object.
 async fn fingerprint(node: &Node, kind: ObjectKind, name: &str) -> Result<Fingerprint> {
     let mut hash = Sha256::new();
     let mut exists = false;
@@ -103,8 +112,12 @@ async fn fingerprint(node: &Node, kind: ObjectKind, name: &str) -> Result<Finger
         let mut pages = TablePager::new(node, table, name);
         while let Some(rows) = pages.next().await? {
             exists = true;
+
+            // A queue's settings are not data, and neither is a stream's counter that is still 0.
             has_data |= table != Table::Queue && rows[0] != [Cell::Integer(0)];
             for cell in rows.iter().flatten() {
+                // The table, a null flag and the integer or length come first, so that different cells cannot run
+                // together into the same bytes.
                 let length = cell.bytes().len() as u64;
                 hash.update([table as u8, u8::from(*cell == Cell::Null)]);
                 hash.update(cell.integer().unwrap_or(length.cast_signed()).to_le_bytes());
@@ -120,6 +133,7 @@ async fn fingerprint(node: &Node, kind: ObjectKind, name: &str) -> Result<Finger
     })
 }
 
+/// Reads all secrets of a store.
 async fn secrets(node: &Node) -> Result<Vec<Row>> {
     let mut pages = TablePager::new(node, Table::Secrets, "");
     let mut all = Vec::new();
@@ -163,6 +177,7 @@ impl Transfer {
         let mut wanted = secrets(&self.source).await?;
         wanted.retain(|row| test(name_of(row)) && !present.contains(row));
 
+        // A remaining secret whose name the destination has must have a different value there.
         for taken in wanted.extract_if(.., |row| present.iter().any(|other| other[0] == row[0])) {
             self.omit(format!(
                 "the secret `{}` was not copied because the destination store has another; to keep it, copy to a new store",
@@ -231,6 +246,8 @@ impl Transfer {
         let mut names: BTreeSet<_> = self.objects(kind).await?.into_iter().chain(present).collect();
         names.retain(|name| test(name));
         if kind == ObjectKind::Queue && !names.is_empty() {
+            // Raise the destination's counter of job ids first, so that its new jobs do not take the ids of copied
+            // ones.
             self.copy_rows(Table::JobIds, "", |_| true).await?;
         }
 
@@ -280,6 +297,8 @@ impl Transfer {
         baseline: Option<Baseline>,
     ) -> Result<Option<String>> {
         let source = fingerprint(&self.source, kind, name).await?;
+
+        // There is nothing to do if the source is unchanged since the last run, or has never had the object.
         let is_known = baseline.as_ref().map_or(!source.exists, |known| {
             known.source.as_ref() == Some(&source.hash)
         });
@@ -289,6 +308,8 @@ impl Transfer {
 
         let mut target = fingerprint(&self.target, kind, name).await?;
         if target != source {
+            // The destination's object may be replaced if it is as the last run left it, or if that run was
+            // interrupted.
             let is_untouched =
                 baseline.is_some_and(|known| known.target.is_none_or(|hash| hash == target.hash));
             if target.has_data && !is_untouched {
@@ -312,6 +333,7 @@ impl Transfer {
                 self.copy_rows(table, name, |_| true).await?;
             }
             if kind == ObjectKind::Queue {
+                // Make the jobs claimable that only seem to wait, because the source had not updated them yet.
                 tables(&self.target)?.settle(name.to_owned()).await?;
             }
             target = fingerprint(&self.target, kind, name).await?;
@@ -335,6 +357,9 @@ impl Transfer {
     /// The reason why the destination cannot hold an object.
     async fn obstacle(&self, kind: ObjectKind, name: &str) -> Result<Option<String>> {
         let target = tables(&self.target)?;
+
+        // The first cell of these tables is a job id, which must be free in the destination, or a stream's newest
+        // offset, which must fit there.
         let numbered = [Table::Jobs, Table::DeadJobs, Table::DoneJobs, Table::Stream];
         for &table in kind.tables().iter().filter(|table| numbered.contains(table)) {
             let mut pages = TablePager::new(&self.source, table, name);

@@ -2,6 +2,11 @@
 //!
 //! A [`Visibility`] is the guard of one reader. It hides the events of bans that are still in the store, and asks the
 //! [`VisibilityRule`] about the rest. The rooms implement that rule, so the core need not know them.
+//!
+//! A *guard* is a test that hides events from a reader. A *room* is a NIP-29 group, and an event's *audience* is the
+//! room that it belongs to. An *answer* is a reply, reaction, zap or report that names another event. A *held* reply is
+//! one that only its author can read, because its parent is missing and may belong to a private room. A *stranger* is a
+//! reader without keys.
 
 use std::sync::Arc;
 
@@ -26,6 +31,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Viewer {
     pub(crate) node: Arc<Node>,
+    /// The keys that it has authenticated.
     pub(crate) keys: SortedList<PublicKey>,
     /// The rooms that it reads like a member, whatever its keys.
     pub(crate) guest_of: SortedList<Box<str>>,
@@ -40,18 +46,19 @@ pub(crate) trait VisibilityRule: Send + Sync {
     /// True if the store may have events that not everybody sees.
     fn is_active(&self, settings: &Settings) -> bool;
 
-    /// A receiver that learns when that may have changed.
+    /// A receiver that learns when the result of `is_active` may have changed.
     fn changes(&self) -> watch::Receiver<()>;
 
     /// Returns when the rule knows of every commit up to an offset.
     fn catch_up<'v>(&'v self, viewer: &'v Viewer, offset: i64) -> BoxFuture<'v, Result<(), Error>>;
 
+    /// True if the viewer may read this event.
     fn sees(&self, viewer: &Viewer, event: Canonical<'_>) -> bool;
 
     /// The ranges of the indexes that hold every event which matches a filter and which the viewer sees.
     fn reach(&self, viewer: &Viewer, filter: &Filter) -> Reach;
 
-    /// True if it hides no event without an audience.
+    /// True if everybody sees all events that belong to no room.
     fn sees_public(&self) -> bool;
 
     /// True if the filters ask for nothing but what is closed to the viewer.
@@ -81,7 +88,7 @@ pub(crate) trait VisibilityRule: Send + Sync {
     /// The number of private rooms, including deleted ones.
     fn private_room_count(&self) -> usize;
 
-    /// True if a key may reveal more of what a filter asks for.
+    /// True if authenticating with another key may reveal more of what a filter asks for.
     fn may_gain_by_auth(&self, viewer: &Viewer, filter: &Filter) -> bool;
 }
 
@@ -130,7 +137,8 @@ impl Node {
         }
     }
 
-    /// The rule by which mirrors and syncs hold replies, and decline private events unless they include those (RELAY-154, 155, 194, 223).
+    /// Returns the rule by which a download from another relay holds replies (RELAY-154, 155, 194, 223). Unless
+    /// `includes_private` is set, it also declines the other relay's private events if anybody could read them here.
     pub(crate) fn hold_rule(self: &Arc<Self>, includes_private: bool) -> HoldRule {
         let node = Arc::clone(self);
         Arc::new(move || HoldCriteria {
@@ -143,6 +151,7 @@ impl Node {
         })
     }
 
+    /// Returns a test that is true for an event that a stranger could read on this relay.
     fn exposure_test(self: &Arc<Self>) -> ExposureTest {
         let stranger = self.visibility(SortedList::default()).for_new_events();
         Arc::new(move |event: &Event| stranger.sees(Canonical::new(event.stored())))
@@ -185,7 +194,8 @@ impl Node {
             return (store, filter);
         }
         let guard = self.visibility(SortedList::default()).for_new_events();
-        // With a reader, a reconciliation reads the events once, instead of asking for the store's sums in each step.
+        // The filter leaves out the relay's internal records of rooms. With a reader in it, a reconciliation (NIP-77)
+        // reads the events once, instead of asking the store for sums of ids in each step.
         (
             Arc::new(Guarded::new(store, Arc::new(OutgoingGuard(guard)))),
             without_records(filter),
@@ -281,6 +291,7 @@ impl Guard for OutgoingGuard {
     }
 }
 
+/// A subscription's sink that wants only the live events which its reader sees.
 struct GuardedSink(Visibility, Arc<dyn Sink>);
 
 impl Sink for GuardedSink {

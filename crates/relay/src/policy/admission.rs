@@ -1,4 +1,8 @@
 //! The policy that asks the settings, and the exception for requests to withdraw (RELAY-36).
+//!
+//! To *withdraw* events is to send a deletion request (NIP-09) or a request to vanish (NIP-62). An author may do that
+//! even after losing the right to write. An event's *owner* is the key that may delete it: its author, or the recipient
+//! of a gift wrap. The *quarantine* holds removed events, such as those of a ban, which may yet be restored.
 
 use std::{fmt, sync::Arc};
 
@@ -17,10 +21,10 @@ use crate::{
 /// The most addresses of a deletion request that are looked up. Each is a filter of its own.
 const ADDRESSES: usize = 20;
 
-/// The newest events of an author among which one must be something other than a request to vanish.
+/// The most events that each filter reads. Among them, one must be an event that the request can remove.
 const NEWEST: u64 = 10;
 
-/// Accepts what the settings accept.
+/// Accepts what the node's settings accept. There is one instance for each stage.
 pub(super) struct Admission(pub(super) Stage, pub(super) Arc<Node>);
 
 impl fmt::Debug for Admission {
@@ -85,13 +89,15 @@ pub(super) fn waiver(
 /// True if a request withdraws an event of the store or of its quarantine, or is stored already.
 async fn withdraws(node: &Node, request: &Event) -> Result<bool, Error> {
     let store = &*node.store;
-    // A slice of the quarantine may move between two reads, so the store is read on both sides of it.
+    // Events may move between the store and the quarantine in either direction meanwhile, so the store is read both
+    // before and after the quarantine.
     let found = in_store(node, request).await?
         || in_quarantine(node, request).await?
         || in_store(node, request).await?;
     Ok(found || store.contains(vec![request.id()]).await? == [true])
 }
 
+/// True for a request to vanish that names this relay or all relays.
 fn is_honoured(node: &Node, request: &Event) -> bool {
     vanish::honours(request, Some(&node.settings().rules.info.all_urls()))
 }
@@ -103,6 +109,8 @@ pub(crate) async fn in_store(node: &Node, request: &Event) -> Result<bool, Error
     let own = Filter::default().authors([author]).until(request.created_at());
     let Targets { ids, addresses } = Targets::of(request);
 
+    // A request to vanish covers all earlier events of its owner. A deletion request covers those that it names by id
+    // or by address.
     let filters: Filters = if is_honoured(node, request) {
         let wraps = Filter::default()
             .kinds([kind::GIFT_WRAP])
@@ -123,6 +131,7 @@ pub(crate) async fn in_store(node: &Node, request: &Event) -> Result<bool, Error
         all.map(|filter| filter.limit(NEWEST)).collect()
     };
 
+    // No request removes a request to vanish, and a deletion request does not remove another.
     let is_reached = |event: Canonical<'_>| {
         let is_exempt = event.kind() == kind::VANISH || event.kind() == request.kind();
         event.owner() == author && !is_exempt
@@ -131,6 +140,7 @@ pub(crate) async fn in_store(node: &Node, request: &Event) -> Result<bool, Error
     Ok(found.iter().any(|json| is_reached(Canonical::new(json))))
 }
 
+/// True if a request withdraws an event in the quarantine.
 async fn in_quarantine(node: &Node, request: &Event) -> Result<bool, Error> {
     let Some(quarantine) = node.store.quarantine() else {
         return Ok(false);
@@ -143,6 +153,7 @@ async fn in_quarantine(node: &Node, request: &Event) -> Result<bool, Error> {
 
     let targets = Targets::of(request);
     let is_reached = |event: Event| {
+        // An event that was found by its address counts only if it is not newer than the request.
         let is_named = targets.name(event.id(), None) || deletion::blocks(request.created_at(), &event);
         is_named && event.owner() == request.pubkey()
     };

@@ -2,6 +2,10 @@
 //!
 //! The program reads one question per line, and answers each with one line. Questions are pipelined: the relay
 //! sends the next one without waiting for an answer.
+//!
+//! A `Plugin` queues each question for its `Supervisor`, a task that owns the program. Whenever the program fails, the
+//! supervisor drops the waiting questions, and a dropped question counts as a refusal. A plugin can also serve as a
+//! read policy, which decides about the filters of requests. (strfry is another Nostr relay.)
 
 use std::{
     collections::VecDeque,
@@ -71,6 +75,7 @@ impl Plugin {
             ignored_line: None,
         };
 
+        // Report a missing program at once if the command looks like a plain path rather than a shell command.
         if command.starts_with(['/', '.'])
             && !command.contains([' ', '$', ';', '|', '*'])
             && supervisor.file().is_none()
@@ -242,8 +247,10 @@ struct Reply {
 #[serde(rename_all = "camelCase")]
 enum Action {
     Accept,
+    /// For a read: accept it with the reply's `filters` instead of the client's.
     Narrow,
     Reject,
+    /// Drop the event, but tell the client that it was accepted.
     ShadowReject,
 }
 
@@ -300,6 +307,7 @@ struct Supervisor {
     oldest_since: Instant,
     /// The bytes of questions that have not been written to the program's input yet.
     unsent: BytesMut,
+    /// After a failure, the time before which the program is not started again.
     paused_until: Option<Instant>,
     /// A line of the program that answered no question, with the reason. It explains the timeout that follows.
     ignored_line: Option<String>,
@@ -336,6 +344,7 @@ impl Supervisor {
         }
     }
 
+    /// Queues a question for the program. Starts the program first if it is not running, or if its file has changed.
     fn ask(&mut self, question: Question) {
         if let Some(running) = &self.running
             && running.modified_at != self.file().and_then(modified_at)
@@ -441,8 +450,11 @@ fn modified_at(file: PathBuf) -> Option<SystemTime> {
     fs::metadata(file).and_then(|file| file.modified()).ok()
 }
 
+/// The progress of the exchange with the program.
 enum Step {
+    /// The program's input has taken this many bytes.
     Written(usize),
+    /// The program has written this line.
     Answer(String),
 }
 

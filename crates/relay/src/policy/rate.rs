@@ -1,4 +1,7 @@
 //! Limits on the events per minute from an address or an author (RELAY-26).
+//!
+//! Each sender has a *leaky bucket*. Using an amount raises its level, and the level falls by `max` in each period. An
+//! amount that would raise the level above `max` has to wait. All times are in seconds.
 
 use std::{collections::HashMap, fmt, hash::Hash, net::IpAddr, panic::RefUnwindSafe, sync::Arc};
 
@@ -17,7 +20,7 @@ pub(crate) struct Senders<S> {
     /// Each bucket's level and the time of its last update. Levels are multiplied by the seconds of the
     /// period, so that a whole number leaks in each second.
     used: HashMap<S, (u64, i64)>,
-    /// The number at which some are forgotten, if it is more than [`SENDERS`].
+    /// The number of senders at which empty buckets are next forgotten, if it is more than [`SENDERS`].
     full_at: usize,
 }
 
@@ -29,14 +32,15 @@ impl<S: Eq + Hash + Copy> Senders<S> {
         })
     }
 
-    /// Takes back the last count of a sender.
+    /// Takes back one event that `count` has counted. That is 60 units of the level, since the period is a minute.
     pub(crate) fn forgive(&mut self, sender: &S) {
         if let Some((used, _)) = self.used.get_mut(sender) {
             *used = used.saturating_sub(60);
         }
     }
 
-    /// The milliseconds until a sender may use an amount, if `max` is allowed in each period.
+    /// Returns the milliseconds until a sender may use an amount, if `max` is allowed in each period, or `None` if it
+    /// may do so now.
     pub(super) fn wait(
         &mut self,
         sender: S,
@@ -44,6 +48,7 @@ impl<S: Eq + Hash + Copy> Senders<S> {
         (max, period): (u64, i64),
         now: i64,
     ) -> Option<u64> {
+        // The level that is left now. In scaled units, `max` leaks in each second.
         let left = |(used, at): (u64, i64)| {
             used.saturating_sub((now - at).max(0).unsigned_abs().saturating_mul(max))
         };
@@ -54,8 +59,8 @@ impl<S: Eq + Hash + Copy> Senders<S> {
             self.full_at = 2 * self.used.len();
         }
 
-        // A count from the future starts to leak now, since the clock was set back. Threads may be a second
-        // apart.
+        // Bring the bucket up to date. If its time is in the future, the clock was set back, so it leaks from now on.
+        // One second ahead is tolerated, because threads read the clock at different moments.
         let used = self.used.get_mut(&sender).map_or(0, |used| {
             *used = (left(*used), if used.1 - now > 1 { now } else { now.max(used.1) });
             used.0
@@ -74,6 +79,8 @@ impl<S: Eq + Hash + Copy> Senders<S> {
     }
 
     /// Counts an event, unless the sender has exceeded its limit per minute.
+    ///
+    /// `name` describes the sender in the refusal's text.
     pub(crate) fn count(&mut self, sender: S, max: u32, now: i64, name: &str) -> Result<(), PrefixedReason> {
         if let Some(wait) = self.wait(sender, 1, (max.into(), 60), now) {
             return Err(PrefixedReason::rate_limited(format!(

@@ -1,4 +1,7 @@
 //! The rate limit for the messages of remote signers and wallets (RELAY-175).
+//!
+//! Remote signers (NIP-46) and wallets (NIP-47) talk to apps through ephemeral events. These count against this limit
+//! instead of the other rate limits. A limit of 0 means none.
 
 use std::sync::Arc;
 

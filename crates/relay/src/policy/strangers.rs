@@ -1,4 +1,8 @@
 //! The rate and the daily budget of strangers. Both refuse events, and neither removes any (RELAY-99).
+//!
+//! A *stranger* is a client that has not authenticated as a member, and sends an event whose author is not one either.
+//! The rate limits the events per minute from each address. The budget limits the bytes per day, for all strangers
+//! together and for each address. A limit of 0 means none.
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
@@ -20,8 +24,9 @@ const SHARE: u64 = 10;
 
 pub(super) struct StrangerLimits {
     node: Arc<Node>,
+    /// The events that each address has sent recently.
     events: Mutex<Senders<IpAddr>>,
-    /// `None` stands for all strangers together.
+    /// The bytes that each address has sent recently. `None` stands for all strangers together.
     bytes: Mutex<Senders<Option<IpAddr>>>,
 }
 
@@ -80,6 +85,7 @@ impl Policy for StrangerLimits {
             return Answer::refuse(Refusal::AddressRate, reason);
         }
 
+        // Ephemeral events take no space, and a request to delete or vanish must pass even if the budget is used up.
         if budget == 0 || kind::is_ephemeral(event.kind()) || is_withdrawal(event.kind()) {
             return Answer::ACCEPT;
         }

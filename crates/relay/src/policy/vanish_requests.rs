@@ -13,7 +13,7 @@ use crate::{counters::Refusal, reason::PrefixedReason};
 pub(super) struct HonourableVanishRequests {
     /// True if the relay's own URL is configured.
     pub(super) url_is_known: bool,
-    /// All URLs of the relay. It may have other URLs without its own.
+    /// All URLs of the relay. Additional URLs may be configured even if the main one is not.
     pub(super) urls: String,
 }
 
@@ -33,6 +33,9 @@ impl Policy for HonourableVanishRequests {
                 "a request to vanish must name a relay's URL or ALL_RELAYS in a `relay` tag (NIP-62)";
             return Answer::refuse(Refusal::Vanish, PrefixedReason::invalid(detail));
         }
+
+        // The request names only other URLs. Without its own URL, the relay cannot tell whether it is meant. Otherwise
+        // the request is for another relay, and is stored like any event.
         if !self.url_is_known {
             let detail = "this relay does not know its own URL, so nothing was deleted; its operator must set \
                  `relay.url`, or the request must name ALL_RELAYS";

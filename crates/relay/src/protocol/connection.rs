@@ -1,4 +1,9 @@
 //! The task of one connection: it reads, writes and answers queries side by side until one of them ends it.
+//!
+//! The `Session` handles the client's messages, and puts its answers into the outgoing buffer, `Outbound`. *Closing*
+//! that buffer sends the waiting frames and then a close frame, while *aborting* it drops the waiting frames. The close
+//! codes are WebSocket's: 1000 normal, 1001 going away, 1008 policy violation, 1009 message too big, and 1013 try again
+//! later.
 
 use std::{io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -45,12 +50,18 @@ pub(crate) async fn run(
     let outbound = Outbound::new(limits)
         .counting(Arc::clone(relay.dispatcher.counters()))
         .charged_to(account);
+
+    // The challenge lets the client authenticate (NIP-42). The settings may defer it until a request needs a key.
     if !relay.node.settings().defers_challenge() {
         client.send_challenge(&outbound);
     }
 
     let address = client.address();
     let session = Session::new(Arc::clone(&relay), client, Arc::new(outbound));
+
+    // `is_open` is true if a close frame was sent, so that the peer may still answer it. `repoll` lets the parts of
+    // `exchange` wake each other without a change of thread. The memory account is revoked if this connection is among
+    // the largest when the memory budget is exceeded.
     let is_open = tokio::select! {
         is_open = async { repoll(pin!(exchange(&relay, &session, &mut source, &mut sink))).await } => is_open,
         () = relay.reached(Phase::Ended) => false,
@@ -174,6 +185,7 @@ async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> Rea
     }
 }
 
+/// Counts outgoing messages by their type, which is the first JSON string in a message's text.
 fn count_sent(counters: &Counters, batch: &[Frame]) {
     counters.frames_sent.add(batch.len() as u64);
     let mut events = 0;

@@ -14,7 +14,9 @@ use std::{
 pub(crate) struct FairQueue<T> {
     /// The items by start time, and then by arrival.
     items: BTreeMap<(u64, u64), T>,
+    /// The virtual clock: the start time of the item that was served last.
     now: u64,
+    /// The number of items that were ever added. It breaks ties between equal start times.
     arrivals: u64,
 }
 

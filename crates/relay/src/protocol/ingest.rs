@@ -16,6 +16,10 @@
 //!   were taken, and an event that waits for a lookup or a handler holds back its connection's later events.
 //! - Only enough events to keep the store busy are in flight. The rest stay in the fair queue, where a client
 //!   with few events overtakes those with many.
+//!
+//! A *policy* accepts or refuses an event. A *handler* is code that decides about an event inside the transaction that
+//! stores it, such as a request to join a room (a NIP-29 group). A `Publisher` is the state that the events of one
+//! connection share.
 
 mod answers;
 mod handler_queue;
@@ -76,7 +80,7 @@ struct IngestState {
     queue: Mutex<IntakeQueue>,
     /// Notified when a thread may be able to take a chunk, or has to end.
     ready: Condvar,
-    /// The chunks that have not been given to the store.
+    /// Keeps the chunks that have not been given to the store in the order in which they were taken.
     chunks: Order,
     threads: usize,
     policies: Arc<Policies>,
@@ -259,7 +263,7 @@ impl IngestState {
         })
     }
 
-    /// Checks the events of a chunk, and passes them on when the chunks before it have been.
+    /// Checks the events of a chunk, waits until all earlier chunks are submitted, and then passes its events on.
     fn process(self: &Arc<Self>, chunk: Chunk) {
         let Chunk {
             events,
@@ -327,6 +331,8 @@ impl IngestState {
             now,
             lookup: None,
         };
+
+        // The event returns from a lookup, and has already passed the policies of this stage.
         if let Some(event) = incoming.prechecked.take() {
             return Some(checked(incoming, event));
         }
@@ -441,6 +447,8 @@ impl IngestState {
         }
 
         incoming.earlier_submitted().await;
+
+        // `submit` consumes the event, and the later events may go on only after it has returned.
         let release_later_events = incoming.releaser();
         self.submit(vec![Accepted { incoming, event }], None);
         release_later_events();
@@ -452,6 +460,8 @@ impl IngestState {
         let mut direct = Vec::with_capacity(batch.len());
         let mut queued = Vec::new();
         for Accepted { mut incoming, event } in batch {
+            // A reply whose parent may be in a private room is marked, so that the store hides it while that parent is
+            // missing.
             let event = self.node.mark_reply(event);
             let handler = self.handler_queue.handlers.wanting(&event);
             let is_queued = handler.is_some() || incoming.publisher().has_events_in_handler_queue();
@@ -508,6 +518,7 @@ fn events_of(batch: &[Accepted]) -> Vec<Arc<Event>> {
 
 /// Sends each submitted event its `OK`, with the result from the store or from a handler.
 async fn answer_batch(node: &Node, batch: Vec<Accepted>, results: Vec<Handled>) {
+    // A held reply is stored, but only its author can read it until its parent arrives. Its `OK` says so.
     let held_ids = held::find(node, &events_of(&batch)).await;
 
     for (Accepted { incoming, event }, result) in batch.into_iter().zip(results) {
@@ -529,6 +540,7 @@ async fn answer_batch(node: &Node, batch: Vec<Accepted>, results: Vec<Handled>) 
     }
 }
 
+/// Counts the store's outcome for an event, and sends the matching `OK`.
 fn answer(node: &Node, incoming: IncomingEvent, event: &Event, outcome: &Outcome) {
     count_outcome(node, &incoming, event, outcome);
     if let Outcome::Failed(cause) = outcome {
@@ -556,6 +568,7 @@ fn refuse(node: &Node, incoming: IncomingEvent, event: &Event, refusal: Refusal,
     incoming.answer(event.id(), refusal == Refusal::Hidden, reason);
 }
 
+/// Updates the counters, and notes a stored event's sender for the console's view of spam.
 fn count_outcome(node: &Node, incoming: &IncomingEvent, event: &Event, outcome: &Outcome) {
     let counters = &*node.counters;
     if *outcome == Outcome::Stored {

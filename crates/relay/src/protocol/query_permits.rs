@@ -10,7 +10,8 @@ use tokio::sync::oneshot;
 
 use crate::protocol::fair_queue::{FairQueue, Share};
 
-/// The time that a query counts for if its client does not wait for the end. The store may go on with it.
+/// The least time that is charged for a query whose client does not wait for its end, since the store may go on with
+/// it.
 const ABANDONED: Duration = Duration::from_millis(10);
 
 /// A semaphore whose next permit goes to the client that has used the least of the store's time.
@@ -19,6 +20,7 @@ const ABANDONED: Duration = Duration::from_millis(10);
 pub(crate) struct QueryPermits(Mutex<PermitState>);
 
 struct PermitState {
+    /// The number of further permits that may be handed out.
     free_slots: usize,
     waiting: FairQueue<oneshot::Sender<Slot>>,
 }
@@ -28,8 +30,10 @@ struct Slot(Option<Arc<QueryPermits>>);
 
 /// The right to make one call to the store. The time for which it is held is charged to the client.
 pub(crate) struct QueryPermit<'a> {
+    /// The client's record of how much time it has used.
     share: &'a Share,
     began: Instant,
+    /// True once the store has answered. A permit that is dropped earlier costs at least `ABANDONED`.
     is_complete: bool,
     _slot: Slot,
 }
@@ -45,6 +49,8 @@ impl QueryPermits {
     /// Waits for a permit for the client with this share.
     pub(crate) async fn acquire<'a>(self: &Arc<Self>, share: &'a Share) -> QueryPermit<'a> {
         let (sender, receiver) = oneshot::channel();
+
+        // The cost is 0 for now. The permit charges the real time when it is dropped.
         self.0.lock().waiting.push(share, 0, sender);
         self.assign_free_slots();
 
@@ -57,6 +63,7 @@ impl QueryPermits {
         }
     }
 
+    /// Hands the free slots to the waiting clients, those with the least use first.
     fn assign_free_slots(self: &Arc<Self>) {
         let mut state = self.0.lock();
         while state.free_slots > 0

@@ -15,13 +15,18 @@ use std::{
 
 use futures_util::task::AtomicWaker;
 
-/// The most polls before other tasks run. A busy connection spends at most this many yield budgets in a row.
+/// The most polls in a row before other tasks run. A future's own yield looks like any other wake, so it needs this
+/// limit.
 const POLLS: usize = 4;
 
+/// The future is not being polled, so a wake must go to the task.
 const WAITING: u8 = 0;
+/// The future is being polled, and has not been woken since that poll began.
 const POLLING: u8 = 1;
+/// The future was woken, and needs another poll.
 const WOKEN: u8 = 2;
 
+/// The waker that the future gets. It passes a wake on to the real task only between polls.
 #[derive(Default)]
 struct Wakes {
     state: AtomicU8,
@@ -45,11 +50,14 @@ pub(crate) fn repoll<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output =
         for _ in 0..POLLS {
             wakes.state.swap(POLLING, AcqRel);
             let polled = future.as_mut().poll(&mut Context::from_waker(&own));
+
+            // If the state is still `POLLING`, no wake came during the poll.
             if polled.is_ready() || wakes.state.swap(WAITING, AcqRel) == POLLING {
                 return polled;
             }
         }
 
+        // The future still has work, so yield to other tasks and come back.
         cx.waker().wake_by_ref();
         Poll::Pending
     })

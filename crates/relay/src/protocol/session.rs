@@ -6,6 +6,12 @@
 //! 2. [`Session::subscribe`] registers them with the dispatcher, which delivers live events. This comes
 //!    before the first read, so that no event falls between the stored ones and the live ones.
 //! 3. [`queries`] reads the stored events page by page, and [`eose`] ends them.
+//!
+//! The *dispatcher* runs on its own thread, and matches new (*live*) events against all subscriptions. A subscription
+//! is *in force* once the dispatcher serves it. `CHANGES` is a request for events in the order in which they were
+//! stored. A *reconciliation* (NIP-77, the `NEG-*` messages) finds the events that only one side has. A subscription
+//! *for a signer* only waits for messages of a remote signer or a wallet. A *group* is a set of keys with its own
+//! limits, and a *room* is a NIP-29 group.
 
 mod admission;
 mod changes;
@@ -56,6 +62,7 @@ pub(crate) struct Session {
     relay: Arc<Relay>,
     client: Arc<Client>,
     outbound: Arc<Outbound>,
+    /// Keeps the connection's incoming events and their `OK`s in order.
     publisher: Arc<Publisher>,
     state: Mutex<SessionState>,
     /// A permit for each byte of filters that the dispatcher has yet to take.
@@ -70,20 +77,25 @@ pub(crate) struct Session {
 
 #[derive(Default)]
 struct SessionState {
+    /// The open subscriptions, by the ids that the client chose.
     open: HashMap<Box<str>, OpenSubscription>,
     reconciliations: HashMap<Box<str>, reconciliation::OpenReconciliation>,
     /// The number of reconciliations so far.
     reconciliations_begun: u64,
+    /// The requests that wait for their next page from the store. They take turns.
     reads: VecDeque<PendingRead>,
     /// The keys with which requests were admitted.
     readers: SortedList<PublicKey>,
-    /// How often the client has lost rights since it connected.
+    /// How often the client has lost rights since it connected. A request notes this count when it is admitted, and is
+    /// refused if the count has changed while it waited.
     revocations: u32,
     /// The number of those losses that have also ended its subscriptions for signers.
     signer_revocations: u32,
     /// The memory of the replies that read plugins have cached for the client.
     plugin_reply_memory: Option<Charge>,
+    /// The wait for an `AUTH`, during which the `EOSE` of a request for private events is withheld.
     auth_wait: AuthWait,
+    /// True once `Session::end` has run.
     ended: bool,
 }
 
@@ -92,6 +104,7 @@ struct OpenSubscription {
     subscription: Arc<Subscription>,
     /// The memory that its filters take.
     memory: Charge,
+    /// Its entry in the dispatcher.
     registration: Registration,
     /// True for a CHANGES, false for a REQ.
     is_to_changes: bool,
@@ -208,6 +221,8 @@ impl Session {
     /// Applies backpressure: waits until the client has read most of its earlier answers.
     async fn wait_for_capacity(&self) {
         let limits = &self.relay.limits;
+
+        // Answers may fill a quarter of the buffer. Half is for a page of stored events, and the rest for live events.
         if self.outbound.len() > limits.outbound_frames / 4
             || self.outbound.bytes() > limits.outbound_bytes / 4
         {
@@ -221,6 +236,7 @@ impl Session {
         self.relay.ingest.enqueue(incoming).await;
     }
 
+    /// Handles a `REQ`. The error is the reason for its `CLOSED`.
     async fn req(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
         let limits = &self.relay.limits;
         let admitted = self.admit_req(&mut filters).await?;
@@ -230,6 +246,7 @@ impl Session {
         let settings = node.snapshot();
         let group = self.group(&settings);
 
+        // An invite is not a stored event. It is created on request, and sent before the query's results.
         let membership = &node.extensions.membership;
         let asks_for_invite = membership.is_asked(&settings, &filters);
         if asks_for_invite && let Some(invite) = membership.answer(node, &self.keys(), &filters).await? {
@@ -268,6 +285,9 @@ impl Session {
     }
 
     /// Opens a subscription, and queues the read of its stored events.
+    ///
+    /// `bytes` is the memory of the filters. `read` builds the queued read from the subscription and, if it replaces
+    /// another, from a receiver that resolves when it is in force.
     async fn subscribe(
         &self,
         subscription: Subscription,
@@ -285,6 +305,8 @@ impl Session {
         let Some(permit) = self.registration_permit(bytes).await else {
             return Ok(());
         };
+
+        // The client may have lost its rights while the request waited.
         self.confirm(admitted)?;
 
         {
@@ -420,6 +442,7 @@ impl Session {
         (open, ready)
     }
 
+    /// Admits a `COUNT` (NIP-45), and queues its read.
     async fn count(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
         let admitted = self.admit(&mut filters).await?;
 
@@ -460,6 +483,7 @@ impl Session {
         memory
     }
 
+    /// Ends the subscription with this id, if there is one, without telling the client.
     fn close(&self, id: &str) {
         let closed = {
             let mut state = self.lock();

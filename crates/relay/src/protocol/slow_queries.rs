@@ -1,4 +1,7 @@
 //! The queries that took long, for the log and the console.
+//!
+//! Once a minute, the relay logs a *summary*, for which it takes the slowest query since the last one. The console, the
+//! operators' web interface, shows the latest of those.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -14,9 +17,11 @@ const SLOW: Duration = Duration::from_millis(250);
 /// The slow queries since the last summary.
 #[derive(Default)]
 pub(crate) struct SlowQueries {
-    /// The number since the start.
+    /// The number of slow queries since the relay started.
     pub(crate) count: Counter,
+    /// The duration and the filters of the slowest query since the last summary.
     slowest: Mutex<Option<(Duration, String)>>,
+    /// The slowest query of each recent summary, newest first.
     past: Mutex<VecDeque<SlowQuery>>,
 }
 
@@ -25,11 +30,12 @@ pub(crate) struct SlowQueries {
 pub(crate) struct SlowQuery {
     /// The time of the summary.
     pub(crate) at: i64,
+    /// The time that the query took at the store.
     pub(crate) worked: Duration,
     pub(crate) filters: String,
 }
 
-/// The slow queries that operators see.
+/// The number of past slow queries that are kept for the console.
 const PAST: usize = 10;
 
 impl SlowQueries {
@@ -46,7 +52,7 @@ impl SlowQueries {
         }
     }
 
-    /// The slowest query since the last call, which operators see from now on.
+    /// Returns the slowest query since the last call, and adds it to `past`.
     pub(crate) fn take(&self, now: i64) -> Option<SlowQuery> {
         let slowest = self.slowest.lock().take();
         let (worked, filters) = slowest?;

@@ -44,6 +44,7 @@ type RulesEdit = Box<dyn FnOnce(&mut Rules) + Send>;
 pub struct Builder {
     config: Config,
     listener: Option<net::TcpListener>,
+    /// The edits from `Builder::rules`, which are applied in order when the relay starts.
     edits: Vec<RulesEdit>,
     has_private_app_data: bool,
     compresses_thoroughly: bool,
@@ -54,11 +55,14 @@ pub struct Builder {
     mirrors: Vec<Mirror>,
     handlers: Vec<Arc<dyn Handler>>,
     hooks: Vec<Hook>,
+    /// Opens the outgoing connections of mirrors and web hooks.
     connector: Connector,
+    /// Further checks for the health report.
     probes: Vec<Probe>,
     routes: Router<Arc<Node>>,
-    /// The pages and the requests of a feature that is off by default.
+    /// The console pages of an optional feature, such as media.
     pages: Router<Arc<Site>>,
+    /// Lets that feature answer HTTP requests of its own.
     interceptor: Option<Arc<dyn Interceptor>>,
 }
 
@@ -210,6 +214,8 @@ impl Builder {
         };
         let own = hosts(&site);
         let mut others = server.sites.iter().flat_map(|other| hosts(other));
+
+        // Requests are routed by host name, so the relay needs one that no other relay of the server has.
         if own.is_empty() || others.any(|host| own.contains(&host)) {
             let url = site.node.settings().rules.info.url.clone();
             return Err(Error::Host { url });
@@ -219,7 +225,7 @@ impl Builder {
         Ok(Reloader(Arc::clone(&site.node)))
     }
 
-    /// Assembles one relay, and starts its threads.
+    /// Assembles one relay with its HTTP routes and background services (a `Site`), and starts its threads.
     fn start(
         self,
         store: Arc<dyn EventStore>,
@@ -307,6 +313,8 @@ impl Builder {
             services::arrivals::service(&node),
             services::summary::service(&relay),
         ];
+
+        // The order matters: each of the `panels` below takes its services' statuses from the front of this list.
         let list = mirror_services
             .into_iter()
             .chain(hook_services)

@@ -16,6 +16,8 @@ const HOURS: i64 = 24;
 #[derive(Default)]
 pub(crate) struct Activity(Mutex<BTreeMap<i64, u64>>);
 
+/// Returns the service that fills `activity`. An observer of the store counts the new events, and the service's
+/// task loads the counts from before the start.
 pub(crate) fn service(node: &Node, activity: &Arc<Activity>) -> Service {
     let activity = Arc::clone(activity);
     let started = node.clock.now();
@@ -23,6 +25,7 @@ pub(crate) fn service(node: &Node, activity: &Arc<Activity>) -> Service {
     let counted = Arc::clone(&activity);
     let clock = node.clock.clone();
     let observing = Observing::new(&node.store, move |changes| {
+        // An ephemeral event is accepted too, but has no offset in the change log.
         let is_stored = |change: &&Change| matches!(change, Change::Accepted(_)) && change.offset().is_some();
         counted.add(
             clock.now() / HOUR,

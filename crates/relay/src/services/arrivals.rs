@@ -2,6 +2,10 @@
 //!
 //! An *arrival* is a stored event with the time at which this node learned of it. The console lists the
 //! latest ones.
+//!
+//! The *change log* lists the store's accepted events and removals in commit order, and an *offset* is a
+//! position in it. A node remembers its latest `REMEMBERED` arrivals in memory, and reads them from that log
+//! after a start.
 
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -27,7 +31,8 @@ use crate::{
 const LOOK_UPS: usize = 200;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Returns the service. Call this after the rooms observe the store.
+/// Returns the service. Call this after the rooms (NIP-29 groups) have registered their observer of the store,
+/// because the rooms decide whether an arrival is public.
 pub(crate) fn service(node: &Arc<Node>) -> Service {
     // Until the node has loaded its key and its rooms, it cannot tell which events count. `recall` reads
     // those that arrive earlier.
@@ -41,6 +46,7 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
     });
 
     Service::on_every_node("arrivals", move |node| {
+        // The service owns the observer, so both end together.
         let _ = &observing;
         run(node)
     })
@@ -54,6 +60,7 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
 /// into its time of arrival.
 fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i64) {
     let settings = node.settings();
+    // The view of a client without keys. An event is public only if such a client can see it.
     let stranger = node.visibility(SortedList::default()).for_new_events();
 
     for change in changes {
@@ -80,11 +87,13 @@ fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i6
     }
 }
 
+/// Loads the earlier arrivals, and then keeps looking up whether the authors of arrivals are new to the store.
 async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     recall(&node).await?;
     loop {
         sleep(PAUSE).await;
         for first in node.arrivals.take_unknown(LOOK_UPS) {
+            // `None` records that the author was looked up, and is not new.
             let seen = is_first(&*node.store, &first).await?.then_some(first.at);
             node.arrivals.first_seen.lock().insert(first.author, seen);
         }
@@ -122,14 +131,15 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
         position = if is_end { end } else { next };
     }
 
+    // The log is long enough, but its last offsets have yielded few changes, so many of them may be unused.
     if first > 0 && recalled < REMEMBERED / 2 {
         recall_by_date(node, now).await?;
     }
     Ok(())
 }
 
-/// Adds the events of the last week. Offsets jump at a restore or a fail-over, so the end of the log may have
-/// none of them.
+/// Adds the events of the last week, by their `created_at`. A restore or a database fail-over skips a range of
+/// offsets, so the last offsets of the log may have none of these events.
 async fn recall_by_date(node: &Arc<Node>, now: i64) -> Result<(), Error> {
     let filter = Filter::default().since(now - 7 * DAY).limit(REMEMBERED as u64);
     let mut pager = Pager::unbudgeted(Query::new([filter]));

@@ -1,4 +1,7 @@
 //! Keeps the members of groups up to date with the contact lists in the store (RELAY-27).
+//!
+//! A *group* is a configured set of authors. It can include everybody whom the keys in its `follows_of` follow,
+//! directly or over several hops. Its members then change whenever one of those contact lists (kind 3) does.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,6 +37,7 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
         });
         let rules = Arc::clone(&settings.await.rules);
 
+        // A reloaded configuration may have other groups, so the loop then starts again.
         tokio::select! {
             failed = follow(&node) => failed?,
             _ = node.wait_for(|settings| !Arc::ptr_eq(&settings.rules, &rules)) => {}
@@ -54,7 +58,7 @@ async fn follow(node: &Arc<Node>) -> Result<(), ServiceError> {
             }
             Change::Removed(removal) => settings.has_read(&removal.id),
         };
-        // An empty list of changes announces a fail-over.
+        // An empty list of changes announces a fail-over of the database, after which any list may differ.
         if changes.is_empty() || changes.iter().any(matters) {
             notify.notify_one();
         }

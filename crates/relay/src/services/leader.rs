@@ -47,6 +47,7 @@ impl Leadership {
     /// Names this node. The name begins with the address that the node listens on, so that `esker admin`
     /// finds it.
     pub(crate) fn new(store: Store, address: Option<SocketAddr>) -> Self {
+        // A command-line tool can hold the lock too, and listens on no address.
         let place = address.map_or_else(|| "command".to_owned(), |address| address.to_string());
         Self {
             store,
@@ -71,6 +72,7 @@ impl Leadership {
         let _leading = LeadingGuard::new(&self.is_leading);
         tokio::select! {
             done = work => Ok(done),
+            // `keep` renews the lock. Once it returns, the work is no longer protected and must stop.
             lost = lock.keep(TTL) => lost.and(Err(Error::database("lost the leader lock", Outcome::Unknown))),
         }
     }
@@ -81,12 +83,14 @@ impl Leadership {
         loop {
             match self.once(async { work().await }).await {
                 Ok(()) => {}
+                // The store is closed, so another attempt cannot succeed.
                 Err(Error::Closed) => std::future::pending().await,
                 Err(error) => tracing::warn!(
                     error = error.report(),
                     "cannot hold the leader lock; another node may take over"
                 ),
             }
+            // Pauses for about a third of `TTL` before competing for the lock again.
             sleep(Lock::margin(TTL)).await;
         }
     }

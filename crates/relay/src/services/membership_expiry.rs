@@ -1,5 +1,9 @@
 //! Ends the memberships whose time is over, and signs the relay's lists after a change of its configuration
 //! (RELAY-54, 97).
+//!
+//! The *lists* are events in which the relay publishes its members and describes its rooms. A *write turn* is a
+//! transaction that commits a change of the settings together with the lists that it affects. A *lapse* is the
+//! end of a membership whose time is over.
 
 use std::sync::Arc;
 
@@ -23,6 +27,7 @@ pub(crate) fn service() -> Service {
 /// those lists.
 async fn end_due_memberships(node: &Node) -> Result<(), ServiceError> {
     let now = node.clock.now();
+    // This flag forces the first turn, even if no membership is due.
     let mut is_needed = node.signs_lists();
     while std::mem::take(&mut is_needed) || node.settings().lapses_at(now).next().is_some() {
         let records = |settings: &Settings| Ok(settings.lapses_at(now).take(AT_ONCE).flatten().collect());
@@ -31,6 +36,8 @@ async fn end_due_memberships(node: &Node) -> Result<(), ServiceError> {
     Ok(())
 }
 
+/// Checks again when the configuration is reloaded, the next end of a membership changes or comes due, `PAUSE`
+/// has passed, or the clock is set back.
 async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     let next_end = |settings: &Settings| settings.stored.terms.next_end();
     loop {

@@ -12,6 +12,13 @@
 //! - An event that any ban hides never returns to the store, not even for a moment.
 //! - Only a running relay deletes a case whose time is over, because a command's configuration may not be the
 //!   relay's.
+//!
+//! # Terms
+//!
+//! The *quarantine* holds events outside the store for `undo_days`, so that a mistake can be undone. A *sudden
+//! removal* is one by the retention settings or by expiry that ageing does not explain. A case has the number
+//! of the change that opened it. To *purge* a case is to delete its events forever. A *command* is a run of the
+//! command-line tool, which can do this work while no relay runs.
 
 use std::{collections::BTreeMap, mem::take, sync::Arc, time::Duration};
 
@@ -52,6 +59,8 @@ pub(crate) fn service() -> Service {
     Service::on_leader("moderation", run)
 }
 
+/// Applies all bans, and then handles new changes and late arrivals. It reviews the cases every `PAUSE`
+/// seconds.
 async fn run(node: Arc<Node>) -> Result<()> {
     let late = Arc::new(LateArrivals::default());
     let _observing = late.watch(&node);
@@ -67,6 +76,7 @@ async fn run(node: Arc<Node>) -> Result<()> {
         let mut reviewed_at = None;
         loop {
             let now = node.clock.now();
+            // A review is also due if the clock was set back to before the last one.
             if reviewed_at.is_none_or(|at| !(at..at + PAUSE).contains(&now)) {
                 reviewed_at = Some(now);
                 moderation.look_at_cases().await?;
@@ -101,6 +111,7 @@ struct LateArrivals {
 }
 
 impl LateArrivals {
+    /// Collects each newly stored event that a ban hides, until the returned observer is dropped.
     fn watch(self: &Arc<Self>, node: &Arc<Node>) -> Observing {
         let late = Arc::clone(self);
         let observer = Arc::clone(node);
@@ -156,10 +167,12 @@ impl Moderation<'_> {
         Ok(match effect {
             Effect::Hide(case) => {
                 let moved = self.hide(target_of(node, case).as_slice()).await?;
-                // Another leader may have begun the work.
+                // Another leader may have begun the work, so the case may have more events than this call has
+                // moved.
                 let events = held(node, case).await?.max(moved.events);
                 moved.stuck.is_none().then_some(events)
             }
+            // The events of a deferred ban have never left the store, but count as restored too.
             Effect::Restore(case) => match self.empty(case, None).await {
                 Err(_) if node.is_full().await => None,
                 released => Some(released?.restored.max(hidden_in_place(node, case))),
@@ -225,6 +238,7 @@ impl Moderation<'_> {
             _ => 0,
         };
 
+        // A banned event that `hide` has just counted must not count twice.
         let others = match target {
             Some(Target::Event(_)) => elsewhere.max(unmoved),
             _ => unmoved,
@@ -243,6 +257,7 @@ impl Moderation<'_> {
 
         for case in cases {
             let stored = Arc::clone(&node.settings().stored);
+            // A case with an unfinished restore or purge is left to that change, which counts its events.
             let is_open = |effect: &Effect| matches!(effect, Effect::Restore(of) | Effect::Purge(of) if *of == case.number);
             // A case that a wrong clock has dated in the future starts its time again.
             if matches!(node.settings().hold(case.number), Hold::Since(since) if timeline.is_future(since)) {
@@ -286,7 +301,8 @@ impl Moderation<'_> {
         Ok(())
     }
 
-    /// Takes the events of these targets out of the store, as far as the settings hide them.
+    /// Takes the events of these targets out of the store, as far as the settings hide them. It stops at the
+    /// first case for which the store has no space.
     async fn hide(&self, targets: &[Target]) -> Result<MoveResult> {
         let node = self.0;
         let mut moved = MoveResult::default();
@@ -317,6 +333,8 @@ impl Moderation<'_> {
         let node = self.0;
         let settings = node.snapshot();
         let is_deferred = settings.stored.deferred.contains_key(&case);
+        // A ban is final once it is purged. A deferred ban also becomes final when its time for an undo is
+        // over, because its events have been hidden in place for that long.
         let is_final = match settings.hold(case) {
             Hold::Since(since) if is_deferred && settings.fixed.is_serving => {
                 Timeline::read(node).await?.elapsed(since) >= settings.undo_seconds()
@@ -341,8 +359,11 @@ impl Moderation<'_> {
         }
     }
 
-    /// Restores or deletes the events of a case, as long as the settings demand that. Without a `timeline`,
-    /// no case expires, which is how a command calls this.
+    /// Restores the events of a case if its ban is lifted, and deletes them if the case is purged or its time
+    /// is over. The settings are checked again before each slice.
+    ///
+    /// The `timeline` tells how long the relay has run. Without it, no case expires, which is how a command
+    /// calls this.
     async fn empty(&self, case: i64, timeline: Option<&Timeline>) -> Result<ReleaseCounts> {
         let node = self.0;
         let mut released = ReleaseCounts::default();
@@ -373,7 +394,8 @@ impl Moderation<'_> {
         }
     }
 
-    /// Restores or deletes the first events of a case, and returns whether there were any.
+    /// Restores the first events of a case if `is_lifted`, and otherwise deletes them. Returns whether there
+    /// were any.
     async fn release_slice(
         &self,
         quarantine: &dyn Quarantine,
@@ -386,7 +408,8 @@ impl Moderation<'_> {
         let settings = self.0.snapshot();
         let mut by_ban = BTreeMap::<Option<i64>, Vec<EventId>>::new();
         for held in &slice {
-            // An event that another ban hides must not appear even for a moment.
+            // An event that another ban hides must not appear even for a moment, so it moves into that ban's
+            // case.
             let other = held
                 .event()
                 .filter(|_| is_lifted)
@@ -405,7 +428,7 @@ impl Moderation<'_> {
             }
         }
 
-        // An empty list announces the end of the restored events.
+        // `Node::restore` announces that restored events are not new. An empty list ends that announcement.
         if is_lifted && slice.is_empty() {
             self.0.restore(Vec::new()).await?;
         }
@@ -432,6 +455,9 @@ fn target_of(node: &Node, case: i64) -> Option<Target> {
 }
 
 /// Restarts the time in which a ban can be undone, because an older ban is about to move more events.
+///
+/// It does nothing if that time has begun within the last `PAUSE` seconds, or if the ban is pending or deferred
+/// and so gets a `Done` record anyway.
 pub(super) async fn renew(node: &Node, case: i64) -> std::result::Result<(), esker_coord_api::Error> {
     let stored = Arc::clone(&node.settings().stored);
     let is_old = stored
@@ -469,6 +495,7 @@ pub(crate) async fn count(
     targets: &[Target],
     most: Option<u64>,
 ) -> std::result::Result<Option<u64>, esker_events_api::Error> {
+    // One event beyond `most` is enough to show that there are too many.
     let limit = most.map(|most| most + 1);
     let all = filters(targets).map(|filter| Filter { limit, ..filter });
     let requests = all

@@ -7,6 +7,10 @@
 //! - `pruner.rs` applies the rules, `size.rs` the size limit, and `expiry.rs` the events' own expiry.
 //! - `removals.rs` moves events into the quarantine, and `restoration.rs` brings them back.
 //! - `timeline.rs` tells how long the relay has run.
+//!
+//! The *quarantine* holds removed events outside the store for `undo_days`. A rule can name a *group* of
+//! authors, whose members may come from contact lists. A changed contact list can therefore change which events
+//! are kept.
 
 mod expiry;
 mod pruner;
@@ -65,11 +69,13 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
 async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
     // Until a group's members are known, its rules keep everybody's events.
     node.resolve_groups().await?;
+    // The settings with which the quarantine was last searched for events to bring back.
     let mut searched_with = node.snapshot();
     let mut now = node.clock.now();
     restoration::bring_back(node).await?;
 
     loop {
+        // `false` makes this a real run, and not a dry run.
         let pruned = prune(node, false).await?;
         let Retention { rules, max_bytes } = &searched_with.rules.retention;
         if !rules.is_empty() || max_bytes.is_some() {
@@ -81,6 +87,7 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
 
         // Waits for the next run.
         loop {
+            // Changed members matter only if there has been a sudden removal.
             let has_news = |settings: &Settings| {
                 !settings.has_groups_of(&searched_with) && !settings.stored.removals.is_empty()
             };
@@ -104,6 +111,8 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
 }
 
 /// Removes old events from a store at once, without a quarantine.
+///
+/// It is for callers that have a store, but no running relay.
 pub struct Pruning(AssertUnwindSafe<Settings>);
 
 impl Pruning {

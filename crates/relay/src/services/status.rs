@@ -2,6 +2,9 @@
 //!
 //! The leader saves the statuses of its own services in the store, so that the console of every node can show
 //! them.
+//!
+//! A *service* is a background task of the relay. Some run only on the *leader*, which is one of the nodes that
+//! share the store. The *console* is the operators' web interface.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,15 +24,18 @@ const PAUSE: Duration = Duration::from_secs(3);
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Health {
     Working,
+    /// The service runs, but is behind with its work.
     Lagging,
     /// The service runs again after a recent failure.
     Unsteady,
+    /// The service cannot do its work at the moment.
     Failing,
     Finished,
     /// The service does not run on this node.
     Elsewhere,
 }
 
+/// The line that the console shows for one service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) name: String,

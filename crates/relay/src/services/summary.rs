@@ -21,6 +21,8 @@ pub(crate) fn service(relay: &Arc<Relay>) -> Service {
 }
 
 /// Returns the counters that a summary compares, each with its name in the log.
+///
+/// `overflows` is the number of clients that were disconnected for reading too slowly.
 fn figures(counters: &Counters, slow: &SlowQueries, overflows: u64) -> Vec<(String, u64)> {
     let figures = [
         ("connections", counters.connections.get()),

@@ -2,6 +2,9 @@
 //!
 //! A [`Change`] sets or clears one *entry*, such as a key or a kind, of one [`Subject`]. Its serialised form
 //! is part of the stored format.
+//!
+//! The *quarantine* holds the events of bans and doubtful removals for a limited time, so that they can come
+//! back.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -27,7 +30,7 @@ const WORD_MAX: usize = 100;
 /// from these.
 const LOCAL: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
-/// The entries of [`Subject::Relay`] that describe it.
+/// The entries of [`Subject::Relay`] whose values are free text.
 pub(super) const TEXTS: [&str; 3] = ["name", "description", "icon"];
 
 /// The entries of [`Subject::Relay`] that say who may write and read, and their values.
@@ -60,7 +63,8 @@ pub enum Subject {
     Quarantine,
     /// A word or a phrase in the content of events, in lower case.
     Word,
-    /// Events that the relay has removed suddenly, or brought back. Operators cannot change this.
+    /// Events that the relay itself has moved into the quarantine, because a retention setting or the clock may
+    /// be wrong, or has brought back. This only appears in the history, and operators cannot change it.
     Removal,
 }
 
@@ -148,6 +152,7 @@ impl Change {
             (Subject::Removal, _) => false,
             (_, None) => true,
             (Subject::Right, Some(value)) => matches!(value, Value::Allowed(_)),
+            // The relay and roles take only texts. All other subjects are only allowed or denied.
             (subject, Some(value)) => {
                 matches!(subject, Subject::Relay | Subject::Role) == matches!(value, Value::Text(_))
             }
@@ -187,6 +192,7 @@ impl Change {
                 entry.to_owned()
             }
             Subject::Right => {
+                // A holder that is not a key is the id of a role, and stays as it is.
                 let (holder, right) = entry.split_once(' ').unwrap_or((entry, ""));
                 let holder = author(holder).map_or_else(|_| holder.to_owned(), |key| key.to_string());
                 format!("{holder} {}", right.trim())
@@ -276,6 +282,7 @@ pub(crate) fn network(text: &str) -> Result<IpNet, String> {
 /// addresses.
 fn canonical(network: IpNet) -> IpNet {
     let v4 = network.network().to_canonical();
+    // The first 96 bits of a mapped address are the prefix `::ffff:0:0/96`.
     let length = network
         .prefix_len()
         .checked_sub(96)
@@ -286,6 +293,8 @@ fn canonical(network: IpNet) -> IpNet {
 }
 
 /// Whoever makes a change or opens the console.
+///
+/// It is stored as the key in hexadecimal, or as an empty string for `Local`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum Operator {
@@ -319,7 +328,7 @@ impl From<Operator> for String {
     }
 }
 
-/// A value for each entry of each [`Subject`].
+/// A value for each entry of each [`Subject`]. The array's index is `subject as usize`.
 pub(super) type BySubject<V> = [HashTrieMapSync<Arc<str>, V>; Subject::NAMES.len()];
 
 /// The first word of an entry. For a grant, that is the key or role that holds it.

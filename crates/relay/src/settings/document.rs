@@ -21,8 +21,8 @@ pub(crate) enum Kinds {
 }
 
 impl Settings {
-    /// Returns the accepted kinds, or the refused ones, among those that the configuration or an operator
-    /// names.
+    /// Returns the kinds that the configuration or an operator names: the accepted ones if `are_taken`, and
+    /// otherwise the refused ones.
     pub(crate) fn decided_kinds(&self, are_taken: bool) -> Vec<u16> {
         let list = &self.rules.lists.kinds;
         let listed = list.allowed.iter().chain(list.denied.iter()).copied();
@@ -82,7 +82,8 @@ impl Settings {
     /// Builds the document. `epoch` identifies the store's change log.
     pub(crate) fn document(&self, epoch: Option<u64>) -> Value {
         let info = self.info();
-        // A client that continues at an offset (RELAY-15) checks by the epoch that the offset is still valid.
+        // A client can resume reading at an offset of the change log (RELAY-15). A restore gives the log a new
+        // epoch, which tells the client that its offset is no longer valid.
         let epoch = epoch.map(|epoch| format!("{epoch:016x}"));
         let texts = [
             ("name", info.name),
@@ -120,6 +121,7 @@ impl Settings {
     fn limitation(&self) -> Value {
         let limits = &self.fixed.limits;
         let demands = &self.rules.demands;
+        // `auth_required` is true if a client without keys is refused whatever its filters.
         let mut limitation = json!({
             "max_message_length": limits.message_bytes,
             "max_subscriptions": limits.subscriptions,

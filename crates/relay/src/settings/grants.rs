@@ -2,6 +2,8 @@
 //!
 //! A *method* is a call of NIP-86, which also serves as a permission. A *right* is a method or a role, and
 //! its *holder* is a key or a custom role. The roles `admin` and `moderator` are built in.
+//!
+//! An *operator* is a key that may change the relay's settings while it runs.
 
 use esker_nostr::PublicKey;
 use rpds::{HashTrieMapSync as Map, RedBlackTreeSetSync as Set};
@@ -32,6 +34,7 @@ fn method_bit(right: &str) -> u64 {
 }
 
 impl Rights {
+    /// Returns `true` if the method with this name was granted. It ignores `is_admin`.
     pub(super) fn has(self, name: &str) -> bool {
         self.methods & method_bit(name) != 0
     }
@@ -58,6 +61,7 @@ struct KeyGrants {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grants {
     holders: Map<PublicKey, KeyGrants>,
+    /// The methods of each custom role, as bits like those in `Rights`.
     role_methods: Map<Box<str>, u64>,
     /// The keys that are operators without a custom role.
     direct: Set<PublicKey>,
@@ -69,6 +73,7 @@ impl Grants {
     /// Grants or revokes a right. `holder` is a key in hexadecimal, or else the id of a role.
     pub(super) fn set(&mut self, holder: &str, right: &str, is_granted: bool) {
         let Some(key) = PublicKey::from_hex(holder) else {
+            // The holder is a custom role, so only the bit of this method changes.
             let others = self
                 .role_methods
                 .get(holder)
@@ -85,6 +90,7 @@ impl Grants {
         granted.extend(is_granted.then(|| right.into()));
         granted.sort_unstable();
 
+        // A custom role adds no bits to `own`. `rights` looks up its methods.
         let mut own = Rights::default();
         for right in &granted {
             own.is_admin |= **right == *ADMIN;
@@ -105,6 +111,7 @@ impl Grants {
             self.holders.insert_mut(key, KeyGrants { granted, own });
         }
 
+        // The version changes only if the key is or was an operator, and its rights differ.
         let powers = |rights: Option<Rights>| rights.filter(|rights| rights.operates());
         self.version += u64::from(powers(self.rights(&key)) != powers(before));
     }

@@ -75,7 +75,8 @@ impl Followed {
 }
 
 impl Settings {
-    /// Replaces the configuration. Groups whose circles are known keep their members.
+    /// Replaces the configuration. A group keeps its members if an earlier group had the same circle. Otherwise
+    /// its members are unknown until `resolve` sets them, unless it follows nobody.
     pub(crate) fn configure(&mut self, rules: Rules) {
         let followed = |group: &Group| {
             let mut known = self
@@ -86,6 +87,7 @@ impl Settings {
         };
 
         self.followed = rules.groups.iter().map(followed).collect();
+        // This caches, for each retention rule, whether earlier rules match all of its events.
         self.shadowed = super::retention::shadowed(&rules.retention.rules).into();
         self.rules = Arc::new(rules);
     }
@@ -102,6 +104,7 @@ impl Settings {
         has_changed
     }
 
+    /// Returns each group with the authors of its circle, or with `None` while those are unknown.
     fn groups(&self) -> impl Iterator<Item = (&Group, Option<&Arc<Followed>>)> {
         self.rules
             .groups
@@ -126,6 +129,7 @@ impl Settings {
 
     /// True if the groups have the same members as in an earlier snapshot with the same configuration.
     pub(crate) fn has_groups_of(&self, earlier: &Self) -> bool {
+        // `resolve` replaces an `Arc` only if the members differ, so comparing pointers is enough.
         let address = |followed: &Option<Arc<Followed>>| followed.as_ref().map(Arc::as_ptr);
         self.followed
             .iter()

@@ -2,6 +2,9 @@
 //!
 //! An *action* is the changes that an operator has made in one step. They are consecutive, and are undone and
 //! forgotten together. The changes of each entry are linked from the newest to the oldest.
+//!
+//! An *entry* is the thing that a change sets, such as a key or a kind. Its *holder* is its first word. That is
+//! the whole entry for a key, and the key or role that has the right for a grant such as `KEY moderator`.
 
 use std::sync::Arc;
 
@@ -19,6 +22,7 @@ const LISTED: usize = 1000;
 /// A change that was made.
 #[derive(Debug, Clone)]
 pub(crate) struct HistoryEntry {
+    /// The number of the change's record in the stream of settings.
     pub(crate) number: i64,
     /// The number of the first change that the same action has made.
     pub(crate) action: i64,
@@ -35,6 +39,7 @@ pub(crate) struct HistoryEntry {
     pub(crate) ends: Option<i64>,
     pub(crate) by: Operator,
     pub(crate) at: i64,
+    /// What the change does to stored events: it may hide, restore or delete them.
     pub(crate) effect: Option<Effect>,
     /// The number of events that the effect has reached, once it is carried out.
     pub(crate) events: Option<u64>,
@@ -129,12 +134,14 @@ impl History {
         let numbers: Vec<i64> = self.by_number.keys().rev().take(changes).copied().collect();
         for number in &numbers {
             if let Some(made) = self.get_mut(*number) {
+                // `numbers` is in descending order, so its last element is the action's first change.
                 made.action = numbers[numbers.len() - 1];
             }
         }
     }
 
-    /// Drops the actions that are more than `kept` seconds older than the latest [`LISTED`] changes.
+    /// Drops old actions. The actions of the latest [`LISTED`] changes stay, and so does every change that was
+    /// made at most `kept` seconds before the oldest of those.
     ///
     /// Call this only between actions, because only an action's last record says where the action began.
     pub(super) fn forget_old_actions(&mut self, now: i64, kept: i64) {
@@ -165,7 +172,8 @@ impl History {
         self.latest[subject as usize].contains_key(holder)
     }
 
-    /// Drops an author's changes before the ban that is in force, so that undoing the ban only lifts it.
+    /// Drops an author's changes from before the ban with this number, when the author has asked to vanish
+    /// (NIP-62). Undoing the ban then only lifts it, and brings back no membership.
     pub(super) fn forget_before(&mut self, ban: i64) {
         let Some(made) = self.get_mut(ban) else { return };
         made.before = None;

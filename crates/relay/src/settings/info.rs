@@ -56,9 +56,9 @@ impl Default for Info {
 }
 
 impl Info {
-    /// Returns every URL by which a request to vanish may name the relay, with `ws://` and with `wss://`
-    /// (RELAY-224). Set the store's [`relay_url`](esker_events_api::Options::relay_url) to this, unless it is
-    /// empty.
+    /// Returns every URL by which a request to vanish (NIP-62) may name the relay, with `ws://` and with
+    /// `wss://`, separated by spaces (RELAY-224). Set the store's
+    /// [`relay_url`](esker_events_api::Options::relay_url) to this, unless it is empty.
     pub fn all_urls(&self) -> String {
         let mut all: Vec<String> = Vec::new();
         for url in std::iter::once(&self.url).chain(&self.other_urls) {

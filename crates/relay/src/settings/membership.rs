@@ -3,6 +3,9 @@
 //! A member is an allowed author. A *named* member is one that an operator or the configuration names, and
 //! not only a contact list. A membership *lapses* when its time is over. The lapse is remembered with the
 //! rights that it has ended, so that they can be brought back if the clock was wrong (RELAY-97).
+//!
+//! The functions that return a `Record` change nothing. The caller stores the records in the stream of
+//! settings, from which every node applies them.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -29,6 +32,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
+    /// Applies a record that sets, clears or reaches the end of a membership. Other records are ignored.
     pub(super) fn apply(&mut self, record: MemberRecord) {
         let (MemberRecord::Until { key, .. } | MemberRecord::Untimed(key) | MemberRecord::Lapsed { key, .. }) =
             &record
@@ -72,6 +76,7 @@ impl Terms {
         }
     }
 
+    /// Returns `true` if the key has an end or a remembered lapse.
     pub(super) fn mentions(&self, key: &PublicKey) -> bool {
         self.until.contains_key(key) || self.lapses.contains_key(key)
     }
@@ -86,6 +91,7 @@ impl Terms {
 const MAX_CLOCK_SKEW: i64 = 60;
 
 impl Settings {
+    /// Returns `true` for an allowed author, including one whose group may only read.
     pub(crate) fn is_member(&self, key: &PublicKey) -> bool {
         matches!(self.standing(key), Standing::Member | Standing::Reader)
     }
@@ -171,6 +177,7 @@ impl Settings {
     pub(crate) fn lapses_at(&self, now: i64) -> impl Iterator<Item = Vec<Record>> {
         let terms = &self.stored.terms;
 
+        // Builds the records that end one membership, and remember what it had.
         let end = move |&(until, key): &(i64, PublicKey)| {
             let lapse = Lapse {
                 since: self.stored.privileged_at(&key).unwrap_or(until),
@@ -183,13 +190,16 @@ impl Settings {
             records
         };
 
+        // Builds the records that bring one lapsed membership back.
         let revert = move |(until, key): &(i64, PublicKey)| {
-            // A clock that is far behind must not bring back every former member.
+            // A clock that is far behind must not bring back every former member, so a membership returns only
+            // if it had begun by `now`.
             let lapse = terms
                 .lapses
                 .get(key)
                 .filter(|lapse| lapse.since <= now.saturating_add(MAX_CLOCK_SKEW))?;
 
+            // The entry of a grant is `KEY RIGHT`. A grant of a role that was deleted meanwhile is left out.
             let exists = |change: &&Change| {
                 let right = change.entry.split_once(' ').map(|(_, right)| right);
                 right.is_none_or(|right| self.stored.is_role(right) || super::rights::is_method(right))
@@ -204,6 +214,7 @@ impl Settings {
             ))
         };
 
+        // `over` has the ends that are due, and `early` the lapses whose ends lie in the future.
         let over = terms.ends.iter().take_while(move |(end, _)| *end <= now);
         let early = terms.past_ends.iter().rev();
         let early = early.take_while(move |(end, _)| *end > now.saturating_add(MAX_CLOCK_SKEW));
@@ -220,7 +231,8 @@ impl Settings {
         }
     }
 
-    /// Applies a record that is not in the stream yet.
+    /// Applies a record that is not stored yet to this snapshot, which then shows the settings that would
+    /// result.
     pub(crate) fn anticipate(&mut self, record: Record) {
         let stored = Arc::make_mut(&mut self.stored);
         stored.apply(stored.number + 1, record);

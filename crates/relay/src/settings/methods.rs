@@ -1,5 +1,8 @@
 //! The methods of NIP-86. Each is also a permission: whoever may call a method may make the same change in
 //! the console.
+//!
+//! NIP-86 is the relay management API, and the *console* is the operators' web interface. An *entry* is one
+//! key, event id, kind, address or word, which a method allows or denies.
 
 use super::{Change, Subject, Value};
 
@@ -21,6 +24,7 @@ pub(crate) enum Call {
     Methods,
     /// Allows the thing that the first parameter names. The second is the reason.
     Allow(Subject),
+    /// Denies an entry, with the same parameters.
     Deny(Subject),
     /// Clears an entry that is allowed.
     Unallow(Subject),
@@ -39,14 +43,17 @@ pub(crate) enum Call {
     /// Creates a role, or replaces its description.
     Role,
     DeleteRole,
-    /// Gives a role or a method to a key, or takes it back. A method can also be given to a role.
+    /// Gives a role or a method to a key, or a method to a role.
     Give,
+    /// Takes back what `Give` has given.
     Take,
     /// Lists the keys with the methods that were given to them.
     Given,
-    /// Makes, deletes or lists invites (NIP-43).
+    /// Creates an invite, which is a code with which keys become members (NIP-43).
     Invite,
+    /// Deletes an invite.
     Uninvite,
+    /// Lists invites.
     Invites,
 }
 
@@ -133,6 +140,7 @@ impl Call {
         matches!(self, Self::Invite | Self::Uninvite | Self::Invites)
     }
 
+    /// Returns `true` if the built-in role `moderator` includes this method.
     pub(super) fn is_of_moderators(self) -> bool {
         match self {
             Self::Allow(subject) | Self::Deny(subject) | Self::Unallow(subject) | Self::Undeny(subject) => {

@@ -1,11 +1,14 @@
 //! What may this client read? (RELAY-06, 26, 37)
+//!
+//! A client's *keys* are those that it has authenticated (NIP-42). A *private event* has a kind that is sent
+//! only to its author and its recipients.
 
 use esker_nostr::{Filter, PublicKey, Reader, SortedList};
 
 use super::{Settings, has, standing::Standing};
 use crate::{reason::PrefixedReason, text};
 
-/// The right of a client to read.
+/// The private kinds and a client's keys, which together decide which private events the client may see.
 #[derive(Debug, Clone)]
 pub(crate) struct Access(Reader);
 
@@ -46,6 +49,8 @@ impl Settings {
         })
     }
 
+    /// Checks a filter against the configured demands: that it names only certain kinds, or names ids, authors
+    /// or a tag.
     pub(super) fn check_filter(&self, filter: &Filter) -> Result<(), PrefixedReason> {
         let demands = &self.rules.demands;
         let kinds = filter.kinds.as_deref().unwrap_or_default();
@@ -102,6 +107,7 @@ impl Access {
 /// Returns `true` if a restricted filter asks for private events that another key would reveal. The result
 /// depends on the filter alone, because consulting the store would leak whether such events exist.
 pub(crate) fn may_gain_by_auth(filter: &Filter) -> bool {
+    // `Access::restrict` sets a reader only on a filter that can match a private kind.
     let Some(Reader { keys, .. }) = &filter.reader else {
         return false;
     };
@@ -114,6 +120,7 @@ pub(crate) fn may_gain_by_auth(filter: &Filter) -> bool {
     let recipients: Vec<_> = recipients
         .filter_map(|value| PublicKey::from_hex(value))
         .collect();
+    // A filter without kinds or recipients matches private events only incidentally.
     if filter.kinds.is_none() && recipients.is_empty() {
         return false;
     }
@@ -122,5 +129,6 @@ pub(crate) fn may_gain_by_auth(filter: &Filter) -> bool {
         .iter()
         .chain(filter.authors.as_deref().unwrap_or_default())
         .peekable();
+    // Authenticating helps a client that has no key yet, or whose filter names only keys that it does not have.
     keys.is_empty() || named_keys.peek().is_some() && !named_keys.any(|key| has(keys, key))
 }

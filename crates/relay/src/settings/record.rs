@@ -2,6 +2,10 @@
 //!
 //! A record's number is the same in every copy of the store. A *case* is the events that one ban or sudden
 //! removal has moved into the quarantine, and has the number of that record.
+//!
+//! The stream is an append-only log, from which every node builds the same settings. The *quarantine* holds
+//! events for a limited time, so that they can come back. A removal is *sudden* if ageing does not explain it,
+//! so that a setting or the clock may be wrong.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +22,8 @@ pub(crate) enum Record {
         by: Operator,
         at: i64,
     },
-    /// This many changes before this record were one action.
+    /// This many changes before this record were one *action*: an operator made them in one step, and undoes
+    /// them in one.
     Together { changes: usize },
     /// A token that works only once was used: a link, a signed request, or a session that has signed out.
     Used { token: String },
@@ -61,7 +66,8 @@ pub(crate) enum MemberRecord {
     Untimed(String),
     /// The previous records have ended a membership whose time was over.
     Lapsed { key: String, lapse: Lapse },
-    /// A record for the [`Annex`](super::Annex).
+    /// A record that a feature, such as the invites, interprets itself. It is passed to the
+    /// [`Annex`](super::Annex).
     #[serde(untagged)]
     Other(serde_json::Value),
 }

@@ -4,6 +4,14 @@
 //! exceptions in [`Settings::rule_of`], which all keep an event longer. A rule is *shadowed* if the rules
 //! before it match every event that it does. A *case* is the events that one ban or sudden removal has moved
 //! into the quarantine.
+//!
+//! The *quarantine* holds events for `undo_days`, so that they can come back. A removal is *sudden* if ageing
+//! does not explain it. An event's *owner* is its author, or the recipient of a gift wrap. A `Keep` is one
+//! retention rule, and its `days` are `None` if it keeps events forever.
+//!
+//! An author can belong to several groups, of which the first normally applies. The members of a group can come
+//! from contact lists, and are unknown until those are read. A rule that depends on unknown members removes
+//! nothing.
 
 use std::sync::Arc;
 
@@ -59,7 +67,8 @@ pub(crate) fn is_permanent(kind: u16) -> bool {
 }
 
 impl Keep {
-    /// The latest `created_at` that the rule removes.
+    /// Returns the latest `created_at` that the rule removes, or `None` if it keeps events forever. An event
+    /// that is exactly `days` old stays.
     pub(crate) fn removes_until(&self, now: i64) -> Option<i64> {
         Some(now.saturating_sub(i64::from(self.days?) * DAY + 1))
     }
@@ -151,7 +160,8 @@ impl Settings {
     ) -> RetentionDecision {
         // A group would lose its members without the contact lists that it reads.
         let is_needed = event.kind() == kind::CONTACTS && self.reads_list_of(&owner);
-        // A command may not know the relay's key, and then spares the lists of every key.
+        // The lists that the relay signs about its members and rooms are kept. A command-line tool may not know
+        // the relay's key, and then spares the lists of every key.
         let is_own_list = kinds::is_list(event.kind()) && self.own_key.is_none_or(|own| own == owner);
 
         let rule = self
@@ -201,6 +211,7 @@ impl Settings {
             return Hold::Purged;
         }
 
+        // The ban of an author counts as lifted once the configuration makes that author an operator.
         let ban = self.stored.bans.get(&case).filter(|ban| match ban.target {
             Target::Author(key) => self.ban_of(&key).is_some(),
             Target::Event(_) => true,
@@ -232,7 +243,9 @@ impl Settings {
         rule.is_some_and(|rule| self.rules.retention.rules[rule].days.is_none())
     }
 
-    /// True if the rule with this index can apply to some events of a kind.
+    /// Returns `true` if the rule with this index can apply to some events of a kind. It must match the kind,
+    /// and no earlier rule may match that kind for the same authors. A shadowed rule needs only to match the
+    /// kind, because it still applies where it keeps events longer.
     pub(crate) fn may_apply(&self, index: usize, kind: u16) -> bool {
         let rules = &self.rules.retention.rules;
         let mut earlier = rules[..index]
@@ -244,6 +257,9 @@ impl Settings {
 
     /// Returns the index of the rule that applies. That is the first matching rule, unless a later one keeps
     /// the event longer and either names another of the owner's groups or is shadowed.
+    ///
+    /// `None` means that no rule matches, or that the answer depends on unknown members. The event is then
+    /// kept.
     fn rule_of(&self, kind: u16, owner: PublicKey) -> Option<usize> {
         let rules = &self.rules.retention.rules;
         let mut best = self.first_rule(kind, owner)?;
@@ -252,6 +268,8 @@ impl Settings {
                 let applies = match &rule.group {
                     Some(_) if !self.knows_members() => return None,
                     Some(name) => self.groups_of(&[owner]).any(|group| group.name == *name),
+                    // A later rule for all authors is a normal fallback, and wins only if it would otherwise
+                    // never apply.
                     None => self.shadowed[index],
                 };
                 best = if applies { index } else { best };
@@ -281,6 +299,8 @@ impl Settings {
     }
 
     /// The age beyond which no rule keeps an event, in seconds, if there is one.
+    ///
+    /// There is one only if some rule matches all events, and no rule keeps events forever.
     pub(crate) fn longest_retention(&self) -> Option<i64> {
         let rules = &self.rules.retention.rules;
         rules

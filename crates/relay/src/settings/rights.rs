@@ -1,4 +1,11 @@
 //! May this operator make this change, or see this page? (RELAY-32)
+//!
+//! An *operator* may change the relay's settings while it runs. An *admin* is an operator with every
+//! permission. Other operators have been granted *methods* of NIP-86, directly or through a role, and each
+//! method permits one sort of change. `Operator::Local` is somebody with direct access to the store, and is
+//! always an admin.
+//!
+//! Operators' changes are stored as *records*, and override the configuration.
 
 use std::collections::BTreeSet;
 
@@ -57,6 +64,7 @@ impl Settings {
         self.stored.unreadable.is_empty() || keys.iter().any(|key| self.is_configured_operator(key))
     }
 
+    /// Like `is_readable`, but returns the refusal for the client.
     pub(crate) fn check_readable(&self, keys: &[PublicKey]) -> Result<(), PrefixedReason> {
         if self.is_readable(keys) {
             return Ok(());
@@ -100,6 +108,7 @@ impl Settings {
     pub(crate) fn may_call(&self, operator: Operator, (name, call): &Method) -> bool {
         let is_granted = |name| matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.has(name)));
         match call {
+            // Damaged settings suspend all rights, except those of configured and local operators.
             _ if !self.is_readable(operator.key().as_slice()) && operator != Operator::Local => false,
             _ if call.is_for_invites() => {
                 self.rules.has_members
@@ -177,6 +186,8 @@ impl Settings {
                 let (holder, right) = entry.split_once(' ').unwrap_or_default();
                 self.check_grant(holder, right)
             }
+            // This change deletes the quarantined events of an earlier change, whose number is the entry. It is
+            // valid only while those events are held.
             (Subject::Quarantine, _) => match entry.parse().map(|case| self.hold(case)) {
                 Ok(Hold::Since(_)) => Ok(()),
                 Ok(Hold::Purged) => Err(format!("the events of change {entry} are already deleted")),
@@ -235,6 +246,7 @@ impl Settings {
             (&lists.denied, "denied", "allow")
         };
 
+        // The listed key is in force unless an operator has made the opposite decision about it.
         let is_in_force = has(list, &key) && self.stored.allows(Target::Author(key)) != Some(!as_allowed);
         is_in_force.then(|| {
             format!("the configuration has this key in `policy.{name}_authors`; remove it there, or {remedy} it to override that")

@@ -1,5 +1,8 @@
 //! The exception for remote signers (NIP-46) and wallets (NIP-47), whose apps use keys that no operator knows
 //! (RELAY-175).
+//!
+//! With `signers_and_wallets`, any client may send these kinds and subscribe to them, even on a relay that
+//! otherwise serves only allowed authors.
 
 use esker_nostr::{Filter, kind::GROUP_MESSAGE};
 
@@ -10,6 +13,8 @@ use super::Settings;
 const WALLET_INFO: u16 = 13194;
 
 /// True for requests, responses and notifications, which are ephemeral and encrypted.
+///
+/// Kinds 23194 to 23197 belong to wallets, and 24133 to remote signers.
 pub(crate) fn is_message(kind: u16) -> bool {
     matches!(kind, 23194..=23197 | 24133)
 }
@@ -61,6 +66,8 @@ impl Settings {
         };
 
         let action = if self.limits_writers() { "write" } else { "read" };
+        // A limit on writers keeps strangers from sending any kind. Signers and wallets must also read their
+        // answers, so a limit on readers stops them too.
         let is_limited = self.limits_writers() || self.limits_readers() && is_signer_kind(kind);
         (is_limited && !self.is_open_kind(kind))
             .then(|| format!("only allowed authors may {action} here, and allowing kind {kind} does not change that{remedy}"))

@@ -1,5 +1,9 @@
 //! The standing of a key: what the operators' changes, the groups and the configured lists say about it, in
 //! this order of precedence. The decisions about writing and about reading both begin with it.
+//!
+//! An *allowed author* is a key that a list, a group or an operator allows. An *operator* may change the
+//! settings while the relay runs. A *group* is a configured set of authors. A *stranger* is any key that is not
+//! allowed or banned.
 
 use esker_nostr::PublicKey;
 
@@ -7,7 +11,7 @@ use super::{ALLOWED, Operator, READERS, Settings, Subject, Target, WRITERS, has}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// An allowed author, who may read and write whatever is demanded of others.
+    /// An allowed author, who may read and write even if the relay is closed to strangers.
     Member,
     /// An allowed author or an operator whose group may not write.
     Reader,
@@ -41,6 +45,8 @@ impl Settings {
             return Standing::Banned;
         }
 
+        // `writes` is `None` or `Some(false)` at this point, so the second value means that no group forbids
+        // writing.
         match (is_operator || has(&list.allowed, key), writes.is_none()) {
             (true, true) => Standing::Member,
             (true, false) => Standing::Reader,
@@ -50,14 +56,14 @@ impl Settings {
         }
     }
 
-    /// The case of an operator's ban of this key. No ban reaches a key that the configuration makes an
-    /// operator.
+    /// Returns the number of the change with which an operator has banned this key. That number also names the
+    /// ban's events in the quarantine. No ban reaches a key that the configuration makes an operator.
     pub(crate) fn ban_of(&self, key: &PublicKey) -> Option<i64> {
         let case = self.stored.case_of(Target::Author(*key));
         case.filter(|_| !self.is_configured_operator(key))
     }
 
-    /// True for a key that may write whatever is demanded of others.
+    /// Returns `true` for a key that may write even if the relay is closed to strangers.
     #[cfg(feature = "media")]
     pub(crate) fn is_allowed_author(&self, key: &PublicKey) -> bool {
         self.standing(key) == Standing::Member

@@ -5,6 +5,11 @@
 //! out and recorded that. If the store has no space for it, it is *deferred*.
 //!
 //! All collections are persistent: a clone shares them, and a change copies only the path to its own entry.
+//!
+//! Every node builds a `Stored` by applying the numbered *records* of the stream of settings in order. A change
+//! sets one *entry*, such as a key or a kind, of a `Subject`. An *action* is the changes that an operator has
+//! made in one step. The *quarantine* holds events for a limited time, so that they can come back. A removal is
+//! *sudden* if ageing does not explain it. A key *vanishes* when it asks the relay to forget it (NIP-62).
 
 use std::{any::Any, fmt::Debug, hash::Hash, net::IpAddr, sync::Arc};
 
@@ -71,6 +76,7 @@ pub(crate) enum Target {
 /// The settings after all records up to a number.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Stored {
+    /// The number of the last record that was applied.
     pub(crate) number: i64,
     /// The settings, each with the time of its change.
     entries: BySubject<(Value, i64)>,
@@ -80,9 +86,11 @@ pub(crate) struct Stored {
     addresses: HashMap<IpNet, bool>,
     /// The denied words.
     pub(super) words: Set<String>,
+    /// The roles and methods that keys and roles hold.
     pub(crate) grants: Grants,
     /// The keys that are allowed, or hold a grant.
     pub(super) named: Set<PublicKey>,
+    /// The times at which memberships end.
     pub(crate) terms: Terms,
     /// The bans by their cases. A case lasts until its ban is lifted.
     pub(crate) bans: Map<i64, Ban>,
@@ -101,6 +109,7 @@ pub(crate) struct Stored {
     /// The keys that the relay has given up, or was about to.
     pub(crate) former_keys: Set<PublicKey>,
     pub(crate) history: History,
+    /// The state of the invites, or of another feature that keeps its records in this stream.
     pub(crate) annex: Option<Arc<dyn Annex>>,
 }
 
@@ -120,6 +129,7 @@ impl Stored {
             Record::Together { changes } => self.history.join(changes),
             Record::Done { change, events, at } => self.done(change, events, at),
             Record::Deferred { change, events } => {
+                // A change that is not pending is an earlier ban, which has found more events to hide.
                 let effect = self.pending.get(&change).copied();
                 self.deferred
                     .insert_mut(change, effect.unwrap_or(Effect::Hide(change)));
@@ -148,6 +158,7 @@ impl Stored {
                 self.annex = next.or(self.annex.take());
             }
             Record::Members(record) => {
+                // The history shows the end of a membership with the change that has allowed the key.
                 if let MemberRecord::Until { key, at } = &record
                     && let Some(number) = self.history.latest(Subject::Author, key).map(|made| made.number)
                     && let Some(made) = self.history.get_mut(number)
@@ -197,6 +208,9 @@ impl Stored {
         }
         let removal = self.removals.get_mut(&change).map(|removal| removal.held_at = at);
 
+        // The history gets the count of a pending change or a sudden removal, and that of a deferred change if
+        // its retry has reached any events. A `Done` record that only extends a ban's time leaves the count as
+        // it is.
         let was_open = self.pending.remove_mut(&change) || removal.is_some();
         if self.deferred.remove_mut(&change) && events > 0 || was_open {
             self.set_event_count(change, events);
@@ -211,6 +225,8 @@ impl Stored {
 
         let target = Target::of(change);
         if let Some(Target::Author(key)) = target {
+            // Allowing a key clears the end of its membership. If the new membership has an end, an `Until`
+            // record follows.
             made.until = self.terms.until(&key);
             if matches!(change.value, Some(Value::Allowed(_))) {
                 self.terms.set_until(key, None);
@@ -271,6 +287,8 @@ impl Stored {
             Subject::Relay | Subject::Role | Subject::Quarantine | Subject::Removal => {}
         }
 
+        // A new decision about a key replaces the memory of its expired membership, and may change whether it
+        // is named.
         if let Some(key) = change::key_of(subject, entry) {
             self.terms.forget_lapse(&key);
             if self.allows(Target::Author(key)) == Some(true) || self.grants.of(&key).next().is_some() {
@@ -433,7 +451,8 @@ impl Stored {
         case.map_or(number, |case| case.min(number))
     }
 
-    /// True if the store may have events that a ban hides.
+    /// Returns `true` if the store may still have events that a ban hides, because some effect is not carried
+    /// out yet.
     pub(crate) fn may_have_banned_events(&self) -> bool {
         !self.bans.is_empty() && (!self.pending.is_empty() || !self.deferred.is_empty())
     }

@@ -1,4 +1,9 @@
 //! May this client write this event? (RELAY-25, 26, 36, 38, 39, 206, 220)
+//!
+//! An *allowed author* (`Standing::Member`) is a key that a list, a group or an operator allows, and a
+//! *stranger* is a key about which nothing is decided. A *withdrawal* is a deletion request or a request to
+//! vanish. A *room* is a group of NIP-29. A *group* is a configured set of authors with its own limits. An
+//! *open kind* is one of remote signers and wallets, which any client may send if the configuration says so.
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -17,6 +22,7 @@ pub(crate) struct Write<'a> {
     pub(crate) now: i64,
 }
 
+/// The counter that a refusal increases, and the reason that the client gets.
 type Refused = (Refusal, PrefixedReason);
 
 /// The kinds that are signed with a key which is used once.
@@ -35,13 +41,17 @@ fn writer(event: &Event) -> PublicKey {
     event.owner()
 }
 
+/// Returns the keys in an event's tags with these names.
 fn tagged<'e>(event: &'e Event, names: &'e [&str]) -> impl Iterator<Item = PublicKey> + 'e {
     let tags = event.tags().filter(|tag| names.contains(&tag.name()));
     tags.filter_map(|tag| PublicKey::from_hex(tag.value()?))
 }
 
 impl Settings {
-    /// Decides about an event. It is asked before the signature check and again after it.
+    /// Decides whether an event is accepted. The caller asks twice, and both calls must pass.
+    ///
+    /// Before the signature check, this checks the client's authentication, the proof of work, the kind and the
+    /// words. After it, this checks the author, bans and the event's age.
     pub(crate) fn may_write(&self, write: &Write<'_>) -> Result<(), Refused> {
         let event = write.event;
         self.check_readable(&[event.pubkey()])
@@ -65,7 +75,8 @@ impl Settings {
         if let Some(keys) = write.keys {
             self.check_sender(event, keys)?;
         }
-        // For other authors, the policies look up whether there is anything to withdraw.
+        // A member's withdrawal skips the remaining checks. Another author's is excused from them only if it
+        // withdraws a stored event. That needs the store, so the relay's policies look it up.
         if is_withdrawal(event.kind()) && self.standing(&event.pubkey()) == Standing::Member {
             return Ok(());
         }
@@ -95,7 +106,8 @@ impl Settings {
             .all(|kind| has(&self.fixed.private_kinds, kind))
     }
 
-    /// True if the relay takes a kind from authors without a list of their own.
+    /// Returns `true` if the relay accepts a kind from authors whose group has no list of kinds. An operator's
+    /// decision overrides the configured lists.
     pub(super) fn takes_kind(&self, kind: u16) -> bool {
         let list = &self.rules.lists.kinds;
         let is_listed =
@@ -103,7 +115,9 @@ impl Settings {
         self.stored.allows_kind(kind).unwrap_or_else(is_listed)
     }
 
+    /// Checks that the client has authenticated, if this event needs that.
     fn check_sender(&self, event: &Event, keys: &[PublicKey]) -> Result<(), Refused> {
+        // A banned key counts as authenticated only for a withdrawal.
         let counts = |key| is_withdrawal(event.kind()) || self.standing(key) != Standing::Banned;
         let demand = if kind::APP_DATA.contains(&event.kind()) && self.guards_app_data() {
             (!keys.contains(&event.pubkey()))
@@ -121,6 +135,7 @@ impl Settings {
         })
     }
 
+    /// Checks the proof of work, which is the number of leading zero bits of the id (NIP-13).
     fn check_work(&self, event: &Event) -> Result<(), Refused> {
         let mut bits = 0;
         for byte in event.id().0 {
@@ -138,6 +153,8 @@ impl Settings {
         Err((Refusal::ProofOfWork, PrefixedReason::pow(detail)))
     }
 
+    /// Checks the event's kind. An operator's decision goes first, then the list of the author's group, and
+    /// then the configured lists.
     fn check_kind(&self, event: &Event) -> Result<(), Refused> {
         let kind = event.kind();
         let own = self.group_of(&[writer(event)]).map(|group| &group.kinds);
@@ -162,6 +179,7 @@ impl Settings {
 
         let content = event.content().to_lowercase();
         let has = |word: &&String| text::has_word(&content, word);
+        // An operator's decision about a word overrides the configuration.
         let is_in_force = |word: &&String| self.stored.get(Subject::Word, word).is_none();
         let found = stored
             .iter()
@@ -172,6 +190,7 @@ impl Settings {
         })
     }
 
+    /// Checks that the event's author, or the recipient of a gift wrap, may write to this relay.
     fn check_author(&self, Write { event, keys, .. }: &Write<'_>) -> Result<(), Refused> {
         let blocked = |detail: &str| Err((Refusal::DeniedAuthor, PrefixedReason::blocked(detail)));
         let author = event.pubkey();
@@ -185,6 +204,8 @@ impl Settings {
             Standing::Writer if author != writer => Standing::Stranger,
             standing => standing,
         };
+        // The arms with an empty body continue with the check for tagged members below. `keys.is_some()` means
+        // that the event comes from a client, and not from another relay.
         match standing {
             Standing::Member | Standing::Writer => return Ok(()),
             Standing::Stranger if !self.limits_writers() || self.own_key == Some(author) => return Ok(()),
@@ -205,6 +226,8 @@ impl Settings {
             _ => return blocked(AUTHOR_DENIED),
         }
 
+        // A stranger's event passes if it tags a member. An event under a one-time key also passes if the
+        // client has authenticated as a member.
         let is_member = |key: PublicKey| self.standing(&key) == Standing::Member;
         let one_time_keys = keys.filter(|_| ONE_TIME.contains(&event.kind()));
         if tagged(event, &["p", "P"]).any(is_member)

@@ -18,6 +18,7 @@ use crate::{
     settings::Settings,
 };
 
+/// The name under which the store keeps the `RecordedAccess`.
 const BLOB: &str = "relay.access";
 
 /// The time between two attempts to record rules that are not accepted yet.
@@ -123,8 +124,8 @@ fn rules_of(settings: &Settings) -> BTreeSet<AccessRule> {
         .collect()
 }
 
-/// Adds the rules of a merge's `source` to those that `node` is expected to apply. Returns the source's rules
-/// that `node` lacks.
+/// Adds the rules of `source` to those that `node` is expected to apply, when the events of `source` are merged
+/// into `node`. Returns the source's rules that `node` lacks.
 pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<AccessRule>, Error> {
     let expected = RecordedAccess::read(source).await?;
     let mut own = RecordedAccess::read(node).await?;
@@ -132,6 +133,7 @@ pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<Acce
         return Ok(Vec::new());
     }
 
+    // Without an epoch, the rules count as those of a backup, so the relay does not overwrite them.
     own.epoch = None;
     own.rules.extend(&expected.rules);
     node.save_blob(BLOB, &own).await?;
@@ -180,7 +182,8 @@ async fn try_to_record(node: &Node) -> bool {
     })
 }
 
-/// The rules are recorded before the relay serves, so that its first backup has them.
+/// Returns the service that keeps the recorded rules up to date. They are first recorded before the relay
+/// serves, so that its first backup has them.
 pub(super) fn service() -> Service {
     Service::on_leader("access rules", follow).prepared(async |node| {
         try_to_record(&node).await;

@@ -4,6 +4,11 @@
 //! A copy follows the source's change log, and saves its position after each page. It can therefore be
 //! interrupted, or repeated while the source still serves clients. Each part's [`Copier`] runs before each
 //! page of events, and again when the events have caught up.
+//!
+//! The *change log* lists a store's accepted events and removals in commit order. An *offset* is a position in
+//! it, and its *epoch* is a number that identifies the log. A *part* is one kind of state, such as the
+//! settings. A *blob* is a small named value in the event store. A *run* is one `StoreCopy`, and the
+//! destination is also called the *target*.
 
 use std::{mem::take, sync::Arc};
 
@@ -84,6 +89,7 @@ pub async fn is_same_store(source: &Store, target: &Store) -> esker_coord_api::R
 
 /// A copy in progress. It continues where an earlier one between the same stores has stopped.
 pub struct StoreCopy {
+    /// The two stores, and the list of what could not be copied.
     transfer: Transfer,
     copiers: Vec<Box<dyn Copier>>,
     /// True if the queues, streams, schedules, secrets and locks of applications are copied too.
@@ -92,7 +98,9 @@ pub struct StoreCopy {
     consumer: String,
     /// The blob in which the destination keeps the offset instead, for a backup.
     offset_blob: Option<String>,
+    /// Reads the source's change log from the saved position on.
     tail: LogTail,
+    /// Signals that the source may have new records of the settings.
     settings_wakes: WakeReceiver,
     /// The number of events that were stored.
     pub copied: u64,
@@ -131,7 +139,8 @@ impl StoreCopy {
             offset_blob = Some(blob);
         }
 
-        // This blob has the offset at which the destination's log ended before the first run.
+        // This blob has the offset at which the destination's log ended before the first run. The events up to
+        // there are the destination's own.
         let first_blob = format!("{}from.{source_id:016x}", Transfer::BLOBS);
         let limits = PageLimits {
             events: 2_000,
@@ -177,21 +186,24 @@ impl StoreCopy {
         if saved.is_none() {
             target.save_blob(&first_blob, &target_end.offset()).await?;
             copy.transfer.first_offset = target_end.offset();
+            // `false` says that this position is not the end of the log.
             copy.save(start, false).await?;
         }
 
         if kind == CopySource::Relay {
-            // Otherwise, each of the two stores would make a key of its own later.
+            // This creates the relay's key if the source has none. Otherwise, each of the two stores would make
+            // a key of its own later.
             source.signer().await?;
         }
         Ok(copy)
     }
 
-    /// Records the position at which the next run continues.
+    /// Records the position at which the next run continues. `is_end` is true if the whole log is copied.
     async fn save(&mut self, position: LogPosition, is_end: bool) -> Result {
         let Transfer { source, target, .. } = &self.transfer;
         if let Some(blob) = &self.offset_blob {
-            // The end of the log jumps to another offset in each temporary copy (DB-23).
+            // Each temporary copy of a backup skips a range of offsets, so its log ends at another one (DB-23).
+            // `i64::MAX` stands for the end, and `begin` limits it to the actual end.
             let offset = if is_end { i64::MAX } else { position.offset() };
             return Ok(target.save_blob(blob, &offset).await?);
         }
@@ -244,6 +256,8 @@ impl StoreCopy {
             ));
         }
 
+        // Of the applications' locks, only the fencing tokens are copied, so that they keep increasing in the
+        // destination.
         if self.takes_apps {
             let transfer = &self.transfer;
             for kind in KINDS {

@@ -10,6 +10,9 @@
 //! are those that the source has made after that point. They are always reported, but repeated in the target
 //! only if the operator asks for that. A grant is never repeated if the target has withdrawn it since that
 //! point, or if its holder is banned or has vanished.
+//!
+//! A *merge* adds the events of another copy to a store. An *entry* is the thing that a change sets, such as a
+//! key or a role. A key has *vanished* if it has asked the relay to forget it (NIP-62).
 
 use std::collections::BTreeSet;
 
@@ -33,6 +36,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
     let grants = select_grants(restore, &target_only_records);
 
     if restore.takes_grants {
+        // Each chunk is stored as one action, which operators can undo in one step. `TOGETHER` limits its size.
         for part in grants.chunks(TOGETHER) {
             restore.node.store_action(part.concat()).await?;
         }
@@ -65,12 +69,14 @@ fn select_grants(restore: &Restore, target_only_records: &[Record]) -> Vec<Vec<R
             || change.entry.split(' ').any(|part| withdrawn.contains(part))
             || key.is_some_and(|key| restore.shuts_out(&key, *at));
         if is_withdrawn {
+            // Counts the grant as refused in the report.
             restore.refuse_grant();
             continue;
         }
 
         let mut records = vec![record.clone()];
         if let Some(key) = key {
+            // Lists the key in the report. `None` says that the grant is for the relay, and not for a room.
             restore.note_grant(key, None);
             // A membership keeps the end that it has in the source.
             if change.subject == Subject::Author

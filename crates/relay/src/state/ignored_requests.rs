@@ -2,6 +2,9 @@
 //!
 //! A store decides about a request when it arrives, by the URLs that it knows then. The relay may have gained
 //! a URL since, or the request may have come from a command without the relay's configuration.
+//!
+//! A *request to vanish* (NIP-62) asks the relays that it names to delete all events of its author. It is *in
+//! force*, or *honoured*, once the store has acted on it.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -26,6 +29,8 @@ pub(super) async fn carry_out(node: &Node) -> Result<(), ServiceError> {
     for request in ignored_requests {
         match store_again(node, request).await {
             Ok(is_stored) => carried_out += u64::from(is_stored),
+            // The event store and the coordination store were opened separately, so they cannot share a
+            // transaction. The warning below gives the remedy.
             Err(TurnError::Separate) => break,
             Err(error) => return Err(error.into()),
         }
@@ -59,6 +64,7 @@ async fn ignored(node: &Node) -> Result<Vec<Arc<Event>>, esker_events_api::Error
     let mut requests = stored_after(node, 0).await?;
     let in_force: HashSet<_> = quarantine.honoured_requests().await?.into_iter().collect();
 
+    // A request for all relays does not depend on the URLs, so storing it again would change nothing.
     requests.retain(|(offset, request)| {
         !in_force.contains(offset)
             && !vanish::names_all_relays(request)

@@ -1,4 +1,6 @@
 //! Copies the quarantine, so that its events can still come back in the copy (RELAY-35).
+//!
+//! The *quarantine* holds the events of bans and doubtful removals outside the store for a limited time.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -25,6 +27,7 @@ pub(super) async fn copy(
     let cases: BTreeSet<i64> = cases.iter().map(|case| case.number).collect();
 
     for &case in cases.range(..=equal_to) {
+        // This starts with all ids in the target's case, and loses each id that the source has too.
         let mut only_in_target = HashSet::new();
         let mut after = 0;
         while let page @ [.., last] = &*target.read(case, after, PageLimits::default()).await? {

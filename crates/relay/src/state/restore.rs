@@ -8,6 +8,14 @@
 //! - [`merge`] adds the events of a `source`, usually a backup, that the store lacks. It leaves out every
 //!   event that is withdrawn, banned or outdated here, or that more people could read here than in the
 //!   source.
+//!
+//! # Terms
+//!
+//! A *part* is one kind of the relay's state, such as its settings or its rooms. A *grant* makes a member, or
+//! gives a role. It is *later* if only the other store has it. An event is *withdrawn* by a deletion request or
+//! a request to vanish (NIP-62). The *quarantine* holds banned and removed events for a limited time, in
+//! numbered *cases*. A `Restore` has both stores and the report, in which `keep` and `lose` count things by
+//! name.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -27,6 +35,7 @@ type Result<T = ()> = std::result::Result<T, ServiceError>;
 
 /// Reads the events that `source` has in its store or its quarantine, and that `node` lacks, page by page.
 struct MissingEvents<'n> {
+    /// Reads the source's change log from its start.
     tail: LogTail,
     source: &'n Node,
     node: &'n Node,
@@ -124,13 +133,17 @@ fn ids(events: &[Arc<Event>]) -> Vec<EventId> {
     events.iter().map(|event| event.id()).collect()
 }
 
-/// Stores events that are not new, so that hooks skip them. Returns the events that the store has accepted.
+/// Stores events, and returns those that the store has accepted. They are first announced as not new, so that
+/// the hooks, which turn new events into jobs, skip them. The caller ends the announcement with
+/// `announce(&[])`.
 async fn store_again(node: &Node, mut events: Vec<Arc<Event>>) -> Result<Vec<Arc<Event>>> {
     if events.is_empty() {
         return Ok(events);
     }
 
     node.announce(&ids(&events)).await?;
+    // A reply whose parent may be in a private room is marked, so that the store hides it while the parent is
+    // missing.
     let marked: Vec<_> = events
         .iter()
         .map(|event| node.mark_reply(Arc::clone(event)))
@@ -151,6 +164,8 @@ async fn store_again(node: &Node, mut events: Vec<Arc<Event>>) -> Result<Vec<Arc
 
 /// Compares the settings of two stores, and reports or repeats the later grants of members and roles. Without
 /// `has_state`, the state of `previous` is ignored.
+///
+/// The grants are repeated only with `takes_grants`.
 async fn begin(previous: Arc<Node>, node: Arc<Node>, has_state: bool, takes_grants: bool) -> Result<Restore> {
     let later = if has_state {
         settings::later_records(&previous, &node).await?
@@ -222,6 +237,7 @@ pub(crate) async fn carry_over(
 
     // Requests to vanish come last, because they also remove the notices that the parts have just signed.
     let mut missing = MissingEvents::new(previous, node);
+    // The events that the relay has signed follow from its state, so they do not count as lost.
     let own = previous.settings().own_key;
     while let Some(mut events) = missing.next().await? {
         events.retain(|event| Some(event.pubkey()) != own);
@@ -244,6 +260,8 @@ pub(crate) async fn carry_over(
         restore.lose("events", events.len());
     }
 
+    // Finishes the remaining work, including the deletions and bans that a running relay would do in the
+    // background.
     honour_requests(previous, node).await?;
     node.announce(&[]).await?;
     node.store.finish_removals().await?;
@@ -255,8 +273,8 @@ pub(crate) async fn carry_over(
     Ok(restore.carried.into_inner())
 }
 
-/// Carries out the requests to vanish that are in force in the source, but name a URL that this command was
-/// not given.
+/// Carries out the requests to vanish that are in force in the source, but not in `node`. A request names a
+/// relay's URL, which the command that runs this restore may not know.
 async fn honour_requests(source: &Node, node: &Node) -> Result {
     let vanished = vanish_requests::carry_over(source, node).await?;
     for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
@@ -298,6 +316,7 @@ pub struct Merged {
     pub missing_access: Vec<AccessRule>,
 }
 
+/// Fails if a record of the settings is unreadable, since a merge could then bring back banned events.
 fn ensure_readable(node: &Node) -> Result {
     if node.settings().stored.unreadable.is_empty() {
         return Ok(());
@@ -343,6 +362,8 @@ pub(crate) async fn merge(
         let found = events.len();
         events.retain(|event| {
             let author = event.pubkey();
+            // The source relay's own events stay out, and so do banned events and those that a part refuses. A
+            // banned author's deletion requests and requests to vanish are still taken.
             let is_welcome = Some(author) != theirs.own_key
                 && !stays_banned(event)
                 && (is_withdrawal(event.kind()) || !settings.is_banned(&author))
@@ -376,9 +397,11 @@ pub(crate) async fn merge(
     for part in &node.extensions.parts {
         part.merge(&restore, is_same_relay).await?;
     }
+    // A merge only adds to the store, so the store has not gone back to an earlier state.
     republish(node, false).await?;
 
     merged.quarantined = missing.quarantined as u64;
+    // Releases the hidden replies whose parents the merge has brought, and counts the others.
     merged.held = settle(&*node.store).await?;
     merged.damaged = (source.damaged().await?.len() + missing.unreadable) as u64;
     merged.state = restore.carried.into_inner();

@@ -3,6 +3,9 @@
 //! A restore replaces the *previous* store by an older backup. The *later* changes are those that operators
 //! made after that backup. A later change is repeated if it permits less than the *restored* store does, as a
 //! ban or a revoked role does. The others are reported as lost, and `grants.rs` can repeat some of them.
+//!
+//! A change sets one *entry*, such as a key, of a `Subject`. `Restore::keep` and `Restore::lose` only count
+//! changes for the report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +23,7 @@ fn openness(subject: Subject, value: Option<&Value>) -> u8 {
     match (subject, value) {
         (_, None) => 1,
         (_, Some(Value::Denied(_))) => 0,
+        // The entries `writers` and `readers` restrict unless their value is `all`.
         (Subject::Relay, Some(value)) if value.text() != ALL => 0,
         _ => 2,
     }
@@ -36,7 +40,8 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
     for record in &restore.later {
         match record {
             Record::Change { change, by, at } => {
-                // A role loses its holders when it is deleted, even if it is made again.
+                // A role loses its holders when it is deleted, even if it is made again. So the deletion also
+                // counts as a change of each right that names the role. A right's entry is `HOLDER RIGHT`.
                 let is_dropped = |right: &&str| {
                     change.subject == Subject::Role
                         && change.value.is_none()
@@ -62,15 +67,18 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
 
     let mut records = Vec::new();
     for ((subject, entry), (by, at)) in latest {
+        // `value` and `wanted` describe the entry in the previous store, and `own` and `present` in the
+        // restored one.
         let [value, own] = [&previous, &restored].map(|settings| settings.stored.get(subject, entry));
         let is_description = subject == Subject::Relay && ![WRITERS, READERS].contains(&entry);
         let wanted = openness(subject, value);
         let present = openness(subject, own);
+        // A key that has asked to vanish (NIP-62) must not get a new record that names it.
         let is_forgotten = key_of(subject, entry).is_some_and(|key| restore.has_vanished(&key, at));
 
         match subject {
-            // A purge names its case by number, and that number may belong to another case in the restored
-            // store.
+            // A purge deletes the quarantined events of a change, which it names by number. That number may
+            // belong to another change in the restored store.
             Subject::Quarantine if value != own => restore.lose("purges", 1),
             // The entry was granted and withdrawn after the backup. This record keeps a merge of a backup
             // from that time from granting it again.
@@ -97,6 +105,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
         }
     }
 
+    // A membership that ends earlier in the previous store is a restriction too.
     for key in timed.iter().filter(|key| restored.is_member(key)) {
         if let Some(end) = previous.stored.terms.until(key)
             && restored.stored.terms.until(key).is_none_or(|own| end < own)
@@ -106,6 +115,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
         }
     }
 
+    // Each chunk is stored as one action, which operators can undo in one step. `TOGETHER` limits its size.
     for part in records.chunks(TOGETHER) {
         restore.node.store_action(part.to_vec()).await?;
     }

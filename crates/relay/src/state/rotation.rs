@@ -3,6 +3,10 @@
 //! The key is replaced in two steps. [`adopt_key`] signs the relay's events again, and stores the new key
 //! last. [`retire_keys`] then removes the events of the former key. The records of rooms are therefore
 //! complete under the stored key at every moment.
+//!
+//! The relay signs two sorts of events. Its *lists* of members and rooms follow from its state, and are simply
+//! built again. The others, such as the records of rooms (NIP-29 groups), are the state itself, so each must be
+//! signed again. A *part* is one kind of that state.
 
 use std::sync::Arc;
 
@@ -40,8 +44,8 @@ fn signed_kinds(node: &Node) -> impl Iterator<Item = u16> {
         .copied()
 }
 
-/// Signs the relay's own events with a new key, and stores that key. The node is useless afterwards: call
-/// [`retire_keys`] on a new one.
+/// Signs the relay's own events with a new key, and stores that key. `node` still has the former key in memory
+/// afterwards, so call [`retire_keys`] on a newly opened node.
 pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), ServiceError> {
     let keys = secret.clone().try_into().ok().and_then(Keys::from_secret);
     let keys = keys.ok_or("the new key is not valid")?;
@@ -65,6 +69,7 @@ pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), Servic
             .flat_map(Event::from_canonical)
             .map(sign)
             .collect();
+        // The announcement tells hooks that these events are not new. An empty list ends it.
         node.announce(&events.iter().map(|event| event.id()).collect::<Vec<_>>())
             .await?;
         Refused::check(&node.store.insert_batch(events).await)?;
@@ -79,6 +84,7 @@ pub(crate) async fn retire_keys(node: &Node) -> Result<(), ServiceError> {
     let own = node.signer().await?.public_key();
     node.refresh().await?;
     let settings = node.snapshot();
+    // An interrupted rotation may have recorded the present key as a former one.
     let former: Vec<PublicKey> = settings
         .stored
         .former_keys

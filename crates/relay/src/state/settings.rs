@@ -3,6 +3,9 @@
 //! Each *record* of the stream is *sealed*: it is stored with a checksum and a second copy. Records have
 //! the same numbers in every copy of a store, so two stores are compared record by record. The quarantine
 //! belongs here, because its cases are numbered by those records.
+//!
+//! The *quarantine* holds the events of bans and doubtful removals, and a *case* is the events of one such
+//! change. A `Part` is one kind of state, which knows how it is loaded, checked, copied and restored.
 
 use std::collections::VecDeque;
 
@@ -20,6 +23,7 @@ use crate::{
     settings::Record,
 };
 
+/// The error for a stream that has lost records while it was being read.
 const LOST: &str = "the store has lost changes to the settings meanwhile; run the command again";
 
 pub(crate) struct SettingsStream;
@@ -94,7 +98,8 @@ impl Part for SettingsStream {
             let settings = node.snapshot();
             let now = node.clock.now();
 
-            // A request does not end a membership that began after it.
+            // A request to vanish (NIP-62) does not end a membership that began after it. A key that the
+            // settings do not mention needs no record.
             let is_meant = |(key, at): &(&_, &i64)| {
                 let joined = settings.stored.privileged_at(key);
                 joined.is_none_or(|joined| ends_membership(**at, joined, now))
@@ -121,6 +126,8 @@ pub(super) async fn seal_old_records(node: &Node) -> Result<(), ServiceError> {
 /// Returns the numbers of the records in some condition. If `writes` is set, it also writes them again with a
 /// new seal.
 async fn reseal(node: &Node, condition: Condition, writes: bool) -> Result<Vec<i64>, ServiceError> {
+    // A row of `Table::Events`, in the order of its columns. The text is the stream event's key, which has the
+    // seal, and the bytes are its payload.
     let row = |entry: &JournalEntry| {
         vec![
             Cell::Integer(entry.offset),
@@ -176,7 +183,7 @@ impl RecordReader {
     }
 }
 
-/// Returns the records of `previous` from the first one on that differs from those of `restored`.
+/// Returns the records of `previous` that follow the prefix which both stores have in common.
 pub(super) async fn later_records(previous: &Node, restored: &Node) -> Result<Vec<Record>, ServiceError> {
     let mut theirs = RecordReader::default();
     let mut own = RecordReader::default();
@@ -196,7 +203,7 @@ pub(super) async fn later_records(previous: &Node, restored: &Node) -> Result<Ve
     Ok(later)
 }
 
-/// Appends the source's records, as long as the destination has no others.
+/// Appends the source's records to the destination, as long as the destination has no records of its own.
 #[derive(Default)]
 struct SettingsCopier {
     source: RecordReader,
@@ -238,6 +245,8 @@ impl Copier for SettingsCopier {
                 let identity = |entry: JournalEntry| (entry.number, entry.id());
                 let own = self.source.ahead.pop_front().map(identity);
                 self.has_diverged = own != self.target.ahead.pop_front().map(identity);
+                // If the two records are equal, the common prefix grows. Otherwise the copy stops, and reports
+                // why.
                 match own.filter(|_| !self.has_diverged) {
                     Some((number, _)) => self.equal_to = number,
                     None => transfer.omit(format!(

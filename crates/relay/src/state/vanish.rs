@@ -3,6 +3,9 @@
 //! The store itself deletes a key's events. The leader then ends the key's memberships, roles and the like,
 //! and saves the offset of the last request that it has handled. Forgetting a key twice is harmless, so a new
 //! leader continues at that offset.
+//!
+//! A request to vanish (NIP-62) asks the relay to delete everything about its author. A *part* is one kind of
+//! state, such as the settings or the rooms. An *offset* is a position in the store's change log.
 
 use std::{mem::take, sync::Arc};
 
@@ -27,7 +30,8 @@ const PROGRESS: &str = "relay.vanished";
 /// takes a bounded share of the time.
 const REST_FACTOR: u32 = 4;
 
-/// That offset as a part of the relay's state. Its copier also keeps the requests in force in the copy.
+/// The offset in `PROGRESS`, as a part of the relay's state. Its copier translates that offset to the
+/// destination's log, and keeps the requests in force there.
 pub(crate) struct VanishProgress;
 
 impl Part for VanishProgress {
@@ -93,6 +97,7 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
         requests.retain(|(offset, _)| *offset > done);
         if let Some(last) = requests.iter().map(|(offset, _)| *offset).max() {
             let began = Instant::now();
+            // Only the requests that name this relay, or all relays, count.
             let vanished = node.vanished_by(requests.iter().map(|(_, request)| &**request));
             for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
                 part.forget(&node, &vanished).await?;

@@ -2,6 +2,10 @@
 //!
 //! A store honours a request that names its relay's URL. A command may not know that URL, or the URL may have
 //! changed, so the decision is taken from the store that the request comes from.
+//!
+//! A request to vanish (NIP-62) deletes its author's events up to its own date. A store lists the requests that
+//! are in force by their offsets in its change log, through its `Quarantine` interface. Offsets differ between
+//! stores, so requests are matched by id. `Vanished` maps each author to the date of their newest request.
 
 use std::collections::HashSet;
 
@@ -63,6 +67,9 @@ pub(super) async fn authors(node: &Node) -> Result<Vanished, Error> {
 }
 
 /// Deletes the events that a request to vanish covers (STORE-D07).
+///
+/// Those are the events up to the request's date that its author *owns*: the gift wraps addressed to the
+/// author, and the author's other events. The request itself stays.
 async fn delete_covered(node: &Node, request: &Event) -> Result<(), Error> {
     let owner = request.pubkey();
     let earlier = Filter {

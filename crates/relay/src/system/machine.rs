@@ -28,6 +28,8 @@ fn memory_by(read: impl Fn(&str) -> Option<String>) -> Option<u64> {
 
 /// The memory limits of a control group and of those above it. `group` is a line of `/proc/self/cgroup`.
 fn limits(group: &str, read: impl Fn(&str) -> Option<String>) -> Vec<u64> {
+    // The line is `ID:CONTROLLERS:PATH`. Version 2 of control groups lists no controllers, and version 1 has a
+    // separate hierarchy for memory.
     let mut fields = group.splitn(3, ':').skip(1);
     let (folder, file) = match fields.next() {
         Some("") => ("/sys/fs/cgroup", "memory.max"),

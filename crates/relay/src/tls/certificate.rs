@@ -24,6 +24,7 @@ const CLOCK_SKEW: i64 = 300;
 pub(super) struct Certificate {
     /// The chain and the key.
     pub(super) pem: String,
+    /// The host's own certificate, which is the first of the chain.
     pub(super) leaf: CertificateDer<'static>,
     pub(super) not_before: i64,
     pub(super) not_after: i64,
@@ -101,6 +102,7 @@ pub(super) fn for_challenge(host: &str, answer: &str) -> Result<Arc<ServerConfig
     Ok(Arc::new(config(key, CHALLENGE_PROTOCOL)))
 }
 
+/// Returns the settings for a server with one certificate and one ALPN protocol.
 fn config(key: CertifiedKey, protocol: &[u8]) -> ServerConfig {
     let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()

@@ -1,4 +1,7 @@
 //! The causes of a failed order, and the remedy for each (RELAY-192).
+//!
+//! An *order* asks a certificate *authority* for a certificate, over ACME (RFC 8555). The authority first sends
+//! a *challenge*, whose answer proves that the relay controls its host.
 
 use std::time::{Duration, Instant};
 
@@ -15,18 +18,26 @@ const MESSAGE_MAX: usize = 400;
 #[serde(rename_all = "snake_case")]
 pub(super) enum FailureCause {
     AuthorityUnreachable,
+    /// The TLS handshake with the authority has failed.
     AuthorityHandshake,
+    /// The authority has answered with a temporary error of its own.
     AuthorityUnavailable,
     RateLimited,
+    /// The relay could not save the order's progress in its own store.
     Store,
+    /// The authority could not resolve the relay's host.
     Dns,
+    /// The authority could not connect to the relay.
     RelayUnreachable,
+    /// The authority has reached a server, but did not get the answer to the challenge.
     WrongAnswer,
+    /// The host's CAA records in the DNS forbid this authority to issue a certificate.
     Caa,
     RejectedName,
     RejectedEmail,
     RejectedAccount,
     ExternalAccountRequired,
+    /// The authority does not know the requested URL (status 404 or 410).
     NotFound,
     #[default]
     #[serde(other)]
@@ -179,6 +190,7 @@ impl From<Error> for OrderFailure {
                 FailureCause::Other,
                 format!("the server in `tls.acme_directory` sent an answer that is not valid ACME: {error}"),
             ),
+            // The HTTP transport passes its own `OrderFailure` through instant-acme in this variant.
             Error::Other(error) => match error.downcast::<Self>() {
                 Ok(failure) => *failure,
                 Err(error) => Self::new(FailureCause::Other, error.to_string()),

@@ -1,7 +1,12 @@
 //! The leader's attempts to get a certificate: when they begin, and how they retry (RELAY-132, 133, 189, 191).
 //!
-//! An *attempt* tries to get one certificate. It may place several *orders* at the authority, and resumes each after brief
-//! failures. `protocol.rs` has the steps of one order. All progress is stored, so a new leader continues where the last one stopped.
+//! An *attempt* tries to get one certificate. It may place several *orders* at the authority, and resumes each
+//! after brief failures. `protocol.rs` has the steps of one order. All progress is stored, so a new leader
+//! continues where the last one stopped.
+//!
+//! The *leader* is the one node that orders for all that share a store. The *authority* issues certificates
+//! over ACME. It first checks that the relay controls its host, with a *challenge* of the type TLS-ALPN-01 or
+//! HTTP-01. The *entry* is the stored progress, and also computes when the next attempt is due.
 
 mod protocol;
 mod transport;
@@ -22,7 +27,8 @@ use super::{
 };
 use crate::{node::Node, services::ServiceError, text::duration};
 
-/// An authority may sign the certificate before it answers the request.
+/// How long a request may make no progress. It is long, because an authority may sign the certificate before it
+/// answers.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The shortest pause between two requests for the authority's renewal window (RFC 9773).
@@ -37,8 +43,8 @@ const ASK_AFTER_OUTAGE: Duration = Duration::from_mins(10);
 /// How often the leader looks for an operator's request to retry, after a failure.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a new leader distrusts a clock that is behind the stored state. A machine without a hardware clock boots in the past.
-/// Following that clock would end every pause as soon as the time is corrected.
+/// How long a new leader distrusts a clock that is behind the stored state. A machine without a hardware clock
+/// boots in the past. Following that clock would end every pause as soon as the time is corrected.
 const CLOCK_GRACE: Duration = Duration::from_mins(10);
 
 /// The leader's state while it orders the certificates of one relay.
@@ -72,6 +78,7 @@ pub(super) async fn run(
         authority,
     };
     let started = Instant::now();
+    // The time of the next request for the authority's renewal window.
     let mut ask_at = started;
 
     loop {
@@ -94,6 +101,8 @@ pub(super) async fn run(
             // Wait for the clock to be corrected.
             sleep(POLL_INTERVAL).await;
         } else if orders.entry.follow_clock(now) || orders.entry.note_interruption() {
+            // The entry's times were moved back with the clock, or an interrupted attempt was noted as its
+            // error.
             orders.save().await?;
         } else if orders.entry.is_ordering() {
             // An attempt has failed. Poll, because an operator may ask for an early retry.
@@ -129,11 +138,13 @@ impl OrderClient {
         })
     }
 
+    /// Returns `true` if the open or the next order uses HTTP-01, and `false` for TLS-ALPN-01.
     fn uses_http(&self) -> bool {
         self.authority.has_http_port && self.entry.prefers_http
     }
 
-    /// Asks the authority when to renew, and stores the answer. Returns the time after which it wants to be asked again.
+    /// Asks the authority when to renew, and stores the answer. Returns the time after which it wants to be
+    /// asked again.
     async fn ask_about_renewal(&mut self, present: &Certificate) -> Result<Duration, OrderFailure> {
         let id = CertificateIdentifier::try_from(&present.leaf)
             .map_err(|why| OrderFailure::new(FailureCause::Other, why))?;
@@ -159,7 +170,8 @@ impl OrderClient {
         let now = self.now();
         match ordered {
             Ok(new) => {
-                // With a wrong clock, the certificate may not look valid yet. It is stored even so, and `update` offers it again.
+                // With a wrong clock, the certificate may not look valid yet. It is stored even so, and
+                // `update` offers it again.
                 if let Err(error) = self.identity.install(&new.pem) {
                     tracing::warn!(error, "cannot serve the new certificate yet; check the clock");
                 }
@@ -184,8 +196,8 @@ impl OrderClient {
         self.identity.update(&self.node).await
     }
 
-    /// Finishes the order of an earlier attempt, then tries TLS-ALPN-01, and then HTTP-01. Each needs an order of its own, because
-    /// one failed challenge invalidates an order (RFC 8555, section 7.1.6).
+    /// Finishes the order of an earlier attempt, then tries TLS-ALPN-01, and then HTTP-01. Each needs an order
+    /// of its own, because one failed challenge invalidates an order (RFC 8555, section 7.1.6).
     async fn order_with_fallback(
         &mut self,
         present: Option<&Certificate>,
@@ -200,6 +212,8 @@ impl OrderClient {
                 Err(failure) => break failure,
             };
 
+            // A failed challenge switches the entry to the other type. Another order follows only after a
+            // resumed order, or to try HTTP-01, and only if the rate limits allow it now.
             let has_fallback = !used_http && self.uses_http();
             let now = self.now();
             if !(is_resumed || has_fallback) || self.entry.within_limits_at() > now {
@@ -237,7 +251,8 @@ impl OrderClient {
 
             let may_succeed_later = match failure.cause {
                 FailureCause::RateLimited => failure.retry_after.is_some(),
-                // The authority refuses a step that it has carried out already. The order's status shows that.
+                // Any failure of an open order is worth a retry. The authority refuses a step that it has
+                // carried out already, and resuming the order reads its actual status.
                 cause => cause.is_transient() || self.entry.order_url().is_some(),
             };
             if !may_succeed_later

@@ -1,4 +1,8 @@
 //! The port for TLS, and the one for plain HTTP, which only redirects and answers challenges.
+//!
+//! A *challenge* is a certificate authority's test that the relay controls its host (ACME). It arrives as a
+//! special TLS handshake, or as an HTTP request. One server can host several relays, and each has an `Identity`
+//! with its certificate.
 
 use std::{convert::Infallible, future::pending, io, net, sync::Arc, time::Duration};
 
@@ -66,6 +70,9 @@ impl Ports {
     }
 
     /// Accepts connections, without end.
+    ///
+    /// Each connection gets a permit from `limit`, whose account tracks its share of the memory budget. `relay`
+    /// supplies the time limits and the signal to shut down, and `hosts` routes each request to its relay.
     pub(crate) async fn accept(&self, limit: &Arc<ConnectionLimit>, relay: &Arc<Relay>, hosts: &Arc<Hosts>) {
         let counters = &relay.node.counters;
         // These ports are never behind a proxy.
@@ -82,6 +89,8 @@ impl Ports {
                 let relay = Arc::clone(relay);
                 let hosts = Arc::clone(hosts);
                 tokio::spawn(async move {
+                    // The handshake's memory counts against the budget until it ends. It is abandoned if it
+                    // takes too long, the relay shuts down, or the connection's account is revoked.
                     let mut memory = Charge::new(permit.account());
                     memory.set(HANDSHAKE_MEMORY);
                     let handshake = tokio::select! {
@@ -94,6 +103,7 @@ impl Ports {
                     match handshake.unwrap_or_else(|late| Err(late.into())) {
                         Ok(Some(stream)) => {
                             permit.add_memory(IDLE_MEMORY);
+                            // `Socket::Right` is the variant for a TLS stream.
                             http::serve(relay, hosts, Socket::Right(Box::new(stream)), client, permit).await;
                         }
                         Ok(None) => {}
@@ -135,6 +145,7 @@ impl Ports {
 }
 
 impl Identities {
+    /// Returns the identity that has this host, or else the first one.
     fn of(&self, host: Option<&str>) -> &Identity {
         let is_named = |identity: &&Arc<Identity>| host.is_some_and(|host| identity.has_host(host));
         self.0.iter().find(is_named).unwrap_or(&self.0[0])

@@ -1,4 +1,7 @@
 //! Token buckets that keep the relay within <https://letsencrypt.org/docs/rate-limits/> (RELAY-190).
+//!
+//! A bucket is stored as one number: the time at which it is full again. Spending a token moves that time ahead
+//! by `refill_secs`, so the bucket lacks one token for each `refill_secs` that remain until then.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +15,18 @@ pub(super) struct RateLimit {
     refill_secs: i64,
 }
 
+/// New accounts. In each of these limits, the numbers are the capacity and the minutes in which one token
+/// returns.
 pub(super) const ACCOUNTS: RateLimit = RateLimit::new("accounts", 10, 18);
-/// Let's Encrypt allows three times as many.
+/// New orders of a certificate. Let's Encrypt allows three times as many.
 pub(super) const ORDERS: RateLimit = RateLimit::new("orders", 100, 2);
+/// Failed attempts to prove that the relay controls its host.
 pub(super) const FAILED_VALIDATIONS: RateLimit = RateLimit::new("failed_validations", 5, 12);
-/// After 1,152, Let's Encrypt blocks the host until its operator lifts the block by hand.
+/// Failed validations without a success between them. After 1,152, Let's Encrypt blocks the host until its
+/// operator lifts the block by hand.
 pub(super) const CONSECUTIVE_FAILURES: RateLimit = RateLimit::new("consecutive_failures", 1000, 24 * 60);
-/// Certificates that may have been issued, but never arrived in a usable form. The one in use is Let's Encrypt's fifth.
+/// Certificates that may have been issued, but never arrived in a usable form. Let's Encrypt allows five
+/// certificates a week, and the one in use counts too, which leaves four.
 pub(super) const LOST_CERTIFICATES: RateLimit = RateLimit::new("lost_certificates", 4, 34 * 60);
 
 impl RateLimit {

@@ -6,6 +6,11 @@
 //! - any pause that the authority demands, or that follows a new certificate;
 //! - the wait for the authority's rate limits, which `rate_limits.rs` counts;
 //! - the back-off after a failure. This is the only one that an operator can skip.
+//!
+//! An *attempt* tries to get one certificate from an *authority* (ACME), and may place several *orders*. In a
+//! *validation*, the authority checks that the relay controls its host, with a *challenge* of the type
+//! TLS-ALPN-01 or HTTP-01. Each rate limit is a bucket of *tokens*. Only the leader of the nodes makes
+//! attempts. An operator asks for a retry by reloading or restarting any node. All times are Unix seconds.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -32,14 +37,17 @@ const AFTER_VALIDATION: [i64; 5] = [120, 480, 1200, 2400, 3600];
 /// The back-off after each other failure, such as a network that is not up yet, in seconds.
 const AFTER_FAILURE: [i64; 6] = [5, 15, 60, 300, 900, 3600];
 
-/// The tokens that an automatic attempt waits for. It uses two at most, which leaves the rest to the operator.
+/// The tokens of `FAILED_VALIDATIONS` that an automatic attempt waits for. It uses two at most, which leaves
+/// the rest for the operator's retries.
 const AUTOMATIC_VALIDATION_TOKENS: i64 = 3;
+/// The same reserve for `CONSECUTIVE_FAILURES`.
 const AUTOMATIC_CONSECUTIVE_TOKENS: i64 = 100;
 
 /// The most seconds before an open order is resumed.
 const RESUME_WITHIN: i64 = 300;
 
-/// The seconds without progress after which an order is given up. An error that looks like an outage may concern only this order.
+/// The seconds without progress after which an order is given up. An error that looks like an outage may
+/// concern only this order.
 const ORDER_TIMEOUT: i64 = 3600;
 
 /// The timeout during an outage, if the certificate may have been issued.
@@ -71,6 +79,7 @@ pub(super) struct CertificateEntry {
     order: Option<OpenOrder>,
     /// True if HTTP-01 is the challenge of the open order, or of the next one.
     pub(super) prefers_http: bool,
+    /// The tokens that are spent of each rate limit.
     pub(super) usage: RateLimitUsage,
     /// The failed validations since the last success.
     validations: usize,
@@ -84,6 +93,8 @@ pub(super) struct CertificateEntry {
     retry_at: i64,
     /// The id of the last request to retry that was applied.
     retry_request: u64,
+    /// The time of the last save. It reveals a clock that was set back, and decides which of two copies is
+    /// newer.
     saved_at: i64,
 }
 
@@ -122,7 +133,8 @@ impl CertificateEntry {
         Ok(entry)
     }
 
-    /// Version 0.1.1 stored only the number of validations. Its pauses never left more than three tokens in use.
+    /// Fills `usage` for an entry of version 0.1.1, which stored only the number of failed validations. That
+    /// version's pauses never left more than three tokens in use.
     fn estimate_missing_usage(&mut self) {
         if self.validations > 0 && self.usage.is_empty() {
             let failures = i64::try_from(self.validations).unwrap_or(i64::MAX);
@@ -134,7 +146,8 @@ impl CertificateEntry {
         }
     }
 
-    /// Asks the leader to skip the back-off. Returns the seconds until the attempt, or `None` if there is nothing to retry.
+    /// Asks the leader to skip the back-off. Returns the seconds until the attempt, or `None` if there is
+    /// nothing to retry.
     pub(super) async fn request_retry(node: &Node, key: &str) -> Result<Option<i64>, Error> {
         let entry = Self::load(node, key).await?;
         if !entry.is_ordering() {
@@ -144,6 +157,7 @@ impl CertificateEntry {
         Ok(Some((entry.allowed_at() - node.clock.now()).max(0)))
     }
 
+    /// Ends the back-off, unless the request with this id was applied before.
     fn apply_retry_request(&mut self, request: u64, now: i64) {
         if self.retry_request == request {
             return;
@@ -170,8 +184,8 @@ impl CertificateEntry {
         self.attempts > 0
     }
 
-    /// True if a renewal should name the certificate that it replaces. Every second attempt does not, because some authorities
-    /// refuse an unknown certificate with a 500, which looks like an outage.
+    /// True if a renewal should name the certificate that it replaces. Every second attempt does not, because
+    /// some authorities refuse an unknown certificate with a 500, which looks like an outage.
     pub(super) fn names_predecessor(&self) -> bool {
         self.attempts % 2 == 1
     }
@@ -239,9 +253,13 @@ impl CertificateEntry {
     /// TLS-ALPN-01 goes first. While the limits allow only one validation at a time, the two challenges alternate.
     pub(super) fn choose_first_challenge(&mut self, now: i64) {
         let limits = [&FAILED_VALIDATIONS, &CONSECUTIVE_FAILURES];
+        // `close_order` flips `prefers_http` after each failed validation. It stays set only while some limit
+        // has fewer than two tokens, so that the attempt cannot try both challenges.
         self.prefers_http &= limits.iter().any(|limit| self.usage.available_at(limit, 2) > now);
     }
 
+    /// Sets the time of the next automatic attempt from the number of attempts. An open order is resumed
+    /// sooner.
     fn back_off(&mut self, now: i64) {
         let seconds = back_off_seconds(&AFTER_FAILURE, self.attempts.saturating_sub(1));
         self.retry_at = if self.order.is_some() {
@@ -275,15 +293,19 @@ impl CertificateEntry {
         }
     }
 
-    /// Notes that the order was refused. If it has a key, its validation has passed and nothing was issued, so it counts against no limit.
+    /// Notes that the order was refused. If it has a key, its validation has passed and nothing was issued, so
+    /// it counts against no limit.
     pub(super) fn note_rejection(&mut self) {
         if self.order.as_mut().and_then(|order| order.key.take()).is_some() {
             self.challenge = None;
         }
     }
 
-    /// Drops the order, and counts what it has cost. No new order is placed before this, so a crash cannot hide a failure.
+    /// Drops the order, and counts what it has cost. No new order is placed before this, so a crash cannot hide
+    /// a failure.
     pub(super) fn close_order(&mut self, now: i64) {
+        // An order with a key may have produced a certificate that never arrived. An order with only a
+        // challenge counts as a failed validation.
         let challenge = self.challenge.take();
         if self.order.take().is_some_and(|order| order.key.is_some()) {
             self.usage.spend(&LOST_CERTIFICATES, 1, now);
@@ -304,7 +326,8 @@ impl CertificateEntry {
         }
     }
 
-    /// Explains the pause after an attempt that has left no result, and returns whether there was one. No attempt may be running.
+    /// Sets an error if an attempt has ended without a result, as after a restart, and returns whether it did.
+    /// Call it only while no attempt is running.
     pub(super) fn note_interruption(&mut self) -> bool {
         let is_interrupted = self.is_ordering() && self.error.is_none();
         if is_interrupted {
@@ -348,6 +371,8 @@ impl CertificateEntry {
     /// Takes a new certificate. Its age counts from the relay's request, so a wrong clock does not make it look old.
     pub(super) fn succeed(&mut self, pem: String, lifetime: i64, now: i64) {
         let requested_at = self.order.as_ref().map_or(now, |order| order.progressed_at);
+        // The renewal is due after two thirds of the lifetime, less a random part of up to a thirtieth that
+        // spreads the renewals. No order is placed in the first quarter of the lifetime, up to `AFTER_SUCCESS`.
         *self = Self {
             account: self.account.take(),
             retry_request: self.retry_request,

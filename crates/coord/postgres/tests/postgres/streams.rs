@@ -230,7 +230,12 @@ async fn cs_01_each_call_gets_its_own_offsets_beside_a_batch_for_a_held_stream()
         .repeat(4)
         .into_iter()
         .enumerate()
-        .map(|(call, (stream, count))| (stream, (0..count).map(|event| format!("{call}.{event}")).collect()))
+        .map(|(call, (stream, count))| {
+            (
+                stream,
+                (0..count).map(|event| format!("{call}.{event}")).collect(),
+            )
+        })
         .collect();
     let publishes = join_all(calls.iter().map(async |(stream, payloads)| {
         let stream = store.stream(stream).unwrap();

@@ -1,4 +1,8 @@
 //! The difference between the index rows that each event should have and those that it has.
+//!
+//! The store's check derives the rows that each event needs from its JSON, and then reads the index tables. Instead of
+//! keeping all those rows in memory, it keeps one small *balance* for each event, in which a needed row and the same
+//! stored row cancel out. An event is identified by `seq`, its sequence number in the change log.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -14,9 +18,12 @@ const BLOCK: i64 = 4096;
 /// of the rows that it has. The hashes are even, so the lowest bit is free to record that the event is stored. A
 /// balance above 1 therefore shows wrong rows.
 pub(super) struct RowBalance {
+    /// The newest event when the check began. Rows of later events are not compared.
     last: i64,
     hash: RandomState,
+    /// The balances, in blocks of `BLOCK` events. The key is `seq / BLOCK`.
     blocks: BTreeMap<i64, Vec<u32>>,
+    /// The events that never count as different.
     ignored: HashSet<i64>,
     /// The number of rows that all events need.
     rows: u64,
@@ -43,6 +50,7 @@ impl RowBalance {
         *self.entry(seq) |= 1;
     }
 
+    /// Returns `true` if `know` has noted the event as stored.
     pub(super) fn is_known(&self, seq: i64) -> bool {
         self.value(seq) & 1 > 0
     }
@@ -83,7 +91,7 @@ impl RowBalance {
         self.value(seq) > 1 && !self.ignored.contains(&seq)
     }
 
-    /// The next events that have other rows than they should.
+    /// Returns up to `most` sequence numbers above `after` whose events have wrong rows, in ascending order.
     pub(super) fn different(&self, after: i64, most: usize) -> Vec<i64> {
         let first = after.div_euclid(BLOCK);
         let blocks = self.blocks.range(first..);
@@ -96,22 +104,27 @@ impl RowBalance {
 
     /// The hash is even, so adding it leaves the lowest bit of a balance unchanged.
     fn hash_of(&self, row: &IndexRow) -> u32 {
+        // A balance has four bytes, so half of the 64-bit hash is enough.
         let [_, _, _, _, bytes @ ..] = self.hash.hash_one(row).to_le_bytes();
         u32::from_le_bytes(bytes) << 1
     }
 
+    /// The balance of an event, or 0 if nothing was noted for it.
     fn value(&self, seq: i64) -> u32 {
         let block = self.blocks.get(&seq.div_euclid(BLOCK));
         block.map_or(0, |entries| entries[index(seq)])
     }
 
+    /// The balance of an event, for changing it. Allocates its block if necessary.
     fn entry(&mut self, seq: i64) -> &mut u32 {
         let block = self.blocks.entry(seq.div_euclid(BLOCK));
+        // `index(-1)` is the last index of a block, so the length is `BLOCK` as a `usize`.
         let entries = block.or_insert_with(|| vec![0; index(-1) + 1]);
         &mut entries[index(seq)]
     }
 }
 
+/// The index of an event's balance within its block.
 fn index(seq: i64) -> usize {
     usize::try_from(seq.rem_euclid(BLOCK)).unwrap_or_default()
 }

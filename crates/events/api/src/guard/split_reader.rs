@@ -2,6 +2,11 @@
 //!
 //! A guard needs whole events, which are slow to read. If it hides no public event, the query is split: the
 //! public half comes from the indexes alone, and only the events of rooms pass through the guard.
+//!
+//! A *guard* is a test that hides events from a reader. An event's *audience* is the room (NIP-29 group) that it
+//! belongs to, and an event without one is *public*. Each index has two *halves*, one for public events and one for
+//! those of rooms. An *outline* is a query's result without the events' text. Both halves are read as of the same
+//! *offset* (`as_of`) in the change log, which the first read of the public half fixes.
 
 use std::collections::VecDeque;
 
@@ -19,11 +24,12 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(super) struct SplitReader<'s> {
     store: &'s dyn EventStore,
+    /// The part of `store` that can read one half alone.
     audiences: &'s dyn Audiences,
     guard: &'s dyn Guard,
 }
 
-/// The cursor of a query that reads the halves apart.
+/// The cursor of a query that reads the two halves separately.
 #[derive(Clone)]
 struct SplitCursor {
     public: HalfProgress,
@@ -33,13 +39,15 @@ struct SplitCursor {
 /// The progress of one half.
 #[derive(Clone)]
 struct HalfProgress {
+    /// The query for the rest of this half, or `None` once it is read completely.
     query: Option<Query>,
     /// The positions and offsets that were read, and wait to be merged with the other half's.
     waiting: VecDeque<(Position, i64)>,
 }
 
 impl<'s> SplitReader<'s> {
-    /// `None` unless the guard sees the public half, or did so when a query `has_begun`.
+    /// Returns `None` if the store does not support audiences, or if the guard may hide public events. `has_begun`
+    /// skips the second test, because a query that began split has to continue split.
     pub(super) fn new(store: &'s dyn EventStore, guard: &'s dyn Guard, has_begun: bool) -> Option<Self> {
         let audiences = store.audiences().filter(|_| has_begun || guard.sees_public())?;
         Some(Self {
@@ -49,8 +57,8 @@ impl<'s> SplitReader<'s> {
         })
     }
 
-    /// Like [`new`](Self::new), but only if the query can be split. One with a limit cannot, because both
-    /// halves would have to share it.
+    /// Like `new`, but only if the query has begun split, or is new and can be split. A query with a search cannot be
+    /// split. Nor can one with a limit, because both halves would have to share the limit.
     pub(super) fn of(store: &'s dyn EventStore, guard: &'s dyn Guard, query: &Query) -> Option<Self> {
         let mut filters = query.filters.iter();
         let suits =
@@ -67,16 +75,20 @@ impl<'s> SplitReader<'s> {
         }
 
         let as_of = Some(as_of);
+        // `false` leaves out the public events.
         read(self.store, Query { as_of, ..query }, self.guard, false)
             .await
             .map(Some)
     }
 
+    /// Returns `true` if the reader may see events of rooms that match one of the filters.
     fn reaches_rooms(self, query: &Query) -> bool {
         let mut filters = query.filters.iter();
         filters.any(|filter| self.guard.reach(filter).has(Half::Rooms))
     }
 
+    /// Counts a part of the result, and returns the query for the rest. The public half is counted to its end first,
+    /// and then the events of rooms.
     pub(super) async fn count_page(self, mut query: Query) -> Result<(u64, Option<Query>), Error> {
         let mut cursor = SplitCursor::resume(&query);
         let mut counted = 0;
@@ -97,12 +109,14 @@ impl<'s> SplitReader<'s> {
         Ok((counted, cursor.suspend(query)))
     }
 
+    /// Reads the next part of each half. If `detail` asks for positions, the halves are merged in the order of results.
     pub(super) async fn outline(self, mut query: Query, detail: Detail) -> Result<Outline, Error> {
         let mut cursor = SplitCursor::resume(&query);
         let mut outline = Outline::new(&query.filters, detail);
 
         if let Some(public) = cursor.public.take(&query) {
-            // Public positions may have to wait in the cursor for those of the rooms, so read fewer.
+            // Public positions may have to wait in the cursor for those of the rooms. An outline normally has up to
+            // `Outline::PAGES` pages of events, so the limit is divided by that number to keep the cursor small.
             let may_wait =
                 detail == Detail::Positions && cursor.rooms.query.is_some() && self.reaches_rooms(&query);
             let events = query
@@ -142,11 +156,12 @@ impl<'s> SplitReader<'s> {
         Ok(outline)
     }
 
-    /// Answers from the store's sums. `None` if the guard shows more than `most` events of rooms, which each
-    /// step reads.
+    /// Answers one step of a reconciliation (NIP-77). The public events are covered by the store's precomputed sums of
+    /// ids, but each step must read all visible events of rooms. Returns `None` if those are more than `most`.
     pub(super) async fn reconcile(self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
         let mut items = Vec::new();
         let mut pager = Pager::new(Query::new([step.filter()]));
+        // `false` leaves out the public events.
         let visible = |query| read(self.store, query, self.guard, false);
         while let Some(page) = pager.read(visible).await? {
             items.extend(Outline::new(&[], Detail::Positions).with(page).items());
@@ -164,6 +179,7 @@ impl SplitCursor {
         query.cursor.as_ref()?.state().ok()
     }
 
+    /// The query's own cursor, or else a new one with both halves at their beginning.
     fn resume(query: &Query) -> Self {
         let whole = || HalfProgress {
             query: Some(query.clone()),
@@ -207,7 +223,8 @@ impl HalfProgress {
         self.query.is_none() && self.waiting.is_empty()
     }
 
-    /// Takes this half's query if its buffer is empty, with the time that the whole query has spent.
+    /// Takes this half's query, unless positions are still waiting to be merged. The query inherits the working time of
+    /// `whole`, so that both halves share one time budget.
     fn take(&mut self, whole: &Query) -> Option<Query> {
         let is_due = self.waiting.is_empty();
         let query = self.query.take_if(|_| is_due)?;

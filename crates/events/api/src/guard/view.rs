@@ -1,4 +1,12 @@
-//! A store as a reader with a guard sees it.
+//! `Guarded` wraps an event store for one reader, and hides the events that this reader may not see.
+//!
+//! A *guard* is the test that decides this, for example by membership of a room (NIP-29 group). Its state follows the
+//! store's change log, so it must catch up to a change's *offset*, its position in that log, before it judges the
+//! change.
+//!
+//! If the guard hides only events of rooms, a `SplitReader` answers counts, outlines (results without the events' text)
+//! and reconciliations (NIP-77). It takes the other events from the indexes alone. Otherwise every matching event is
+//! read and tested.
 
 use std::{
     fmt,
@@ -31,7 +39,8 @@ impl fmt::Debug for Guarded {
 }
 
 impl Guarded {
-    /// Puts a guard before a store. A guard that observes the store must do so before this store's observers.
+    /// Wraps a store. If the guard gets its state by observing the store, it must register before any observer of the
+    /// wrapper, so that it knows each change before it judges that change.
     pub fn new(store: Arc<dyn EventStore>, guard: Arc<dyn Guard>) -> Self {
         Self {
             store,
@@ -40,16 +49,18 @@ impl Guarded {
         }
     }
 
-    /// Answers a step of a reconciliation from the store's sums. `None` if it would have to read more than
-    /// `most` events for that.
+    /// Answers a step of a reconciliation with the store's precomputed sums of ids. Returns `None` if the sums cannot
+    /// be used for this reader, or if the reader sees more than `most` events of rooms, which each step reads.
     #[doc(hidden)]
     pub async fn reconcile_by_sums(&self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
+        // `false` says that this continues no earlier query.
         match SplitReader::new(&*self.store, &*self.guard, false) {
             Some(reader) => reader.reconcile(step, most).await,
             None => Ok(None),
         }
     }
 
+    /// Lets the guard catch up with these changes, and then removes those that it hides.
     async fn hide(&self, changes: &mut Vec<Change>) -> Result<(), Error> {
         if let Some(offset) = changes.last().and_then(Change::offset) {
             self.guard.catch_up(offset).await?;
@@ -59,6 +70,7 @@ impl Guarded {
     }
 }
 
+/// Returns `true` if the reader may see a change. A removal without the event's JSON cannot be judged, and is shown.
 fn shows(guard: &dyn Guard, change: &Change) -> bool {
     match change {
         Change::Accepted(accepted) => guard.sees(Canonical::new(accepted.event.stored())),
@@ -105,6 +117,7 @@ impl EventStore for Guarded {
                 positions.extend(part.positions.into_iter().flatten());
             }
 
+            // A snapshot has up to `max + 1` positions, so that the caller notices a result that is too large.
             positions.truncate(max.saturating_add(1));
             positions.sort_unstable();
             Ok(positions)
@@ -126,7 +139,8 @@ impl EventStore for Guarded {
         let guarded: Observer = Arc::new(move |changes| {
             let shown = changes.iter().filter(|change| shows(&*guard, change));
             let shown: Vec<_> = shown.cloned().collect();
-            // A call without changes means a fail-over.
+            // A call without changes announces a database fail-over. So such a call is passed on, but a call whose
+            // changes are all hidden is not.
             if !shown.is_empty() || changes.is_empty() {
                 inner(&shown);
             }

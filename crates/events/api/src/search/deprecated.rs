@@ -1,4 +1,6 @@
-//! The released form of a search, which cannot express `NEAR`, `^` and prefixes in phrases.
+//! `Search`, the deprecated public form of a parsed search. It remains for programs that use an earlier release.
+//!
+//! It is converted from `Expression`, the current form, and cannot express `NEAR`, `^` or a prefix inside a phrase.
 
 #![expect(deprecated, reason = "it is defined here")]
 
@@ -21,7 +23,7 @@ pub enum Search {
 }
 
 impl Search {
-    /// Understands the text of a search. It is `None` if the text has nothing but extensions.
+    /// Parses a search. Returns `None` if the text has nothing but NIP-50 extensions, such as `language:en`.
     pub fn parse(text: &str) -> Result<Option<Self>, TooManyWords> {
         Ok(Expression::parse(text)?.as_ref().map(Self::like))
     }
@@ -37,6 +39,7 @@ impl Search {
         }
     }
 
+    /// The closest `Search` to an expression. A pattern that it cannot express requires only that all its words occur.
     fn like(expression: &Expression) -> Self {
         let of_word = |word: &Word| match word.text.clone() {
             text if word.is_prefix => Self::Prefix(text),

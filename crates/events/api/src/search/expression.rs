@@ -1,4 +1,4 @@
-//! A search as a tree.
+//! A full-text search (NIP-50), parsed into a tree of boolean operators over word patterns.
 
 use super::{Pattern, TooManyWords, WORDS_MAX, Words, constrains, grammar};
 
@@ -16,7 +16,8 @@ pub enum Expression {
 }
 
 impl Expression {
-    /// Parses the text of a search. Returns `None` if the text has nothing but extensions.
+    /// Parses the text of a search. Returns `None` if the text has nothing but NIP-50 extensions, which are options
+    /// such as `language:en`.
     pub fn parse(text: &str) -> Result<Option<Self>, TooManyWords> {
         if !constrains(text) {
             return Ok(None);

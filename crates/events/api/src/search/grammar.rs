@@ -3,6 +3,11 @@
 //!
 //! [`parse`] splits the text into tokens, and first removes or demotes those that would be syntax errors. So the
 //! recursive descent that follows cannot fail.
+//!
+//! From the loosest binding to the tightest, a search has `OR`, then `AND` (also implied by white space), then `NOT` or
+//! `-`. An operand is a word, a `"phrase"`, words joined by `+` into a phrase, a prefix such as `piz*`, a `^phrase` at
+//! the start of the text, or `NEAR(a b, 5)`. An *extension* (NIP-50) is an option such as `language:en`, and yields no
+//! token.
 
 use super::{Expression, Pattern, Word, is_extension, words};
 
@@ -21,7 +26,7 @@ enum Token<'s> {
     Not,
     /// A `-` before a word, which excludes it.
     Minus,
-    /// Characters without white space.
+    /// Characters without white space. An empty text stands in for a sign that has no meaning, and adds no condition.
     Text(&'s str),
     /// A `+` between the parts of a phrase.
     Plus,
@@ -29,6 +34,7 @@ enum Token<'s> {
     Caret,
     /// A phrase in quotes or of several parts.
     Phrase(Pattern),
+    /// A whole `NEAR(…)` group.
     Near(Pattern),
     /// The text that is still being typed, with the extension `autocomplete:true`.
     Unfinished(&'s str),
@@ -56,11 +62,13 @@ impl Token<'_> {
     }
 }
 
+/// Parses a search. It never fails.
 pub(super) fn parse(text: &str) -> Expression {
     let mut tokens = tokenise(text);
     remove_stray_parentheses(&mut tokens);
     demote_stray_operators(&mut tokens);
 
+    // With autocompletion, the last word may be incomplete, so it also matches as a prefix.
     if text.split_whitespace().any(|token| token == "autocomplete:true")
         && let Some(last @ &mut Token::Text(_)) = tokens.last_mut()
         && let Token::Text(text) = *last
@@ -73,6 +81,7 @@ pub(super) fn parse(text: &str) -> Expression {
     alternatives(&mut rest).unwrap_or(Expression::Any(Vec::new()))
 }
 
+/// Splits a search into tokens, and skips white space and extensions.
 fn tokenise(text: &str) -> Vec<Token<'_>> {
     let mut tokens = Vec::new();
     let mut rest = text;
@@ -113,6 +122,7 @@ fn push<'s>(tokens: &mut Vec<Token<'s>>, token: Token<'s>) {
                 ..phrase
             });
         }
+        // `a + b` extends the phrase before the `+`. If there is no such phrase, the `+` stays unjoined.
         [.., before, Token::Plus] if let Some(more) = token.to_phrase() => {
             if matches!(before, Token::Text(_))
                 && let Some(phrase) = before.to_phrase()
@@ -147,10 +157,12 @@ fn first_token(text: &str, after_space: bool) -> (Option<Token<'_>>, usize) {
                 let has_star = after.starts_with('*');
                 let token =
                     Pattern::phrase(words_of(inside, has_star)).map_or(Token::Text(""), Token::Phrase);
+                // The length includes both quotes and any star.
                 (Some(token), inside.len() + 2 + usize::from(has_star))
             }
             None => (None, 1),
         },
+        // A `^` must touch its phrase. Emoticons such as `^^` and `^_^` are ordinary text.
         b'^' if text[1..].starts_with(|next: char| !next.is_whitespace() && !"^_-.".contains(next)) => {
             (Some(Token::Caret), 1)
         }
@@ -183,9 +195,11 @@ fn first_token(text: &str, after_space: bool) -> (Option<Token<'_>>, usize) {
     }
 }
 
-/// Reads `NEAR(phrase phrase …, distance)`, and returns its length in bytes too.
+/// Reads `NEAR(phrase phrase …, distance)`, and returns its length in bytes too. Returns `None` if the text does not
+/// begin with a well-formed group, and `NEAR` is then an ordinary word.
 fn near(text: &str) -> Option<(Pattern, usize)> {
     let rest = text.strip_prefix("NEAR(")?;
+    // Find the first parenthesis outside quotes. It must be the closing one.
     let mut is_quoted = false;
     let end = rest.find(|character| {
         is_quoted ^= character == '"';
@@ -203,6 +217,8 @@ fn near(text: &str) -> Option<(Pattern, usize)> {
 
     let mut phrases = Vec::new();
     for token in tokenise(inside) {
+        // Only phrases are allowed inside. An operand that is no phrase is skipped. An operator or `^` spoils the
+        // group.
         match token.to_phrase() {
             Some(phrase) if !phrase.is_first => phrases.extend(phrase.phrases),
             None if token.is_operand() => {}
@@ -288,7 +304,9 @@ fn alternatives(rest: &mut &[Token<'_>]) -> Option<Expression> {
 /// Parses terms and groups that must all match, up to the next `OR` or closing parenthesis.
 fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
     let mut found = Vec::new();
+    // True if a negation applies to the next part.
     let mut is_excluded = false;
+    // True if the previous token ended a part, so that a `NOT` stands between two parts.
     let mut follows_part = false;
 
     while let Some((token, after)) = rest
@@ -297,7 +315,7 @@ fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
     {
         *rest = after;
         let part = match token {
-            // Operands that only white space joins bind more tightly than a `NOT` between two parts.
+            // As in FTS5, `a NOT b c` means `a NOT (b c)`: the `NOT` covers all operands that follow it directly.
             Token::Not if follows_part && after.first().is_some_and(Token::is_operand) => {
                 let count = after.iter().take_while(|token| token.is_operand()).count();
                 let (operands, after) = after.split_at(count);
@@ -313,7 +331,7 @@ fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
             }
             Token::Open => {
                 let inside = alternatives(rest);
-                // Every parenthesis has its partner.
+                // Skip the closing parenthesis, which `remove_stray_parentheses` guarantees.
                 *rest = rest.get(1..).unwrap_or_default();
                 inside
             }
@@ -333,6 +351,7 @@ fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
     combine(found, Expression::All)
 }
 
+/// The condition of an operand, or `None` if it has no words.
 fn operand(token: &Token<'_>) -> Option<Expression> {
     match token {
         Token::Text(text) => plain(text),
@@ -346,8 +365,9 @@ fn operand(token: &Token<'_>) -> Option<Expression> {
     }
 }
 
-/// Parses a text without white space. Its words form a phrase, as in `e-mail`. A star makes the last one a prefix, which may occur
-/// anywhere unless a `+` joins the words.
+/// Parses a text without white space. Its words form a phrase, as in `e-mail`. A final star makes the last word a
+/// prefix that may occur anywhere, so `foo-ba*` means `foo AND ba*`. If a `+` joins the words, the prefix stays part of
+/// the phrase. In `c++*`, the `+` joins nothing.
 fn plain(text: &str) -> Option<Expression> {
     if text.contains('+') && !text.ends_with("+*") {
         return Token::Text(text).to_phrase().map(Expression::Pattern);
@@ -359,6 +379,7 @@ fn plain(text: &str) -> Option<Expression> {
     combine(parts.map(Expression::Pattern).collect(), Expression::All)
 }
 
+/// The normalised words of a text. With `has_star`, the last one is a prefix.
 fn words_of(text: &str, has_star: bool) -> Vec<Word> {
     let mut words: Vec<_> = words::list(text)
         .into_iter()
@@ -368,7 +389,7 @@ fn words_of(text: &str, has_star: bool) -> Vec<Word> {
         })
         .collect();
     if let Some(last) = words.last_mut() {
-        // Where words are not separated, a character is found at any place.
+        // In scripts without spaces, such as Chinese, each character is a word of its own, so a star adds nothing.
         last.is_prefix = has_star && !words::is_alone(&last.text);
     }
     words

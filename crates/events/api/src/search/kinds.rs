@@ -1,11 +1,13 @@
-//! The kinds that can be searched, and the parts of each that are its text (STORE-S07). They follow the Quartz event store.
+//! The event kinds that full-text search covers, and which parts of each event are searched (STORE-S07).
+//!
+//! The table follows the event store of Quartz, a Nostr library in Kotlin. `text.rs` extracts the parts from an event.
 
 /// A part of an event's text.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum TextPart {
     /// The content.
     Content,
-    /// These members of the JSON object that the content is.
+    /// These members of the content, which is a JSON object.
     Json(&'static [&'static str]),
     /// The value of the first tag of this name.
     Tag(&'static str),
@@ -13,9 +15,9 @@ pub(super) enum TextPart {
     Either(&'static str, &'static str),
     /// The values of all tags of this name.
     Tags(&'static str),
-    /// The labels of all tags of this name, which follow the values.
+    /// The third element of all tags of this name, such as `yes` in `["option", "1", "yes"]`.
     Labels(&'static str),
-    /// The texts that a job works on (NIP-90).
+    /// The text inputs in the `i` tags of a request to a data vending machine (NIP-90).
     Inputs,
     /// The value of a job's parameter (NIP-90).
     Parameter(&'static str),
@@ -36,6 +38,7 @@ use TextPart::{
 
 /// The names in a profile. NIP-24 deprecates the last two, but apps still write them.
 pub(super) const NAMES: &[&str] = &["name", "display_name", "displayName", "username"];
+/// The other searchable members of a profile.
 const PROFILE: &[&str] = &["about", "nip05", "lud06", "lud16", "website", "picture", "banner"];
 
 /// The parts of the text of each kind, besides its hashtags. Other kinds cannot be searched: reactions, reposts, lists of relays

@@ -17,12 +17,13 @@ pub struct Matcher {
 /// An event that is compared with filters. Its words are found when the first search needs them.
 pub struct Candidate<'e> {
     event: &'e Event,
+    /// The words of the event's text, or `None` if its kind cannot be searched.
     words: OnceCell<Option<Words>>,
 }
 
 impl Matcher {
-    /// Parses the filters' searches. Leaves out a filter whose search has too many words, and every filter
-    /// with a search if `search` is `false`.
+    /// Parses the filters' searches. `search` says whether the store supports search. A filter that can never match is
+    /// left out: one whose search has too many words, or one with a search in a store without support.
     pub fn new(filters: Filters, search: bool) -> Self {
         if !filters.iter().any(searches) {
             return Self {

@@ -20,14 +20,16 @@ impl AsRef<str> for Word {
 /// One phrase, or several that are near each other. None is empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern {
+    /// The phrases, each a sequence of adjacent words. Only a `NEAR` has more than one.
     pub(super) phrases: Vec<Vec<Word>>,
-    /// The most words between the end of any phrase and the start of the last.
+    /// For `NEAR`: the most words between the end of any phrase and the start of the phrase that occurs last.
     pub(super) distance: u32,
     /// True if the pattern must be at the start of the text (`^`).
     pub(super) is_first: bool,
 }
 
 impl Pattern {
+    /// A pattern of one phrase, or `None` if there are no words.
     pub(super) fn phrase(words: Vec<Word>) -> Option<Self> {
         (!words.is_empty()).then(|| Self {
             phrases: vec![words],
@@ -49,11 +51,13 @@ impl Pattern {
         }
     }
 
+    /// Returns `true` if the pattern occurs in a text. A single prefix and a plain phrase need no positions.
     pub(super) fn is_in(&self, text: &Words) -> bool {
         match self.as_phrase() {
             Some([word]) if word.is_prefix => text.has_prefix(&word.text),
             Some(words) if !words.iter().any(|word| word.is_prefix) => text.has_phrase(words),
             _ => {
+                // A cheap test first: each word must at least begin some word of the text.
                 self.words().all(|word| text.has_prefix(&word.text))
                     && self.count(|word| text.positions(word), 1) > 0
             }
@@ -80,6 +84,7 @@ impl Pattern {
             let mut earliest = (u32::MAX, 0);
 
             for (index, (cursor, phrase)) in cursors.iter_mut().zip(&self.phrases).enumerate() {
+                // The farthest that this phrase may start before the latest one.
                 let reach = phrase.len() as u64 + u64::from(self.distance);
                 let is_too_early = |start: &u32| u64::from(*start) + reach < u64::from(latest_start);
                 while cursor.next_if(is_too_early).is_some() {}
@@ -89,6 +94,7 @@ impl Pattern {
                 earliest = earliest.min((start, index));
             }
 
+            // All phrases are near each other. Count this occurrence, and move past its earliest phrase.
             if latest_start == previous_latest {
                 count += 1;
                 cursors[earliest.1].next();

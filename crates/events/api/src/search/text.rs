@@ -1,4 +1,6 @@
-//! The text by which an event is found (STORE-S07).
+//! Extracts the text of an event that full-text search covers (STORE-S07).
+//!
+//! `kinds.rs` lists the `TextPart`s of each kind. The hashtags (`t` tags) are added for every searchable kind.
 
 use esker_nostr::{Event, EventFields as _};
 use serde_json::Value;
@@ -17,13 +19,16 @@ pub fn text(event: &Event) -> Option<String> {
 /// The names of the person, the app or the group that an event describes. They rank above any other text (STORE-S02).
 pub fn name(event: &Event) -> Option<String> {
     let part = match event.kind() {
+        // Profiles, channels (NIP-28), and other kinds whose content has a profile's names.
         0 | 40 | 41 | 10_100 | 31_990 => TextPart::Json(NAMES),
+        // Communities (NIP-72) and groups (NIP-29).
         34_550 | 39_000 => TextPart::Tag("name"),
         _ => return None,
     };
     Some(join([part].iter(), event))
 }
 
+/// Concatenates the texts of these parts of an event, each followed by a newline.
 fn join<'p>(parts: impl Iterator<Item = &'p TextPart>, event: &Event) -> String {
     let mut text = String::new();
     for part in parts {
@@ -50,6 +55,7 @@ impl TextPart {
             Self::Either(name, other) => first(name).or_else(|| first(other)).into_iter().for_each(found),
             Self::Tags(name) => all(name, 1).for_each(found),
             Self::Labels(name) => all(name, 2).for_each(found),
+            // An input is `["i", data, type]`, and only these two types are text.
             Self::Inputs => {
                 for input in event.tags().filter(|tag| tag.name() == "i") {
                     if let (Some(text), Some("text" | "prompt")) = (input.get(1), input.get(2)) {
@@ -66,17 +72,20 @@ impl TextPart {
                 read_members(&event.content(), &[member], found);
             }
             Self::Content | Self::JsonOrContent(_) => found(&event.content()),
+            // Chess notation (PGN) has values in quotes and comments in braces, so every second piece is inside a pair.
             Self::Annotations => event
                 .content()
                 .split(['"', '{', '}'])
                 .skip(1)
                 .step_by(2)
                 .for_each(found),
+            // The header and the lines with times are left out.
             Self::Captions => event
                 .content()
                 .lines()
                 .filter(|line| !line.contains("-->") && !line.starts_with("WEBVTT"))
                 .for_each(found),
+            // A zap receipt has the JSON of the zap request in its `description` tag.
             Self::ZapComment => {
                 if let Some(request) = first("description") {
                     read_members(request, &["content"], found);

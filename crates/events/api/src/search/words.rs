@@ -28,6 +28,7 @@ fn for_each_word(text: &str, mut found: impl FnMut(&str)) {
         .flat_map(char::to_uppercase)
         .flat_map(char::to_lowercase)
         .flat_map(|character| {
+            // An empty replacement means that the character stays.
             let plain = without_mark(character);
             plain.chars().chain(plain.is_empty().then_some(character))
         })
@@ -42,6 +43,7 @@ pub fn list(text: &str) -> Vec<String> {
     words
 }
 
+/// Splits normalised characters into words, and calls `found` with each.
 fn split(characters: impl Iterator<Item = char>, found: &mut impl FnMut(&str)) {
     let mut word = String::new();
     let mut length = 0;
@@ -108,7 +110,9 @@ fn is_part_of_word(character: char) -> bool {
 /// Burmese, Khmer, Chinese, Japanese and Korean.
 fn stands_alone(character: char) -> bool {
     match character {
+        // The blocks of emoji and dingbats.
         '\u{2600}'..='\u{27bf}' | '\u{1f000}'..='\u{1faff}' => true,
+        // The blocks of the scripts above. Their punctuation only separates words.
         '\u{e00}'..='\u{109f}'
         | '\u{1780}'..='\u{17ff}'
         | '\u{3005}'..='\u{3007}'

@@ -1,4 +1,7 @@
-//! The part of a text that is in memory. It grows only to hold one entry.
+//! A sliding buffer over the text of an import, in which the splitter looks for events.
+//!
+//! The buffer grows only to hold one *entry*, a JSON value that may be an event. Methods that may read more input take
+//! the `sink`, the receiver of the entries, and flush it first, so that entries do not wait while the input pauses.
 
 use std::{
     io::{self, Read},
@@ -21,7 +24,9 @@ pub(super) struct Window<R> {
     bytes: Vec<u8>,
     at: usize,
     end: usize,
+    /// True once the input is exhausted. The buffer may still have unread text.
     has_ended: bool,
+    /// The line of the next unread byte, counted from 1.
     line: u64,
     is_at_line_start: bool,
     work: u64,
@@ -61,7 +66,7 @@ impl<R: Read> Window<R> {
         self.is_at_line_start
     }
 
-    /// The bytes that were skipped, or were parsed in vain.
+    /// The number of bytes that were skipped, or were parsed without success. The splitter uses it to bound its effort.
     pub(super) fn work(&self) -> u64 {
         self.work
     }
@@ -137,6 +142,7 @@ impl<R: Read> Window<R> {
         loop {
             let text = &self.bytes[self.at..self.end.min(self.at + ENTRY_MAX)];
             let mut values = serde_json::Deserializer::from_slice(text).into_iter();
+            // `None` means that the buffer ends before the value does.
             let error = match values.next() {
                 Some(Ok(value)) => return Ok(Parsed::Value(value, values.byte_offset())),
                 Some(Err(error)) => Some(error).filter(|error| !error.is_eof()),
@@ -145,6 +151,7 @@ impl<R: Read> Window<R> {
 
             let length = text.len() as u64;
             let is_full = text.len() == ENTRY_MAX;
+            // Converts the line and column of an error to an offset in `text`.
             let offset_of = |error: &serde_json::Error| {
                 let lines = text
                     .split(|byte| *byte == b'\n')
@@ -159,7 +166,7 @@ impl<R: Read> Window<R> {
             let failure = match error.filter(|(offset, _)| !is_cut(*offset)) {
                 Some((offset, error)) => {
                     self.work += offset;
-                    // The position in the message counts from the value's beginning.
+                    // Drop the position from the message, because it counts from the value's start and not the file's.
                     let message = error.to_string();
                     return Ok(Parsed::Invalid(
                         message.split(" at line ").next().unwrap_or_default().to_owned(),
@@ -183,6 +190,7 @@ impl<R: Read> Window<R> {
         own.windows(9).any(|key| key == br#""content""#)
     }
 
+    /// Consumes `length` bytes, which must be in the buffer.
     pub(super) fn skip(&mut self, length: usize) {
         let skipped = &self.bytes[self.at..self.at + length];
         self.line += memchr::memchr_iter(b'\n', skipped).count() as u64;

@@ -9,7 +9,11 @@ use tokio_postgres::types::Type;
 
 use crate::{figures, parameters::Parameters, writing::Writer};
 
-/// One statement sees the events and their figures at the same moment. The lengths are read without the events.
+/// For each kind, the actual less the recorded number of events, of bytes, and of events of rooms (NIP-29 groups). The
+/// events of rooms are stored under shifted times, from `$1` to `$2`.
+///
+/// It is one statement, so it sees the events and their figures at the same moment. `octet_length` does not read the
+/// JSON.
 const DIFFERENCES: &str = "SELECT kind, (coalesce(e.events, 0) - coalesce(k.events, 0))::bigint, \
     (coalesce(e.bytes, 0) - coalesce(k.bytes, 0))::bigint, (coalesce(e.room_events, 0) - coalesce(k.room_events, 0))::bigint \
     FROM (SELECT kind, count(*) AS events, sum(octet_length(json)) AS bytes, \
@@ -19,7 +23,8 @@ const DIFFERENCES: &str = "SELECT kind, (coalesce(e.events, 0) - coalesce(k.even
 /// The time limit of that statement, which reads the whole table and blocks nobody.
 const TIME_LIMIT: Duration = Duration::from_hours(6);
 
-/// Concurrent writes change the events and the figures alike, so a difference can be repaired after the statement.
+/// Reports wrong figures, and with `repair` corrects them. Concurrent writes change the events and the figures alike,
+/// so a difference stays valid and can be added later.
 pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
     let (first, last) = Half::Rooms.times(0, i64::MAX);
     let of_rooms = [(&first as _, Type::INT8), (&last as _, Type::INT8)];
@@ -38,6 +43,7 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
 
     let mut parameters = Parameters::default();
     if repair && let Some(add) = figures::add(&kinds, &mut parameters) {
+        // `true` takes the store's write lock.
         let mut transaction = super::begin(writer, true).await?;
         transaction.query(&add, &parameters.list()).await?;
         transaction.commit().await?;

@@ -3,6 +3,11 @@
 //! The check derives the index rows that each event should have from its JSON. It first finds suspects in snapshots,
 //! which block nobody. It then examines each suspect again in one transaction, because a write may have come in
 //! between. A repair holds the write lock during that transaction.
+//!
+//! `seq` is an event's offset in the change log. A *request* is a request to delete or vanish, and a request to vanish
+//! is *honoured* if it names this relay or all relays. Only then does it have an index row. The table `event_lists` has
+//! one row, or *list*, for all tags of a replaceable event, with an *entry* for each tag. A *mark* is a short hash of
+//! the author. `begin` starts a snapshot if its flag is `false`, and otherwise a transaction with the write lock.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -36,8 +41,10 @@ const EVENT_COLUMNS: usize = rows::TABLES.len();
 const NEWEST: &str = "SELECT last_offset FROM {schema}.event_log";
 
 /// The columns of the events `e` that [`event_columns`] reads.
+/// The last one is true if the list has another time, id or kind than its event.
 const COLUMNS: &str = "e.seq, e.time, e.id_order, author, e.kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
     entries, json, mark, pubkey, id_rest, checksum, ((l.time, l.id_order, l.kind) <> (e.time, e.id_order, e.kind)) IS TRUE";
+/// Joins each event `e` with its list `l`, if it has one. `OFFSET 0` keeps it a lookup for each event.
 const WITH_LISTS: &str =
     "LEFT JOIN LATERAL (SELECT * FROM {schema}.event_lists l WHERE l.seq = e.seq OFFSET 0) l ON true";
 
@@ -49,6 +56,7 @@ const NEXT: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER
 /// Those of the offsets `$1` whose events were set aside as damaged.
 const SET_ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
 
+/// Rewrites the derived columns of the event `$1`, and deletes its list, which the caller inserts again.
 const SET_EVENT_COLUMNS: &str = "WITH lists AS (DELETE FROM {schema}.event_lists WHERE seq = $1) \
     UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
     expires = nullif($6, 0), address = nullif($7, 0), mark = $8, id_rest = $9 WHERE seq = $1";
@@ -151,6 +159,8 @@ impl CheckedTables<'_> {
             .filter_map(|examined| examined.event.clone())
             .map(Arc::new)
             .collect();
+        // Fetch the stored requests and versions that concern these events. The ignored second result has the requests
+        // that are known only from index rows.
         let (mut stored, _) = facts::fetch(&mut snapshot, &events, self.0, None).await?;
         snapshot.rollback().await?;
 
@@ -176,8 +186,10 @@ impl CheckedTables<'_> {
         let mut incomplete = Vec::new();
         let mut needed = Vec::new();
         for (found, event) in stored(&mut transaction, seqs, self.0).await?.into_values() {
-            // Another URL may have been configured when the request came.
+            // The relay may have had another URL when a request to vanish arrived. So its row is required only if the
+            // request names all relays.
             let mut rows = self.rows(&indexes, &event, found.seq, vanish::names_all_relays(&event));
+            // The last row has the expected columns of the event itself. It is kept only if the stored ones differ.
             let own = rows.pop().filter(|own| *own != found);
             if repair && let Some(own) = &own {
                 repair_event_columns(&mut transaction, own, &event, self.0.secret).await?;
@@ -218,6 +230,7 @@ impl CheckedTables<'_> {
         let stored = stored(&mut transaction, &seqs, self.0).await?;
         let mut own: HashMap<i64, Vec<IndexRow>> = HashMap::new();
         for (seq, (_, event)) in &stored {
+            // Any request to vanish may have been honoured under an earlier URL, so its row is never extra.
             own.insert(
                 *seq,
                 self.rows(&indexes, event, *seq, event.kind() == kind::VANISH),
@@ -289,7 +302,7 @@ async fn missing(
     Ok(missing)
 }
 
-/// Runs the parts of a statement, if there are any.
+/// Runs data-changing statements together as one `WITH` statement, if there are any.
 async fn run(
     transaction: &mut HeldTransaction,
     parts: &[String],
@@ -302,6 +315,7 @@ async fn run(
     transaction.query(&sql, &parameters.list()).await.map(drop)
 }
 
+/// Writes the correct columns of an event from `row`, a row of `EVENT_COLUMNS`, and rebuilds its list.
 async fn repair_event_columns(
     transaction: &mut HeldTransaction,
     row: &IndexRow,
@@ -309,6 +323,7 @@ async fn repair_event_columns(
     secret: Secret,
 ) -> Result<(), DatabaseError> {
     let mut parameters = Parameters::default();
+    // The seventh column is the sum of the list, which is not stored.
     for value in [row.seq].iter().chain(&row.columns[..6]) {
         parameters.bigint(*value);
     }
@@ -332,12 +347,15 @@ fn event_columns(row: &Row, secret: Secret) -> IndexRow {
     let id_rest: Option<&[u8]> = row.get(11);
     let list_has_other_key: bool = row.get(13);
 
+    // A null column comes from an older release, and is not compared. An older list has no `pubkey`, and its entries
+    // must fit into 32 bits.
     let is_wrong = |event: Event| {
         mark.is_some_and(|mark| mark != rows::mark(event.pubkey(), secret))
             || pubkey.is_some_and(|key| key != event.pubkey().0 || entries != lists::entries(&event, secret))
             || pubkey.is_none() && entries.iter().any(|entry| i32::try_from(*entry).is_err())
             || id_rest.is_some_and(|rest| rest != rows::id_rest(&event))
     };
+    // No real list has the sum `i64::MIN`, so that value forces a mismatch.
     let sum = if list_has_other_key || Event::from_canonical(json(row)).is_ok_and(is_wrong) {
         i64::MIN
     } else {

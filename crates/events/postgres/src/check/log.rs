@@ -1,4 +1,8 @@
 //! Checks the counters of the change log and the quarantine (DB-33), and the log's removals.
+//!
+//! The change log consists of the stored events and the rows of `event_removals`. One counter gives each an *offset*,
+//! in the column `seq`. The *quarantine* keeps removed events that can be restored, and numbers them with a sequence. A
+//! counter that is behind a value in use would hand out that value again.
 
 use std::collections::HashMap;
 
@@ -14,11 +18,14 @@ use tokio_postgres::{Row, types::Type};
 use super::begin;
 use crate::{rows::with_ids, writing::Writer};
 
+/// The log's counter, and the highest offset in use.
 const COUNTER: &str = "SELECT last_offset, greatest(coalesce((SELECT max(seq) FROM {schema}.events), 0), \
     coalesce((SELECT max(seq) FROM {schema}.event_removals), 0)) FROM {schema}.event_log";
 
 const SET_COUNTER: &str = "UPDATE {schema}.event_log SET last_offset = greatest(last_offset, $1)";
 
+/// The value of the quarantine's sequence and the highest value in use. It returns a row only if the sequence is
+/// behind.
 const QUARANTINE_COUNTER: &str = "SELECT value, used FROM \
     coalesce(pg_sequence_last_value('{schema}.event_quarantine_cursor_seq'), 0) value, \
     (SELECT max(cursor) AS used FROM {schema}.event_quarantine) newest WHERE value < used";
@@ -26,6 +33,7 @@ const QUARANTINE_COUNTER: &str = "SELECT value, used FROM \
 const SET_QUARANTINE_COUNTER: &str = "SELECT setval('{schema}.event_quarantine_cursor_seq', \
     greatest(last_value, $1)) FROM {schema}.event_quarantine_cursor_seq";
 
+/// The next removals after the offset `$1`. The last column is true if an event has the same offset, which is an error.
 const REMOVALS: &str = "SELECT seq, id, reason, EXISTS (SELECT FROM {schema}.events e WHERE e.seq = r.seq) \
     FROM {schema}.event_removals r WHERE seq > $1 ORDER BY seq LIMIT 1000";
 
@@ -33,6 +41,8 @@ const REMOVALS: &str = "SELECT seq, id, reason, EXISTS (SELECT FROM {schema}.eve
 const FORGET: &str = "WITH gone AS (DELETE FROM {schema}.event_removals WHERE seq <= $1) \
     UPDATE {schema}.event_log SET forgotten_to = greatest(forgotten_to, $1)";
 
+/// Reports the problems, and with `repair` mends them. A wrong removal cannot be corrected, so it is forgotten together
+/// with all earlier ones.
 pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
     let rows = writer.database.read(COUNTER, &[]).await?;
     let (counter, last): (i64, i64) = rows.first().map_or((0, 0), |row| (row.get(0), row.get(1)));
@@ -56,6 +66,7 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
 
     let mut after: i64 = 0;
     loop {
+        // `false` begins a snapshot, without the write lock.
         let mut snapshot = begin(writer, false).await?;
         let removals = snapshot.query(REMOVALS, &[(&after, Type::INT8)]).await?;
         let stored = stored(&mut snapshot, &removals).await?;
@@ -85,7 +96,7 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
     }
 }
 
-/// The offsets of the removed events that are stored, by id.
+/// Looks up the events that these removals name, and returns the offset of each that is stored, by id.
 async fn stored(snapshot: &mut HeldTransaction, removals: &[Row]) -> Result<HashMap<[u8; 32], i64>, Error> {
     let ids = removals
         .iter()

@@ -1,4 +1,10 @@
 //! Counts the index rows of one filter on the server, without transferring them (STORE-C03).
+//!
+//! Index keys are hashes, so a row *proves* a match only if it also settles the author, and its kind is not private.
+//! One unproven row makes the count unusable, and the caller then reads the result instead. A *path* is the range of an
+//! index under one value and kind. An *offset* (`seq`) is a position in the change log.
+//!
+//! A store with *audiences* assigns events to rooms (NIP-29 groups), and indexes them in a separate `Half`.
 
 use esker_db_postgres::Error;
 use esker_events_api::audience::Half;
@@ -21,6 +27,9 @@ impl QueryExecutor<'_> {
         };
 
         let mut parameters = Parameters::default();
+
+        // A row of a `private` kind cannot prove that the reader may see its event. The `unseen` kinds are hidden from
+        // the reader altogether. `marks` are check values that tell apart authors with the same key.
         let (private, unseen) = private_kinds(filter);
         let Some(rows) =
             scan.distinct_rows(range, marks(filter, self.writer.secret), unseen, &mut parameters)
@@ -30,6 +39,10 @@ impl QueryExecutor<'_> {
 
         let private = parameters.kinds(private.iter().copied());
         let expired = self.expired(&mut parameters);
+
+        // `c` counts the unexpired rows of each path `p`. The answer has these columns: 1 the newest offset, 2 whether
+        // the store has audiences, 3 whether every row is proven and the list of expired events is complete, 4 the
+        // count. `select` adds column 0 itself.
         let sql = format!(
             "l.last_offset, l.has_audiences, (SELECT count(*) FROM ({expired}) e) <= {MAX_EXPIRED} AND bool_and(n.is_proven) IS NOT FALSE, \
              coalesce(sum(n.rows), 0)::bigint FROM {{schema}}.event_log l LEFT JOIN (\

@@ -2,6 +2,12 @@
 //!
 //! A *path* is the range of an index under one value and kind, and its *head* is its newest rows. Each statement
 //! here also returns the store's version. The cache's answer is used only once the cache has reached that version.
+//!
+//! A *version* is a generation and the newest offset of the change log. The *generation* changes whenever rows may have
+//! changed without an entry in the log, as after a repair or a crash. It comes from the unlogged table `event_era`,
+//! which a crash empties. The cache *follows* the log to learn which heads are stale.
+//!
+//! `HeadIndex::Lists` is the index of the tags of replaceable events. An event's *text* is its JSON.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -22,6 +28,7 @@ use crate::{
     writing::Writer,
 };
 
+/// Begins a generation with a random number, unless one exists.
 const BEGIN_GENERATION: &str = "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT DO NOTHING";
 
 /// Three statements suffice to load all heads. The fourth is for those that writes invalidate meanwhile.
@@ -54,6 +61,7 @@ pub(super) async fn keys(
     source: &mut Source<'_>,
     requests: &[HeadRequest],
 ) -> Result<Option<(i64, Vec<Vec<Key>>)>, Error> {
+    // `found` has the keys or the cache miss of each request, as of the cache's version `followed`.
     let (mut followed, mut found) = writer.heads.merge(requests);
     for statement in 0..MAX_STATEMENTS {
         let Some(reads) = HeadRead::plan(requests, &found, statement == 0) else {
@@ -69,6 +77,8 @@ pub(super) async fn keys(
         let is_current = |followed: &StoreVersion| followed.includes(now);
         if !reads.is_empty() || !followed.as_ref().is_some_and(is_current) {
             catch_up(writer, now).await;
+
+            // Keep `found` if no change since `then` concerns it. Otherwise merge the heads again.
             followed = followed.and_then(|then| writer.heads.confirm(requests, &found, then));
             if followed.is_none() {
                 (followed, found) = writer.heads.merge(requests);
@@ -94,6 +104,8 @@ async fn catch_up(writer: &Writer, now: StoreVersion) {
         .followed()
         .filter(|followed| followed.generation == now.generation)
     {
+        // The cache has not followed this generation, so it starts afresh at `now`. The handle first learns whether the
+        // store has audiences (events in rooms), which decides the index ranges that queries scan.
         None if writer.knows_audiences() || writer.read_audiences().await.is_ok() => {
             writer.heads.begin_at(now);
         }
@@ -119,6 +131,8 @@ struct HeadRead<'p> {
 
 impl<'p> HeadRead<'p> {
     /// Plans the reads that fill the cache misses. Returns `None` if they would be too large.
+    ///
+    /// `found` has the cache's answer to each request. `is_first` is true for the first statement of `keys`.
     fn plan(
         requests: &[HeadRequest],
         found: &'p [Result<Vec<Key>, CacheMiss>],
@@ -126,11 +140,14 @@ impl<'p> HeadRead<'p> {
     ) -> Option<Vec<Self>> {
         let mut reads = Vec::new();
         for (request, found) in requests.iter().zip(found) {
+            // True for a request for tags with more than two kinds or with any kind, which one search per tag may serve
+            // more cheaply.
             let has_kinds_of_tags =
                 request.index == HeadIndex::Tags && (request.kinds.len() > 2 || request.kinds == [None]);
             reads.push(match found {
                 Ok(_) => continue,
                 Err(CacheMiss::Unsuited) => return None,
+                // These paths have no valid head. The `end` `EXHAUSTED` is the lowest sort key, and so sets no bound.
                 Err(CacheMiss::Unknown(paths)) if request.index == HeadIndex::Lists => Self {
                     paths,
                     depth: request.limit,
@@ -139,7 +156,8 @@ impl<'p> HeadRead<'p> {
                     has_texts: false,
                 },
                 Err(CacheMiss::Unknown(paths)) => {
-                    // The first statement has loaded the rare tags, so the remaining ones share the limit.
+                    // The number of paths that share the request's limit. After the first statement has loaded the rare
+                    // tags, only the remaining paths do.
                     let sharing = if has_kinds_of_tags && !is_first {
                         paths.len()
                     } else {
@@ -157,7 +175,8 @@ impl<'p> HeadRead<'p> {
                 Err(CacheMiss::Short { depth, .. }) if *depth > MAX_DEPTH => return None,
                 Err(CacheMiss::Short { paths, depth, end }) => Self {
                     paths,
-                    // Few of many paths need their whole depth, and the next statement reads these.
+                    // These heads end too early. Each gets its share of `MAX_ROWS`, and the next statement reads the
+                    // few that need their whole depth.
                     depth: (MAX_ROWS / requests.len() / paths.len())
                         .max(RARE_TAG_ROWS)
                         .min(*depth),
@@ -172,6 +191,7 @@ impl<'p> HeadRead<'p> {
         (rows <= MAX_ROWS && reads.iter().all(|read| read.depth <= MAX_DEPTH)).then_some(reads)
     }
 
+    /// Groups the paths by their tag, author or id.
     fn by_value(&self) -> impl Iterator<Item = &'p [Path]> {
         self.paths.chunk_by(|a, b| a.value == b.value)
     }
@@ -198,6 +218,10 @@ impl<'p> HeadRead<'p> {
     }
 
     /// Caches the heads in a row of the server's answer.
+    ///
+    /// `read` is the version at which the row was read. Columns 4 to 6 have the keys, column 7 the number (from 1) of
+    /// the search that found each key, and column 8 its kind. There is one search per path, or per tag with
+    /// `is_by_tag`.
     fn keep(&self, heads: &HeadCache, read: StoreVersion, row: &Row) {
         // The keys of each search, with their kinds if it has several.
         let mut found = vec![Vec::new(); self.paths.len()];
@@ -215,6 +239,8 @@ impl<'p> HeadRead<'p> {
                 .map_or(self.end, |key| sort_key(*key).max(self.end))
         });
 
+        // Builds a path's head from the keys of its search. If the search reached `depth`, the path may have more rows
+        // from its last key on. Otherwise the head is complete down to `self.end`.
         let head = |path: &Path, found: &[(Key, Option<i32>)]| {
             let own = found.iter().filter(|(_, kind)| {
                 kind.zip(path.kind)
@@ -235,6 +261,7 @@ impl<'p> HeadRead<'p> {
         let mut found = found.iter();
         for paths in self.by_value() {
             let own = if self.is_by_tag {
+                // A search by tag is not ordered by time, so it is usable only if it found all rows of the tag.
                 let Some(found) = found.next().filter(|found| found.len() < RARE_TAG_ROWS) else {
                     continue;
                 };
@@ -258,6 +285,9 @@ async fn read(
     reads: &[HeadRead<'_>],
 ) -> Result<Option<StoreVersion>, Error> {
     let mut parameters = Parameters::default();
+
+    // `primary` returns `Some` if a replica will run the statement. A replica cannot read the generation, so the
+    // primary's value is passed as a parameter. Without reads, the primary's version is the whole answer.
     let generation = match source.primary().await? {
         None if reads.is_empty() => return writer.version_requests.submit(VersionRequest).await,
         None => GENERATION.to_owned(),
@@ -276,6 +306,9 @@ async fn read(
         format!("SELECT {number} AS part, k.* FROM ({keys}) k")
     });
     let parts = parts.collect::<Vec<_>>().join(" UNION ALL ");
+
+    // One row for each read. The columns are: 0 the server's time (added by `select`), 1 the generation, 2 the offset,
+    // 3 `part`, and from 4 the arrays of `head_statements`.
     let sql = format!(
         "{generation}, l.last_offset, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"
     );
@@ -300,6 +333,8 @@ async fn read(
 }
 
 /// Puts the texts in a row of the server's answer into the event cache, where the query finds them next.
+///
+/// A text that fails its checksum is recorded in `damage` and skipped.
 fn keep_texts(Writer { recent, damage, .. }: &Writer, row: &Row) {
     let texts: Vec<Option<&[u8]>> = row.get::<_, Option<_>>(9).unwrap_or_default();
     let expirations: Vec<Option<i64>> = row.get::<_, Option<_>>(10).unwrap_or_default();

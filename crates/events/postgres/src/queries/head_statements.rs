@@ -1,6 +1,13 @@
 //! The statements that read [heads](crate::heads). Each returns one row of arrays: the three parts of the
 //! keys, the number of the search that found each key, and its kind if a search covers several.
 //! The last three arrays may have the events' texts, expirations and checksums.
+//!
+//! A *path* is the range of an index under one value (an id, author or tag) and kind, and its *head* is its newest
+//! rows. A *key* is an event's `time`, its `id_order` (the tie-break by id) and its `seq` (its offset in the change
+//! log). A *text* is an event's JSON. A *list* is the one row that holds all tags of a replaceable event.
+//!
+//! In the SQL, `p` is a search (a path or a tag, numbered from 1), `x` a row of the table, and `w` a row that was
+//! found.
 
 use super::index_scan::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
 use crate::{
@@ -22,6 +29,8 @@ pub(super) fn of_paths(
     longest_text: Option<usize>,
     parameters: &mut Parameters<'_>,
 ) -> String {
+    // `leading` is the index's first column. Ids need neither it nor a condition, because the subquery `WITH_ID`
+    // already selects the events with the id `p.value`.
     let (table, leading, condition) = match paths.first().map(|path| path.index) {
         Some(HeadIndex::Authors) => (EVENTS, "author", BY_AUTHOR),
         Some(HeadIndex::Tags) => (TAGS, "tag", BY_TAG),
@@ -50,7 +59,9 @@ pub(super) fn of_paths(
         );
     }
 
-    // Without a kind, a skip scan first finds the kinds under each value.
+    // Without a kind, a skip scan first finds the kinds under each value, each with its `newest` time. Only the `depth`
+    // kinds with the newest rows can contribute, so only those are read. `KINDS_PRESENT` expects the value as
+    // `l.value`.
     let kinds = KINDS_PRESENT.replace("TABLE", table).replace("LEADING", leading);
     format!(
         "SELECT {KEYS}, NULL::int[], {NO_TEXTS} FROM unnest({values}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\
@@ -71,6 +82,8 @@ pub(super) fn of_tags(tags: Vec<i64>, depth: usize, parameters: &mut Parameters<
 /// Selects the newest `depth` events with any of the tags in their lists, once for each tag that they have. A
 /// search of that index is expensive even if it finds nothing, so all tags share one. The `||` makes the
 /// server fetch a long list once, and not for each tag.
+///
+/// `OFFSET 0` keeps the planner from inlining that subquery. The final join finds out which of the tags each event has.
 pub(super) fn of_lists(
     paths: &[Path],
     depth: usize,
@@ -78,6 +91,8 @@ pub(super) fn of_lists(
     parameters: &mut Parameters<'_>,
 ) -> String {
     let tags = parameters.bigints(paths.iter().map(|path| path.value).collect());
+
+    // `top` is the upper bound of both the time and the `id_order`, so the search starts at the newest event.
     let [top, since] = [i64::MAX, end.0].map(|number| parameters.bigint(number));
     let depth = parameters.size(depth);
     format!(

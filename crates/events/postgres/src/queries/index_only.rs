@@ -1,5 +1,13 @@
 //! Answers one filter from index rows, for counts and other index-only results ([`Outline`]). An event is
 //! read only if its row does not prove that it matches (STORE-C03).
+//!
+//! Index keys are hashes, so a row *proves* a match only if it also settles the author, and its kind is not private. A
+//! row's *sort key* is its event's time and the first 8 bytes of its id. Its `seq` is the event's *offset* in the
+//! change log.
+//!
+//! `self.progress` is the query's cursor: the position `after` which it continues, the events `remaining` under each
+//! filter's limit, and the offset `as_of` above which events are ignored. An index has one *half* for public events and
+//! one for the events of rooms (NIP-29 groups). `Half::Whole` assumes that the store has no rooms.
 
 use esker_db_postgres::Error;
 use esker_events_api::{
@@ -17,7 +25,8 @@ use super::{
 };
 use crate::{parameters::Parameters, rows};
 
-/// While more expired events than this wait for the sweep, only an event tells whether it is hidden.
+/// The most expired events whose offsets a statement lists, to hide their rows. While more await their periodic
+/// removal, queries read whole events instead.
 pub(super) const MAX_EXPIRED: usize = 10_000;
 
 /// The most statements with which one part of a result fetches events.
@@ -35,6 +44,7 @@ type IndexRow = (Key, Option<Vec<u8>>);
 struct IndexRows {
     /// The newest first, each with a sort key of its own.
     rows: Vec<IndexRow>,
+    /// True if the scan may have further rows.
     more: bool,
     /// The offsets of expired events, in order.
     hidden: Vec<i64>,
@@ -61,6 +71,8 @@ impl QueryExecutor<'_> {
             .map(|(key, _)| *key)
             .collect();
 
+        // The JSON of unproven rows is fetched in batches. `texts` is the rest of the current batch, `read` counts the
+        // fetched events, and `reads` the batches.
         let mut texts = Vec::new().into_iter();
         let mut read = 0;
         let mut reads = 0;
@@ -106,6 +118,8 @@ impl QueryExecutor<'_> {
     /// filter or the cursor needs whole events.
     pub(super) fn single_scan(&self) -> Option<(&Filter, Half, Range, IndexScan)> {
         let mut open = (0..self.progress.filters.len()).filter(|index| self.progress.is_open(*index));
+
+        // The first filter must be the only one that may still return events.
         let (Some(0), None) = (open.next(), open.next()) else {
             return None;
         };
@@ -113,11 +127,14 @@ impl QueryExecutor<'_> {
         let &[half] = self.halves(0) else {
             return None;
         };
+
+        // A reader who sees only some rooms needs a further tag condition, which one scan cannot prove.
         if Reach::at(&self.reach, 0).narrowed(filter, half).is_some() {
             return None;
         }
 
-        // Only whole ids tell which events with the last sort key were given already.
+        // Only whole ids tell which events with the last sort key were returned already. So the cursor must lie between
+        // two sort keys, at the last position that its key can stand for.
         let after = self.progress.after;
         let is_between = after.is_none_or(|after| Key::after(after).position() == after);
         let range = Range::after(after, filter.since, filter.until).filter(|_| is_between)?;
@@ -149,6 +166,8 @@ impl QueryExecutor<'_> {
         };
 
         let remaining = usize::try_from(self.progress.remaining[0]).unwrap_or(usize::MAX);
+
+        // One extra row makes up for the last one, which `order` drops when the limit cuts the scan.
         let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
         let mut parameters = Parameters::default();
         let (private, unseen) = private_kinds(filter);
@@ -165,6 +184,10 @@ impl QueryExecutor<'_> {
         let private = parameters.kinds(private.iter().copied());
         let needed = needed(outline);
         let expired = self.expired(&mut parameters);
+
+        // The columns are: 0 the server's time (added by `select`), 1 the newest offset, 2 the expired offsets, 3 to 5
+        // the keys, 6 the needed bytes of each row (null if unproven), 7 whether the scan ended before its limit with
+        // rows left, 8 whether the store has rooms.
         let sql = format!(
             "l.last_offset, ARRAY ({expired}), k.*, l.has_audiences \
              FROM {{schema}}.event_log l CROSS JOIN (SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
@@ -179,6 +202,7 @@ impl QueryExecutor<'_> {
             return Ok(None);
         }
 
+        // A replica that fetches the events must have everything that this statement saw.
         source.needs(found.get(1));
         self.progress.as_of.get_or_insert(found.get(1));
         let mut hidden: Vec<i64> = found.get(2);
@@ -188,8 +212,11 @@ impl QueryExecutor<'_> {
             .unwrap_or_default();
         let mut rows: Vec<IndexRow> = read_keys(found, 3).zip(proofs).collect();
 
+        // A scan of lists (the tags of replaceable events) ignores the limit, and returns all its rows.
         let is_cut = rows.len() >= limit && !matches!(scan, IndexScan::Lists(..));
         let more = order(&mut rows, is_cut) || found.get(7);
+
+        // Whole events are needed if no row could be ordered, or if the list of expired events is incomplete.
         let is_stuck = more && rows.is_empty() || hidden.len() > MAX_EXPIRED;
         Ok((!is_stuck).then_some(IndexRows { rows, more, hidden }))
     }
@@ -198,6 +225,8 @@ impl QueryExecutor<'_> {
 /// The scan of a filter that has at most one condition beside kinds and times.
 fn single_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
     let conditions = usize::from(filter.authors.is_some()) + filter.tags.len();
+
+    // Replaceable events match an empty `#d` without having a row for it.
     let has_empty_d = filter
         .tags
         .iter()
@@ -206,6 +235,7 @@ fn single_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
         return None;
     }
 
+    // There must be exactly one plan, with exactly one scan.
     let [plan] = <[_; 1]>::try_from(plans(filter, secret)).ok()?;
     let [scan] = <[_; 1]>::try_from(plan).ok()?;
     // An index-only scan of lists reads all rows of the tag, so an ordinary query serves a limit faster.

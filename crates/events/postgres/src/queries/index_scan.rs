@@ -5,6 +5,14 @@
 //!
 //! The statements leave the planner no choice of index: every path is a lateral subquery with a limit, and
 //! only one index has its columns and its order. `query_plans.rs` tests this.
+//!
+//! The values in an index are 64-bit keys, which different authors or tags may share. An author's *mark* is a check
+//! value that tells such authors apart. Rows are ordered by their *sort key*: `time`, and then `id_order`, which is
+//! made from the id's first 64 bits. `seq` is the event's offset in the change log. A replaceable event keeps all its
+//! tags in one row, its *list*.
+//!
+//! In the SQL, `p` is a path, `x` a row of the table, and `w` a row that was found. `OFFSET 0` keeps the planner from
+//! merging a subquery with the outer conditions.
 
 use esker_events_api::{
     Position,
@@ -50,6 +58,7 @@ pub(crate) struct DistinctRows {
 pub(crate) struct Range {
     /// The time and the [`id_order`](Key::id_order) of the newest event.
     from: SortKey,
+    /// The oldest time, inclusive.
     since: i64,
 }
 
@@ -79,8 +88,13 @@ impl Range {
 
     /// Translates the range to the times under which one half of the index stores its events. Returns `None`
     /// if the result is empty.
+    ///
+    /// One half has the public events. The other has the events of rooms (NIP-29 groups), under times that are shifted
+    /// below all public ones. `created_at` undoes that shift.
     pub(crate) fn within(self, half: Half) -> Option<Self> {
         let (since, time) = half.times(self.since, self.from.0);
+
+        // If the half's bounds have clamped the time, the range includes every id at that time.
         let id_order = if created_at(time) == self.from.0 {
             self.from.1
         } else {
@@ -124,7 +138,7 @@ pub(super) const KINDS_PRESENT: &str = "
             SELECT x.kind, x.time FROM TABLE x WHERE x.LEADING = l.value AND x.kind < p.kind ORDER BY x.kind DESC, x.time DESC LIMIT 1) n
     ) SELECT kind, time AS newest FROM present";
 
-/// The kinds below 20,000 without regular ones (NIP-01).
+/// Selects the replaceable kinds (NIP-01) of which the store has events.
 pub(super) const REPLACEABLE: &str = "SELECT kind FROM {schema}.event_kinds WHERE events > 0 \
     AND (kind IN (0, 3) OR kind BETWEEN 10000 AND 19999)";
 
@@ -161,6 +175,7 @@ impl IndexScan {
             );
         }
 
+        // Two passes follow. Paths whose kinds come from the skip scan know their newest time, and are pruned first.
         let paths = match self {
             Self::Authors(_, None) | Self::Tags(_, None) => promising(&paths, range, &limit, parameters),
             _ => paths,
@@ -169,6 +184,10 @@ impl IndexScan {
             Self::Kinds(_) | Self::Replaceable => "kind",
             _ => "value, kind",
         };
+
+        // `heads` has the first two rows of each path. `floor` is the time of the last of their newest `limit` rows, or
+        // the lowest time if there are fewer. `new` has the rows from that time on. Only a path with both of its rows
+        // in `new` can have more to contribute, and is read again.
         let recent = self.rows(&format!("{condition} AND x.time >= f.time"), range, parameters);
         format!(
             "WITH heads AS MATERIALIZED (SELECT p.*, w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT 2) w), \
@@ -236,6 +255,8 @@ impl IndexScan {
             ));
         }
 
+        // `densest` is the path whose row after the first `SAMPLE` is the newest. `floor` is the time of its row after
+        // the first `half`, or null if there is none. All paths are read down to that time.
         let recent = format!("{condition} AND x.time >= coalesce(f.time, {})", i64::MIN);
         let recent = self.rows_with(&columns, &recent, range, parameters);
         let half = parameters.size(if limit < MIN_HALVED_LIMIT {
@@ -290,6 +311,7 @@ impl IndexScan {
         range: Range,
         parameters: &mut Parameters<'_>,
     ) -> String {
+        // These spellings match the definitions of `events_by_time` and `events_by_kind`, and of no other index.
         let (time, nulls) = match self {
             Self::Time => ("(x.time + 0)", ""),
             Self::Kinds(_) | Self::Replaceable => ("x.time", "NULLS LAST"),
@@ -312,6 +334,9 @@ impl IndexScan {
     ///
     /// The query returns a row for each kind: the keys, and where the scan stopped if it found fewer than the
     /// limit. Later kinds are read no further back than that.
+    ///
+    /// The SQL recurses once per kind. `done` counts the finished kinds, `f` has the rows that were picked, and `e` is
+    /// the row at which the scan gave up. Returns `None` unless the scan is by author and would take two passes.
     pub(crate) fn feed(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> Option<String> {
         let Self::Authors(authors, kinds) = self else {
             return None;
@@ -320,6 +345,8 @@ impl IndexScan {
             return None;
         }
 
+        // The scan reads up to `most` rows of a kind, but only if the sample has `enough` rows of the authors: at that
+        // rate, `most` rows yield half of the limit.
         let most = authors.len().saturating_mul(FEED_ROWS).min(MAX_FEED_ROWS);
         let enough = limit.saturating_mul(SAMPLE).div_ceil(2 * most);
         let [limit, most, enough] = [limit, most, enough].map(|number| parameters.size(number));
@@ -335,6 +362,8 @@ impl IndexScan {
         let paths = parameters.size(all.count_paths());
         let since = parameters.bigint(range.since);
         let rows = all.rows_with(", x.author", &condition, range, parameters);
+
+        // Finds the row at which the scan stopped, if it found fewer than the limit.
         let last = all.rows(&format!("{condition} AND f.found < {limit}"), range, parameters);
         let authors = parameters.bigints(authors.clone());
         // `width_bucket` is a binary search. Building a hash table of the authors would take longer than most scans.
@@ -355,6 +384,7 @@ impl IndexScan {
         ))
     }
 
+    /// Returns `true` if the head cache, which keeps the newest rows of paths in memory, covers this index.
     pub(crate) fn has_heads(&self) -> bool {
         matches!(
             self,
@@ -472,11 +502,14 @@ fn promising(paths: &str, range: Range, limit: &str, parameters: &mut Parameters
 }
 
 /// The condition that a row `x` has the mark of one of the authors.
+///
+/// Each of `marks` is an author's key XOR (`#` in SQL) that author's mark.
 fn is_marked(marks: Vec<i64>, parameters: &mut Parameters<'_>) -> String {
     format!("x.author # x.mark = ANY ({})", parameters.bigints(marks))
 }
 
-/// Stands in for the [paths](IndexScan::paths) of a scan through all events.
+/// Stands in for the [paths](IndexScan::paths) of a scan through all events. A bare `SELECT` yields one row without
+/// columns.
 fn one_path() -> (String, &'static str) {
     ("SELECT".to_owned(), "true")
 }

@@ -11,6 +11,10 @@
 //! | nothing but times | by time |
 //!
 //! Each event that a scan yields is compared with the filter (STORE-F06).
+//!
+//! Indexes hold 64-bit keys instead of ids, authors, tags and addresses, so different values may collide. The store's
+//! `Secret` keys the hashes. An *address* is the kind, author and `d` value of a replaceable or addressable event. A
+//! *list* is the one row that holds all tags of a replaceable event.
 
 use esker_events_api::{
     Address,
@@ -20,7 +24,8 @@ use esker_nostr::{Filter, TagCondition, kind};
 
 use super::index_scan::IndexScan;
 
-/// More combined keys than this are not looked up one by one.
+/// The most addresses, or pairs of an author and a tag value, that a plan looks up. A filter with more combinations is
+/// scanned by one of its conditions instead.
 const MAX_COMBINED_KEYS: usize = 1024;
 
 /// Lists the alternative plans for a filter that can match something. A plan is a set of scans that together
@@ -50,9 +55,13 @@ pub(crate) fn plans(filter: &Filter, secret: Secret) -> Vec<Vec<IndexScan>> {
     }]]
 }
 
+/// Lists the plans for a filter with tag conditions: one for each condition, and the scan `by_author`. If the index has
+/// keys for the pairs of the filter's authors and tag values, it returns only the plans that use those.
 fn by_tags(filter: &Filter, secret: Secret, by_author: Option<IndexScan>) -> Vec<Vec<IndexScan>> {
     let kinds = filter.kinds.as_ref().map(|kinds| kinds.to_vec());
     let authors = filter.authors.as_deref().unwrap_or_default();
+
+    // True if all wanted kinds are also indexed under a key of tag and author together.
     let paired = !authors.is_empty()
         && kinds
             .as_ref()

@@ -1,4 +1,8 @@
 //! The connection that a query reads from, and the time that is left to it.
+//!
+//! A query runs in *rounds* of a few statements, and has a time budget for all of them. A replica may run a statement
+//! only if it has the primary's change log up to the needed *offset* (position). The *generation* is a number that
+//! changes whenever cached index rows (*heads*) may be stale without an entry in that log, as after a crash.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,9 +43,9 @@ enum Route {
     Replica(Arc<Replica>, LogEnd, Option<i64>),
 }
 
-/// The SQL for the generation of cached heads. A backup contains the stored number too, so the table's OID
-/// and the server's start time are mixed in to reveal a restore. It also changes when the store gets
-/// audiences.
+/// The SQL for the generation of cached heads, in a query of `event_log`. `#` is XOR. A backup contains the stored
+/// number too, so the table's OID and the server's start time are mixed in to reveal a restore. The generation also
+/// changes when the store begins to assign events to rooms (`has_audiences`). It is null while `event_era` is empty.
 pub(super) const GENERATION: &str = "(SELECT number # tableoid::bigint FROM {schema}.event_era WHERE one) \
     # (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint # has_audiences::int";
 
@@ -50,6 +54,7 @@ pub(super) const GENERATION: &str = "(SELECT number # tableoid::bigint FROM {sch
 const SERVER_MICROS: &str = "(date_part('epoch', clock_timestamp() - now()) * 1e6)::bigint";
 
 impl<'s> Source<'s> {
+    /// Creates a source that reads from the pools, and subtracts each statement's time from `left`.
     pub(crate) fn pool(writer: &'s Writer, left: &'s mut Duration) -> Self {
         let route = if writer.replicas.any() && !writer.database.is_standby() {
             Route::Undecided
@@ -97,6 +102,8 @@ impl<'s> Source<'s> {
         match self {
             Self::Pool(pool) => {
                 let rows = pool.read(&sql, parameters).await;
+
+                // The statement's microseconds are in column 0. A timeout uses up all the time that is left.
                 let worked = match &rows {
                     Ok(rows) => rows.last().map_or(0, |row| row.get(0)),
                     Err(Error::Timeout { .. }) => i64::MAX,
@@ -113,14 +120,16 @@ impl<'s> Source<'s> {
 }
 
 impl PoolSource<'_> {
+    /// Chooses a replica or the primary, unless the route is decided already.
     async fn choose_route(&mut self) -> Result<(), Error> {
         if !matches!(self.route, Route::Undecided) {
             return Ok(());
         }
 
         let now = self.writer.route_requests.submit(RouteRequest).await?;
-        // Until the offsets have jumped after a fail-over, a replica may be ahead with commits that were
-        // lost.
+
+        // After a fail-over, the new primary skips the offsets of commits that may have been lost. Until it has done so
+        // (`has_new_timeline`), a replica may be ahead with those commits.
         let replica = self.writer.replicas.next().filter(|_| !now.has_new_timeline);
         self.route = replica.map_or(Route::Primary, |replica| {
             Route::Replica(replica, now.end, now.generation)
@@ -128,6 +137,7 @@ impl PoolSource<'_> {
         Ok(())
     }
 
+    /// Runs a statement on the chosen replica, and falls back to the primary if the replica fails or is behind.
     async fn read(&mut self, sql: &str, parameters: &Parameters<'_>) -> Result<Vec<Row>, Error> {
         self.choose_route().await?;
         if let Route::Replica(replica, end, _) = &self.route
@@ -140,6 +150,7 @@ impl PoolSource<'_> {
         self.route = Route::Primary;
         let database = &self.writer.database;
         match &parameters.list()[..] {
+            // A statement without parameters reads only the single row of `event_log`.
             [] => log::read_row(database, sql).await,
             parameters => {
                 database

@@ -1,5 +1,9 @@
 //! Reads the store's version from the primary, to validate cached heads and to choose a replica. Concurrent
 //! queries share one statement. It starts after each of them has asked, so none gets a stale answer.
+//!
+//! A *version* is the newest offset of the change log together with a *generation*: a number that changes whenever rows
+//! may have changed without an entry in the log, as after a crash. *Heads* are the index rows that a process caches. A
+//! `Batcher` combines the waiting requests, and passes them to one `Call::run`.
 
 use esker_db_postgres::{Call, Database, Error};
 
@@ -12,13 +16,16 @@ pub(crate) struct VersionRequest;
 impl Call for VersionRequest {
     type Answer = Option<StoreVersion>;
 
+    /// One statement runs at a time, and the requests that arrive meanwhile share the next.
     const IN_FLIGHT: usize = 1;
 
+    /// A request adds no work to the statement, so a batch may have any number of them.
     fn weight(&self) -> usize {
         0
     }
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Option<StoreVersion>>, Error> {
+        // The generation is null until its table has a row.
         let sql = format!("SELECT {GENERATION}, last_offset FROM {{schema}}.event_log");
         let rows = log::read_row(database, &sql).await?;
         let row = log::only_row(&rows)?;
@@ -34,15 +41,20 @@ impl Call for VersionRequest {
 }
 
 /// A request for what a replica must have, to answer a query in the primary's place.
+///
+/// The statement mixes (`#` is XOR) the table's OID into the log's epoch, so that a restored dump counts as another
+/// log.
 pub(crate) struct RouteRequest;
 
 /// The answer to a [`RouteRequest`].
 #[derive(Clone, Copy)]
 pub(crate) struct PrimaryState {
+    /// The end of the primary's change log, which a replica must have reached.
     pub(super) end: LogEnd,
     /// `None` if no generation has begun.
     pub(super) generation: Option<i64>,
-    /// True between a fail-over and the jump of the offsets.
+    /// True after a fail-over or a restore, until the log has skipped the offsets of the commits that may have been
+    /// lost.
     pub(super) has_new_timeline: bool,
 }
 

@@ -1,4 +1,7 @@
 //! Fetches the JSON of a query's candidates, from the event cache or else from the server.
+//!
+//! A *candidate* is an event whose key an index scan has found. Its *text* is its JSON, and its *offset* (`seq`) is its
+//! position in the change log.
 
 use std::collections::HashMap;
 
@@ -14,14 +17,19 @@ use crate::{parameters::Parameters, writing::Writer};
 
 /// Selects events by offset, but omits texts longer than `$2`. A running sum of the lengths would bound the
 /// answer exactly, but takes the server a third longer.
+///
+/// `Source::select` prepends `SELECT` and a column of its own, so `seq` is column 1.
 pub(super) const TEXTS: &str = "seq, octet_length(json), expires, CASE WHEN octet_length(json) <= $2 THEN json END, checksum \
     FROM {schema}.events WHERE seq = ANY ($1)";
 
-/// A text may have this many times its share of the bytes before it needs a second statement.
+/// The first statement omits a text that is longer than this many times an equal share of the byte limit. A second
+/// statement then fetches it.
 const SLACK: usize = 4;
 
 /// Fetches the texts of the keys in order, and may stop once it has `bytes`. An event that is damaged, or was
 /// removed meanwhile, is `None`.
+///
+/// `recent` is the event cache, and `damage` verifies checksums and records the failures.
 pub(super) async fn of(
     Writer { recent, damage, .. }: &Writer,
     source: &mut Source<'_>,
@@ -39,6 +47,7 @@ pub(super) async fn of(
         let rows = source.select(TEXTS, &parameters).await?;
         let rows: HashMap<i64, _> = rows.iter().map(|row| (row.get(1), row)).collect();
 
+        // The bytes of this statement's texts so far, including the omitted ones.
         let mut read = 0;
         for index in std::mem::take(&mut missing) {
             let Some(row) = rows.get(&keys[index].seq) else {
@@ -58,6 +67,7 @@ pub(super) async fn of(
                 }
                 // The server omitted this text as too long.
                 None if read < bytes => missing.push(index),
+                // The earlier texts have reached `bytes`, so the result ends before this omitted one.
                 None => {
                     texts.truncate(index);
                     break;

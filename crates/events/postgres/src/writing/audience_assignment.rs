@@ -1,5 +1,11 @@
 //! Assigns the events of a batch to their rooms (audiences), and moves the stored replies that thereby get
 //! one (STORE-A01 to A03). [`Assignment`] decides, and this file runs its look-ups.
+//!
+//! A room is a NIP-29 group. An event names its room itself, or inherits the room of a *target*: an event that it
+//! answers with a reply, a reaction, a zap or a report. A target may arrive after its answers, which must then move.
+//! The audience is part of an event's stored bytes, so a *move* removes the event and adds it again under a new offset.
+//!
+//! A `WriteTurn` is a transaction that holds the write lock, and its `batch` collects the changes to write.
 
 use std::{borrow::BorrowMut, collections::HashSet, sync::Arc};
 
@@ -27,7 +33,8 @@ const WITH_TAGS: &str = "SELECT found.seq, e.json, e.checksum FROM (SELECT DISTI
 const SWITCH_ON: &str = "UPDATE {schema}.event_log SET has_audiences = true";
 
 impl Writer {
-    /// Makes the store assign audiences, and assigns them to these stored events.
+    /// Makes the store assign audiences, and moves the stored events in `lacking`, which have none yet, into their
+    /// rooms.
     pub(crate) async fn assign(&self, lacking: &PendingMoves) -> Result<(), Error> {
         let mut turn = self.turn().await?;
         turn.switch_on_audiences().await?;
@@ -36,6 +43,8 @@ impl Writer {
     }
 
     /// Merges the runs of the sums of ids that have become short, because their events have moved into rooms.
+    ///
+    /// The store keeps a sum of ids for each *run* of consecutive public events, for reconciliations (NIP-77).
     pub(crate) async fn join_sums(&self) -> Result<(), Error> {
         let mut turn = self.turn().await?;
         crate::sums::join(&mut turn.transaction).await?;
@@ -45,6 +54,7 @@ impl Writer {
 }
 
 impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
+    /// Records in the store that it assigns audiences, unless it does so already.
     pub(super) async fn switch_on_audiences(&mut self) -> Result<(), Error> {
         if !self.has_audiences {
             self.transaction.borrow_mut().query(SWITCH_ON, &[]).await?;
@@ -90,11 +100,13 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         }
         assignment.add_targets(&found, removed);
 
+        // Read the stored events that the caller wants moved.
         let ids = lacking.ids().to_vec();
         let addresses = Vec::new();
         assignment.plan_moves(self.named(&Targets { ids, addresses }).await?);
 
-        // Each pass follows the stored replies one level deeper.
+        // Each pass follows the stored replies one level deeper. `tags` are the tags by which answers name the events
+        // that have just got a room.
         while let tags @ [_, ..] = &assignment.next_answer_tags()[..] {
             let keys: Vec<_> = tags
                 .iter()

@@ -1,4 +1,10 @@
 //! The changes of one transaction, and the statement that writes them.
+//!
+//! The transaction holds the write lock, so the batch assigns the offsets itself: each added, removed or ephemeral
+//! event takes the next position in the change log. The tables call an offset `seq`.
+//!
+//! An event's *audience* is its room (NIP-29 group). The *quarantine* keeps events that were taken out of the store and
+//! can be put back. A *run* is a range of events whose ids have a stored sum, for reconciliations (NIP-77).
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -30,22 +36,29 @@ pub(super) const EPHEMERAL_KEPT: i64 = 10;
 pub(super) struct Batch<'w> {
     options: &'w Options,
     secret: Secret,
+    /// The states of the optional indexes, which decide the index rows of an event.
     pub(super) indexes: IndexStates,
-    /// The newest offset before the batch, and after it.
+    /// The newest offset before the batch.
     pub(super) first_offset: i64,
+    /// The last offset that the batch has assigned, or `first_offset` while it is empty.
     pub(super) newest_offset: i64,
     /// The beginning of the newest run of sums, if it is known.
     pub(super) newest_run: Option<RunStart>,
-    /// The `seq` of the stored events that the batch knows.
+    /// The `seq` of each event that the batch has added or was told of, so that it can be removed by its id.
     known: HashMap<EventId, i64>,
+    /// The events to insert, by `seq`.
     added: BTreeMap<i64, Arc<Event>>,
+    /// The stored events whose rows must be deleted, each with its `seq`.
     removed: Vec<(i64, Arc<Event>)>,
+    /// The `seq` of every removed event, including those that the batch itself had added.
     removed_seqs: HashSet<i64>,
+    /// The entries for the change log, one for each of `removed_seqs`.
     removals: Vec<RemovalRow>,
+    /// The ephemeral events with their offsets. Other relays read them from a table of their own.
     ephemeral: Vec<(i64, Arc<Event>)>,
     /// The events that deletion requests remove from the quarantine.
     withdrawn: Vec<Withdrawn>,
-    /// The owners whose quarantined events vanish, each up to a time.
+    /// The owners who have asked to vanish (NIP-62). Their quarantined events up to the given time are deleted.
     vanished: Vec<(PublicKey, i64)>,
     /// The changes in their order, for the observers.
     pub(super) changes: Vec<Change>,
@@ -84,7 +97,8 @@ impl<'w> Batch<'w> {
         }
     }
 
-    /// Records a stored event's `seq` for a later removal, unless the batch has moved the event to a room.
+    /// Records a stored event's `seq` for a later removal. A `seq` that the batch has removed is ignored, because a
+    /// move to a room has given that event a new one.
     pub(super) fn know(&mut self, seq: i64, event: &Event) {
         if !self.removed_seqs.contains(&seq) {
             self.known.insert(event.id(), seq);
@@ -208,6 +222,9 @@ impl<'w> Batch<'w> {
 
         parts.extend(self.tally(&mut parameters));
         let sums = sums::update(&self.sums(), &mut parameters);
+
+        // The statement returns the runs that have become too large. `with` names the parts `part_0`, `part_1` and so
+        // on.
         let returning = sums.map(|sums| {
             parts.push(sums);
             format!(
@@ -223,6 +240,8 @@ impl<'w> Batch<'w> {
         Some((sql, parameters))
     }
 
+    /// Builds the insert of the removals into the change log. `was_public` is null while the store assigns no
+    /// audiences.
     fn insert_removals<'b>(&'b self, now: i64, parameters: &mut Parameters<'b>) -> String {
         let removals = || self.removals.iter().map(|row| &row.removal);
         let rooms = self
@@ -247,6 +266,8 @@ impl<'w> Batch<'w> {
         )
     }
 
+    /// Builds the deletion of the quarantined events that a request names by id or address, or whose owner vanishes. A
+    /// request affects only its owner's events up to its time. `OFFSET 0` keeps each look-up a subquery of its own.
     fn delete_withdrawn<'b>(&'b self, parameters: &mut Parameters<'b>) -> String {
         let named = || self.withdrawn.iter();
         let vanished = || self.vanished.iter();
@@ -332,13 +353,15 @@ impl<'w> Batch<'w> {
         self.removed
             .iter()
             .for_each(|(_, event)| changes.remove(&**event));
+
+        // All changes in the newest run become one, which saves the server a search for each.
         if let Some(start) = self.newest_run {
             changes.merge_from(start);
         }
         changes
     }
 
-    /// The change of each kind's figures (STORE-K01), if there is any.
+    /// Builds the update of each kind's event count and size (STORE-K01), if they change.
     fn tally(&self, parameters: &mut Parameters<'_>) -> Option<String> {
         let mut kinds = KindChanges::default();
         self.added.values().for_each(|event| kinds.add(event, 1));

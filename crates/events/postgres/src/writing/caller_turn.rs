@@ -2,6 +2,9 @@
 //!
 //! A *turn* is a transaction that holds the write lock. Here the caller owns the transaction, so that other components
 //! can write in it too, and lends it for each call. Each call writes its batch at once, so the next call sees it.
+//!
+//! A *batch* is the set of changes that a turn has collected in memory. `Lent` is the borrowed transaction with its
+//! type erased, and `lent` downcasts it. The caller commits the transaction, and then calls `committed`.
 
 use std::sync::Arc;
 
@@ -23,6 +26,7 @@ use crate::{
 /// The turn between two calls. `None` once it has failed or committed.
 struct PausedTurn<'w>(Option<WriteTurn<'w, ()>>);
 
+/// Takes the write lock, and returns the turn and its transaction separately.
 pub(crate) async fn begin(writer: &Writer) -> Result<Begun<'_>, Error> {
     if writer.database.is_closed() {
         return Err(Error::Closed);
@@ -33,6 +37,8 @@ pub(crate) async fn begin(writer: &Writer) -> Result<Begun<'_>, Error> {
 }
 
 impl<'w> PausedTurn<'w> {
+    /// Takes the turn out of `self`, and attaches the lent transaction. Only `pause` puts it back, so a call that fails
+    /// in between ends the turn.
     fn resume<'t>(&mut self, held: Lent<'t>) -> Result<WriteTurn<'w, &'t mut HeldTransaction>, Error> {
         let turn = self
             .0
@@ -70,6 +76,8 @@ impl EngineTurn for PausedTurn<'_> {
     fn delete<'t>(&'t mut self, held: Lent<'t>, ids: Vec<EventId>) -> BoxFuture<'t, Result<u64, Error>> {
         Box::pin(async move {
             let mut turn = self.resume(held)?;
+
+            // `None` makes the query find expired events too.
             let mut executor =
                 QueryExecutor::new(turn.writer, Progress::new([Filter::default().ids(ids)]), None);
 

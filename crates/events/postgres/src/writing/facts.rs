@@ -1,5 +1,9 @@
 //! Fetches the stored events that decide whether a batch's events are admitted: duplicates, other versions,
 //! deletion requests and their targets. This usually takes one round trip (see `esker_events_api::facts`).
+//!
+//! The look-ups use 64-bit keys, which different values may share. `event_requests` has a row for each *target* of a
+//! deletion request: the key of an id or an address, or `EVERYTHING` for a request to vanish (NIP-62). Such a request
+//! is *honoured* if it names this relay or all relays. `seq` is an event's offset in the change log.
 
 use std::sync::Arc;
 
@@ -20,13 +24,14 @@ use crate::rows::{AT_ADDRESS, EVERYTHING, WITH_ID};
 /// others are read in case it only shares the key by collision.
 const REQUESTS: usize = 4;
 
+/// Selects the index rows of the requests with the offsets `$2` whose author is among `$1`.
 const UNREADABLE: &str =
     "SELECT author, target, time FROM {schema}.event_requests WHERE author = ANY ($1) AND seq = ANY ($2)";
 
 /// The statement that finds the stored events of a batch's [`FactsRequest`], and perhaps a few whose keys collide.
 pub(crate) struct FactsQuery {
     sql: String,
-    /// The keys of ids and addresses, and the authors and targets of requests.
+    /// The statement's parameters: the keys of ids, of addresses, of the requests' authors, and of their targets.
     keys: [Vec<i64>; 4],
 }
 
@@ -34,7 +39,9 @@ impl FactsQuery {
     pub(crate) fn new(events: &[Arc<Event>], writer: &Writer) -> Self {
         let secret = writer.secret;
         let FactsRequest { ids, addresses, .. } = FactsRequest::of(events);
-        // The batch itself may remove requests.
+
+        // With revocable deletions, the batch itself may delete the newest requests, at most one for each id that it
+        // names. Older requests then decide.
         let requests = if writer.options.revocable_deletions {
             REQUESTS + ids.len()
         } else {
@@ -91,6 +98,8 @@ pub(crate) async fn fetch(
 
     let relay_url = options.relay_url.as_deref();
     let names_other_url = |event: &Event| event.kind() == kind::VANISH && !vanish::honours(event, relay_url);
+
+    // Usually every row is intact, and no request names another URL.
     if stored.len() == rows.len() && !stored.iter().any(|(_, event)| names_other_url(event)) {
         return Ok((stored, Vec::new()));
     }

@@ -1,4 +1,12 @@
 //! Inserts events. Calls that are made at the same time share a transaction.
+//!
+//! A *turn* (`WriteTurn`) is a transaction that holds the write lock. It reads the *facts*: the stored events that
+//! decide whether the new ones are admitted, such as duplicates and deletion requests. It then decides in memory,
+//! collects the changes in its `batch`, and writes them when it commits.
+//!
+//! An *audience* is the room (NIP-29 group) to which the store assigns an event. A *run* is a range of events whose ids
+//! have a stored sum. `repeat_if_slow` repeats a write with longer time limits (`mode`) if the server has ended it for
+//! being slow.
 
 use std::{
     borrow::{BorrowMut, Cow},
@@ -38,7 +46,8 @@ impl Call for Insert {
     /// Writes are serialised, so a second batch would only wait, and grow no larger.
     const IN_FLIGHT: usize = 1;
 
-    /// An event counts half, so that more events share the several round trips of a write turn.
+    /// The call's share of the batcher's size limit. An event counts half, so that more events share the several round
+    /// trips of a write turn.
     fn weight(&self) -> usize {
         let weights = self
             .events
@@ -111,6 +120,7 @@ impl Writer {
         Ok((turn, outcomes))
     }
 
+    /// Writes each event in a savepoint of its own, so that a value which the database refuses fails only that event.
     async fn insert_one_by_one(&self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
         let mut turn = self.turn().await?;
         let mut outcomes = Vec::with_capacity(events.len());
@@ -149,7 +159,9 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         };
         let events = &*events;
 
-        // An assignment changes neither the tables nor the events' keys, so an earlier answer still holds.
+        // The facts may have been read together with the lock. Assigning audiences changes neither the tables nor the
+        // events' keys, so those rows still hold. `unreadable` has the requests that are known only by their index
+        // rows.
         let answer = self.first_facts.take();
         let (stored, unreadable) =
             facts::fetch(self.transaction.borrow_mut(), events, self.writer, answer).await?;
@@ -172,6 +184,9 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
                     for (removed, reason) in &removed {
                         self.batch.remove_known(removed, *reason);
                     }
+
+                    // A request to vanish removes its author's stored events, and any request removes its targets from
+                    // the quarantine.
                     self.vanish(&effects).await?;
                     self.batch.withdraw(event, &effects);
                     self.batch.add(Arc::clone(event));

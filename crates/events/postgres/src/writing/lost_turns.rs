@@ -6,6 +6,9 @@
 //! Time alone does not reveal that, because a turn may also wait for another writer, or for its caller. So each turn
 //! marks its transaction with an advisory lock. A turn is lost if it makes no progress, and the server has no
 //! transaction with the mark.
+//!
+//! `Writer::known_offset` is the mutex that a turn holds while it runs. A *delivery*, which passes committed changes to
+//! the store's observers, holds it too.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -20,6 +23,8 @@ use tokio_postgres::types::Type;
 use super::Writer;
 use crate::BY_INDEX;
 
+/// Finds the advisory locks with the key `$1`. `pg_locks` shows the key's high half as `classid`, and its low half as
+/// `objid`.
 const FIND_MARK: &str =
     "SELECT FROM pg_locks WHERE locktype = 'advisory' AND classid::bigint << 32 | objid::bigint = $1";
 
@@ -33,6 +38,7 @@ pub(super) struct TurnWatch {
 
 impl TurnWatch {
     pub(super) fn new() -> Self {
+        // A random number. The shift keeps it from being negative.
         let mark = (RandomState::new().hash_one(()) >> 1).cast_signed();
         Self {
             mark,
@@ -57,6 +63,7 @@ impl Writer {
 
     /// Fails if this process's writes wait for a turn or a delivery that the server is not working on.
     pub(crate) async fn check_turn(&self) -> Result<(), Error> {
+        // The time after which a server that should answer at once counts as silent.
         let limit = patience(&self.database);
         let is_stalled = || {
             let last_progress = *self

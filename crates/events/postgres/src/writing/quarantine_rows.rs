@@ -2,6 +2,11 @@
 //!
 //! Each call is one transaction under the write lock, so an event is never in both the store and the quarantine, or
 //! in neither. A *case* is the number under which the events of one ban or removal are kept.
+//!
+//! The *quarantine* is a table of events that no query returns, and that can be restored. A row's `cursor` is an
+//! increasing number that orders a case. `quarantine::takes` excludes deletion requests and requests to vanish, which
+//! must stay in the store. A `WriteTurn` is the transaction, and commits only if its `batch` has changes or
+//! `must_commit` is set.
 
 use std::sync::Arc;
 
@@ -74,7 +79,8 @@ impl Writer {
         self.repeat_if_slow(put).await
     }
 
-    /// Takes events out of the quarantine. Returns their number, or for the store the number that it has accepted.
+    /// Takes events out of the quarantine, and returns their number. If the destination is the store, only the events
+    /// that it accepts are counted.
     pub(crate) async fn release(&self, ids: &[EventId], to: Destination) -> Result<u64, Error> {
         self.repeat_if_slow(|mode| self.take_out(ids, to, mode)).await
     }
@@ -100,6 +106,7 @@ impl Writer {
                     .count();
             }
             Destination::Case(case) => turn.put(case, &events).await?,
+            // `Destination::Nowhere`: `TAKE` has deleted the events already.
             _ => {}
         }
 

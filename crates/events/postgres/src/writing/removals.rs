@@ -1,4 +1,8 @@
 //! Removes events: those that filters match, those that have expired, and those of an author who vanishes.
+//!
+//! A *turn* (`WriteTurn`) is a transaction that holds the write lock, and its `batch` collects the changes to write.
+//! Each removal is recorded in the change log, which *forgets* it after a retention period. The queries here pass
+//! `None` as their expiry time, so that they find expired events too.
 
 use std::borrow::BorrowMut;
 
@@ -19,7 +23,9 @@ pub(super) const SLICE: RoundLimits = RoundLimits {
 const EXPIRED: &str =
     "SELECT seq, json, checksum FROM {schema}.events WHERE expires <= $1 ORDER BY expires, seq LIMIT $2";
 
-/// Removals are forgotten from the oldest on. The log's row is locked first, as by every write.
+/// Deletes up to `$2` removals from the start of the log, and stops before the first whose time is `$1` or later. So
+/// `forgotten_to` can record the offset up to which all are gone. The log's row is locked first, as by every write.
+/// Returns a row only if it has deleted some.
 const FORGET_REMOVALS: &str = "
     WITH log AS (SELECT FROM {schema}.event_log FOR UPDATE), \
     oldest AS (SELECT seq, time FROM {schema}.event_removals, log ORDER BY seq LIMIT $2), \
@@ -33,6 +39,8 @@ impl Writer {
     /// Removes the events that the filters match, and returns their number (STORE-D08).
     pub(crate) async fn delete(&self, filters: Filters) -> Result<u64, Error> {
         let mut progress = Progress::new(filters);
+
+        // A filter without a condition deletes nothing, so its limit becomes 0.
         for (filter, remaining) in progress.filters.iter().zip(&mut progress.remaining) {
             if !Query::may_delete(filter) {
                 *remaining = 0;
@@ -72,6 +80,8 @@ impl Writer {
             }
             turn.commit().await?;
             removed += count;
+
+            // A slice of only damaged events would be read again forever.
             if expired.len() < SLICE.events || count == 0 {
                 break;
             }

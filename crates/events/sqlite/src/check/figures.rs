@@ -23,6 +23,8 @@ impl SqliteStore {
 
 /// Counts the events of each kind, and subtracts the stored statistics.
 fn differences(sql: &Connection) -> Result<KindChanges, DatabaseError> {
+    // Each statement yields a kind, and the amounts to add to its events, its bytes and its events in rooms (NIP-29
+    // groups).
     let mut kinds = KindChanges::default();
     for statement in [
         "SELECT kind, 1, length(json), 0 FROM esker_events",

@@ -15,6 +15,8 @@ const ADVICE: &str = "restore a backup, or save the rest with `esker copy` or, i
 
 /// The columns that the event store's tables should have, but lack. SQLite does not notice damage to a name.
 fn missing_columns(file: &Connection) -> Result<Vec<String>, Error> {
+    // A fresh database in memory shows the expected columns. `WAKES` and `HISTORY` are the database handle's own
+    // tables.
     let new = Connection::open_in_memory()?;
     for schema in [WAKES, HISTORY, SCHEMA] {
         new.execute_batch(schema.tables)?;
@@ -37,6 +39,7 @@ fn missing_columns(file: &Connection) -> Result<Vec<String>, Error> {
 /// Checks every table of the file, also those of queues and of an app. Returns `false` if one is damaged.
 pub(super) async fn is_intact(database: &Database, report: Reporter<'_>) -> Result<bool, Error> {
     let tables = database.read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
+        // A virtual table has no pages to check, and its `rootpage` is 0.
         let tables = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY name";
         let mut statement = snapshot.connection().prepare(tables)?;
         let names = statement.query_map([], |row| row.get(0))?;
@@ -54,6 +57,8 @@ pub(super) async fn is_intact(database: &Database, report: Reporter<'_>) -> Resu
         });
         for problem in problems.await? {
             is_intact = false;
+
+            // `false` reports the problem as not repaired.
             found(report, Part::File, format!("{problem}; {ADVICE}"), false);
         }
         report(CheckReport::Progress {

@@ -3,6 +3,13 @@
 //! That comparison knows only numbered tables of rows. The tag index is presented as one of them, and the columns
 //! `kind` and `expires` of `esker_events` as another. Rows of the tag index that were not flushed when the check
 //! began are left out, because they may reach the file at any time.
+//!
+//! The *tag index* is an LSM tree. It is split into *shards* by key range, and each shard is flushed from memory into
+//! sorted, immutable *runs*. A row's *mark* is a check value of its event's author. A *backfill* adds the rows of a new
+//! optional index to older events. `seq` is an event's offset in the change log.
+//!
+//! `read_or_write` runs a closure in a write if its first argument is true, and otherwise in a snapshot. A `RunStart`
+//! concerns another kind of run: a range of events whose ids have a stored sum.
 
 use std::sync::Arc;
 
@@ -40,7 +47,7 @@ use crate::{
 /// A read ends after this many events, or once their JSON has this many bytes.
 const EVENTS: usize = 250;
 const BYTES: usize = 4 << 20;
-/// The memory for the directories of runs.
+/// The memory of the check's own `RunCache`, which keeps the directories of the tag index's runs.
 const DIRECTORY_BYTES: u64 = 8 << 20;
 
 /// The number of the table that stands for the columns `kind` and `expires` of an event's own row.
@@ -48,8 +55,10 @@ const EVENT_ROW: usize = rows::NAMES.len();
 
 const NEXT: &str =
     "SELECT json, checksum, seq, kind, coalesce(expires, 0) FROM esker_events WHERE seq > ?1 ORDER BY seq";
+/// Tests whether an event's own row has this kind and expiration. 0 stands for no expiration.
 const HAS_OWN: &str = "SELECT EXISTS (SELECT 1 FROM esker_events \
     WHERE seq = ?1 AND kind = ?2 AND coalesce(expires, 0) = ?3)";
+/// Repairs those two columns.
 const SET_OWN: &str = "UPDATE esker_events SET kind = ?2, expires = nullif(?3, 0) WHERE seq = ?1";
 
 /// The tables during one check.
@@ -155,6 +164,8 @@ impl ExpectedRows {
     }
 
     /// All rows of an event, including those that are not flushed yet.
+    ///
+    /// `is_honoured` is true for a request to vanish (NIP-62) that is in force here, which has one more row.
     fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
         let secret = self.writer.secret;
         let mut rows = rows::of(event, seq, secret, is_honoured);
@@ -167,6 +178,7 @@ impl ExpectedRows {
         rows
     }
 
+    /// Reads the next events after the `seq` `after`, each with the rows that it should have.
     fn events(&self, sql: &Connection, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
         let vanishing = Vanishing::read(sql)?;
         let indexes = indexes::read(sql)?;
@@ -197,6 +209,9 @@ impl ExpectedRows {
                 let mut rows = self.rows(&indexes, event, own.seq, vanish::honours(event, relay_url));
                 rows.retain(|row| self.is_compared(row));
                 examined.rows = Some(rows);
+
+                // Look for an event that should not be stored, because it was deleted or superseded. A vanished event
+                // whose rows await removal is no fault.
                 if !vanishing.hides(sql, own.seq, Canonical::new(event.json()))? {
                     let forbidden = forbidden(event, &mut facts)?;
                     examined.forbid(forbidden);
@@ -207,6 +222,7 @@ impl ExpectedRows {
         Ok(events)
     }
 
+    /// Returns the rows that an event lacks, or `None` if the event is gone or damaged.
     fn incomplete(&self, sql: &Connection, seq: i64) -> Result<Option<Incomplete>, DatabaseError> {
         let Some(event) = stored(sql, seq)? else {
             return Ok(None);
@@ -233,6 +249,7 @@ impl ExpectedRows {
         }))
     }
 
+    /// Returns those of `rows` that still exist and belong to no stored event. With `repair`, it deletes them.
     fn extra(
         &self,
         sql: &Connection,
@@ -251,6 +268,8 @@ impl ExpectedRows {
         for rows in rows.chunk_by(|a, b| a.seq == b.seq) {
             let seq = rows[0].seq;
             let event = stored(sql, seq)?;
+
+            // Any request to vanish may have its row, because the relay may have had another URL when it arrived.
             let of = |indexes| {
                 event
                     .iter()
@@ -264,12 +283,16 @@ impl ExpectedRows {
                     rows::BY_TAG => {
                         !removed.has(seq)? && tags::find(&runs, row)? == Some(Row::of_index_row(row))
                     }
+
+                    // A damaged request that was moved out of the store keeps its rows, so that it still blocks events.
                     rows::DELETIONS | rows::VANISHES if damage::is_kept_request(sql, seq)? => false,
                     _ => exists(&runs, row)?,
                 };
                 if is_there {
                     extra.push(*row);
-                    // If the row differs only in its mark, a merge may have dropped the right row in its favour.
+
+                    // If the row differs only in its mark, a merge may have dropped the right row in its favour, so the
+                    // repair adds that row again. `at_most` makes rows equal that have the same tag, kind and key.
                     let identity = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
                     replacements.extend(
                         own.iter()
@@ -286,6 +309,7 @@ impl ExpectedRows {
         Ok(extra)
     }
 
+    /// Adds missing rows. Those of the tag index are collected in `packed`, and written as new runs.
     fn insert<'r>(
         &self,
         sql: &Connection,
@@ -328,6 +352,7 @@ fn stored(sql: &Connection, seq: i64) -> Result<Option<Event>, DatabaseError> {
     Ok(fetch(sql, seq)?.and_then(|json| Event::from_canonical(json).ok()))
 }
 
+/// The expected row of an event in the table `EVENT_ROW`.
 fn event_row(event: &Event, seq: i64) -> IndexRow {
     let expires = event.expiration().unwrap_or_default();
     IndexRow::new(EVENT_ROW, seq, [event.kind().into(), expires])

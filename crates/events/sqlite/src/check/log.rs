@@ -1,4 +1,10 @@
 //! Checks the change log: its offset counter, the bitmap of removed events, and its removals.
+//!
+//! Events and removals take their *offsets* (`seq`) from one counter, SQLite's sequence of `esker_events`. Removing an
+//! event sets its bit in the bitmap, and a later merge of the tag index drops the rows of such events.
+//!
+//! `read_or_write` runs a closure in a write if its first argument is true, and otherwise in a snapshot. The last
+//! argument of `found` says whether the problem is repaired.
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{
@@ -16,6 +22,7 @@ use crate::{
 /// The removals that are read at once.
 const PAGE: i64 = 1_000;
 
+/// Selects the highest offset that an event or a removal has.
 const LAST: &str = "SELECT max(coalesce((SELECT max(seq) FROM esker_events), 0), \
     coalesce((SELECT max(seq) FROM esker_event_removals), 0))";
 
@@ -75,6 +82,8 @@ impl SqliteStore {
             };
             after = end;
 
+            // The offsets of the removed events that have rows. An event may be stored again after its removal, but one
+            // with a lower offset than its removal should be gone.
             let stored = self
                 .offsets(page.iter().filter_map(RemovalRow::id), Scope::Present)
                 .await?;
@@ -143,6 +152,7 @@ fn wrongly_removed(sql: &Connection, after: i64) -> Result<(Vec<i64>, Option<i64
     Ok((wrong, last))
 }
 
+/// A row of `esker_event_removals`, whose values may be damaged.
 struct RemovalRow {
     seq: i64,
     id: Vec<u8>,

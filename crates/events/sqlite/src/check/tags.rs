@@ -1,4 +1,10 @@
 //! Checks the structure of the tag index's runs, and reads their rows as if they were one table.
+//!
+//! The *tag index* is an LSM tree in the store's file. It is split into *shards* by key range, and each shard has
+//! sorted, immutable *runs* of rows. A row's *mark* is a check value of its event's author. Older versions wrote rows
+//! without one, and a *backfill* rewrites those.
+//!
+//! `read_or_write` runs a closure in a write if its first argument is true, and otherwise in a snapshot.
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{
@@ -23,7 +29,8 @@ use crate::{
 const PAGE: usize = 5_000;
 
 impl SqliteStore {
-    /// Returns `false` if some runs cannot be read.
+    /// Checks that the runs can be read. With `repair`, it deletes the remains of lost runs (*orphans*) and rewrites
+    /// the damaged shards. Returns `false` if unreadable runs remain.
     pub(super) async fn check_runs(&self, repair: bool, report: Reporter<'_>) -> Result<bool, Error> {
         let mut are_sound = !self.read_or_write(false, integrity::has_orphans).await?;
         if !are_sound {
@@ -50,6 +57,7 @@ impl SqliteStore {
                     repair,
                 );
                 if repair {
+                    // The empty list means that no further rows are to be dropped.
                     self.merge(move |compactor, _| compactor.rewrite(shard, &[]))
                         .await
                         .map_err(error)?;
@@ -64,7 +72,8 @@ impl SqliteStore {
         Ok(are_sound || repair)
     }
 
-    /// Invalidates every process's caches of the tag index.
+    /// Invalidates every process's caches of the tag index, by changing the stamp with which each shard's entries are
+    /// validated.
     pub(super) async fn finish_repair(&self) -> Result<(), Error> {
         let restamp = |sql: &Connection| (0..SHARDS).try_for_each(|shard| shards::restamp(sql, shard));
         self.read_or_write(true, restamp).await

@@ -1,5 +1,12 @@
 //! Runs each query within its time budget (STORE-K05). A cheap query starts on its caller's thread, which
 //! saves two thread switches, and moves to a reader's thread if it takes too long.
+//!
+//! The *budget* limits the time of all pages of a query together, and `page_time` that of one page. A *part* is one
+//! stretch of a page, in one snapshot on one thread. `SqliteStore::short_read` is the time that a part may take on the
+//! caller's thread, and zero forbids such parts.
+//!
+//! A *head* is the cached newest index rows of one author or tag and one kind. An *overview* lists the rows of all
+//! kinds of an author or tag with one look-up.
 
 use std::{
     sync::PoisonError,
@@ -40,12 +47,17 @@ fn is_short(filters: &[Filter]) -> bool {
             .iter()
             .chain(&filter.tags_all)
             .map(|tag| tag.values.len());
+
+        // `others` is the number of combinations of ids and tag values, or `None` if the filter has neither. `scans` is
+        // the number of scans by author, or by kind if it names no authors.
         let others = ids.chain(tags).reduce(usize::saturating_mul);
         let scans = authors.fold(per_value, usize::saturating_mul);
 
         match (others, &filter.kinds) {
+            // Only authors and kinds: cached heads answer most scans, but each kind costs at least one look-up.
             (None, Some(_)) => scans.div_ceil(HEADS_PER_LOOKUP).max(kinds),
-            // Without rows for the pairs of authors and values, each list is looked up alone.
+            // Some kinds have no rows for pairs of an author and a tag value. The authors and the values are then
+            // looked up separately, so their costs add up instead of multiplying.
             (Some(others), Some(kinds)) if !kinds.iter().all(|kind| keys::has_pair_keys(*kind)) => {
                 scans.saturating_add(per_value.saturating_mul(others))
             }
@@ -67,12 +79,16 @@ enum QueryThread {
 /// A running query. It can stop on one thread and continue on another.
 struct Execution<S> {
     writer: EventWriter,
+    /// Whether the query also sees expired or vanished events.
     scope: Scope,
+    /// For each filter, whether it covers public events, and which rooms (NIP-29 groups). The default covers all.
     reach: Reaches,
     progress: Progress,
+    /// The index scans that the caller's thread has left for a reader to continue.
     suspended: Option<SuspendedMerge>,
     sink: S,
     cost: Cost,
+    /// The time that this page's parts have taken.
     spent: Duration,
     /// Why the last part ended. A new query starts as `Stale`, because it too needs a snapshot.
     ended: StopReason,
@@ -129,6 +145,7 @@ impl<S: Sink> Execution<S> {
             &mut self.sink,
         );
 
+        // The first part that makes progress or ends normally fixes the newest offset of the result.
         if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != StopReason::Stale) {
             // Later events are not part of the result.
             self.progress.as_of.get_or_insert(view.last);
@@ -172,6 +189,7 @@ impl SqliteStore {
         self.work(query, (Scope::Visible, reach), time, sink).await
     }
 
+    /// Runs one page part by part: first on the caller's thread if the query is cheap, and then on readers.
     async fn work<S: Sink + Send + 'static>(
         &self,
         query: Query,
@@ -253,6 +271,8 @@ impl SqliteStore {
     }
 
     /// A count that comes from an index alone, and the newest offset that it includes.
+    ///
+    /// Returns `None` if events must be read. `filter` is the only one of `filters`, which an error message quotes.
     pub(crate) async fn fast_count(
         &self,
         filter: &Filter,

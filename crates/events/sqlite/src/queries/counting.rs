@@ -1,4 +1,8 @@
 //! Counts that need no event: of everything, or of kinds within times, from an index (STORE-C01).
+//!
+//! `esker_event_kinds` has each kind's number of `events`, and how many of them belong to rooms (NIP-29 groups). It
+//! answers the filters without times. The others count index rows. An index has one *half* for public events, and one
+//! for the events of rooms under shifted times.
 
 use esker_db_sqlite::{
     Error,
@@ -9,17 +13,19 @@ use esker_nostr::Filter;
 
 use crate::{audiences, vanishing::Vanishing};
 
+/// Counts all events, and includes those of rooms if `?1` is true.
 pub(crate) const COUNT_ALL: &str =
     "SELECT coalesce(sum(max(events - iif(?1, 0, room_events), 0)), 0) FROM esker_event_kinds";
 pub(crate) const COUNT_TIME: &str = "SELECT count(*) FROM esker_events_by_time WHERE time BETWEEN ?1 AND ?2";
 pub(crate) const COUNT_KIND: &str =
     "SELECT count(*) FROM esker_events_by_kind WHERE kind = ?3 AND time BETWEEN ?1 AND ?2";
 const COUNT_KIND_ALL: &str = "SELECT coalesce(sum(max(events - iif(?1, 0, room_events), 0)), 0) FROM esker_event_kinds WHERE kind = ?2";
+/// Tests whether a stored event has expired by `?1`.
 const HIDDEN: &str = "SELECT EXISTS (SELECT 1 FROM esker_events_by_expiry WHERE expires <= ?1)";
 
-/// The count of a [plain](esker_events_api::Progress::plain) filter. `expired_by` is the time by which
-/// expired events are hidden. While such an event waits for the sweep, or a vanished one still has rows, an
-/// index cannot count, and this gives `None`.
+/// Counts a [plain](esker_events_api::Progress::plain) filter, which names only kinds and times. Events that have
+/// expired by `expired_by` are hidden. Expired and vanished (NIP-62) events keep their rows until they are removed in
+/// the background. While there is such an event, the count would be too high, and this returns `None`.
 pub(crate) fn fast_count(
     sql: &Connection,
     filter: &Filter,

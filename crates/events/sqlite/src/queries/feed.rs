@@ -1,5 +1,9 @@
 //! A feed of many authors: a scan over a kind that picks out their events, while that is cheaper than a scan
 //! for each author.
+//!
+//! The feed measures how many of its rows match. Once the rest would cost more than a search for each author, it
+//! reports `TooExpensive`, and the caller *leaves* it for those searches. A *slot* is the index of one of the filter's
+//! kinds.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
@@ -19,9 +23,13 @@ pub(crate) struct Feed {
     /// The authors' index keys, sorted.
     authors: Vec<i64>,
     range: Range,
+    /// The scan of each of `kinds`.
     slots: Vec<KindScan>,
+    /// The number of events that the filter needs.
     wanted: u64,
+    /// The index rows read so far, over all kinds.
     scanned: u64,
+    /// The number of those rows that belong to one of the authors.
     picked: u64,
 }
 
@@ -72,6 +80,9 @@ impl Feed {
 
     /// The scans by author that give the same events, or `None` if the snapshot is too old for the rows in
     /// memory.
+    ///
+    /// `rest` is the range that is left, and the number of events that are still wanted. Authors are keys in the tag
+    /// index, like tags.
     pub(crate) fn leave(
         &self,
         view: &View<'_>,
@@ -115,8 +126,11 @@ impl Feed {
 
     /// Returns `true` if a search for each author is probably cheaper than the rest of the scan.
     fn should_leave(&self) -> bool {
+        // The searches by author, if each author needs at most this many for its kinds.
         let searches = |kinds: usize| self.authors.len().saturating_mul(self.kinds.len().min(kinds));
-        // One overview of an author has the newest rows of all kinds.
+
+        // With more than `DIRECT_KINDS` kinds, one look-up (an *overview*) gives an author's newest rows of all kinds.
+        // This lower cost applies only to a range that starts at the newest event (`Key::TOP`).
         let cost_of_newest = (searches(DIRECT_KINDS) as u64).saturating_mul(ROWS_PER_NEWEST_SEARCH);
         too_expensive(self.scanned, self.picked, self.wanted, searches(FEW_KINDS))
             || self.range.below == Key::TOP
@@ -130,8 +144,9 @@ fn rows_to_scan(scanned: u64, picked: u64, wanted: u64) -> u64 {
     wanted.saturating_sub(picked).saturating_mul(scanned) / (picked + 1)
 }
 
-/// True if the rest of the feed, at the rate so far, costs more than a search for each author and kind. The
-/// rows so far have a bound too, because one kind may have enough events while another has none.
+/// True if the rest of the feed, at the rate so far, costs more than a search for each author and kind. Also true once
+/// the rows so far have cost twice as much as those searches, because one kind may have enough events while another has
+/// none.
 fn too_expensive(scanned: u64, picked: u64, wanted: u64, searches: usize) -> bool {
     let to_scan = rows_to_scan(scanned, picked, wanted);
     to_scan.max(scanned / 2) > (searches as u64).saturating_mul(ROWS_PER_SEARCH)

@@ -2,6 +2,14 @@
 //!
 //! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number
 //! of scans, and no scan holds a cursor while its keys are used.
+//!
+//! The indexes by time and by kind are SQL tables. The *tag index* is an LSM tree of sorted *runs*, in which tags,
+//! authors and ids are 64-bit keys. A `Key` orders the rows: by time, by `id_order` (the id's first 64 bits), and by
+//! `seq` (the offset in the change log). The first two are its *sort key*. A row's *mark* is a check value of its
+//! event's author, and `id_rest` is the remainder of the id.
+//!
+//! A *head* is the cached newest rows of one tag and kind. A page's *floor* is the key below which the next page
+//! begins.
 
 use esker_db_sqlite::{
     Error,
@@ -136,6 +144,8 @@ impl Range {
     /// public events.
     pub(crate) fn within(self, half: Half) -> Self {
         let (since, time) = half.times(self.since, self.below.time);
+
+        // If the half's bounds have clamped the time, the range includes every key at that time.
         let below = if created_at(time) == self.below.time {
             self.below
         } else {
@@ -186,6 +196,7 @@ pub(crate) fn read_keys(
         Path::Time => read(view.sql, BY_TIME, &[], range, limit, cost, plain),
         Path::Kind(kind) => read(view.sql, BY_KIND, &[kind.into()], range, limit, cost, plain),
         Path::Tag { tag, kind } => {
+            // Start just below the exclusive bound, and take rows until `limit` are counted.
             let bound = tag_index::Row::highest(tag, kind, range.below);
             let end = cost.rows + limit as u64;
             let mut rows = view.runs()?.cursor(bound, tag, range.since)?;
@@ -264,7 +275,7 @@ fn key(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
 
 /// The most rows of a kind that an overview has.
 const MAX_OVERVIEW_ROWS: usize = 8;
-/// An overview with more kinds than this is not kept.
+/// An overview with more kinds than this is not cached.
 pub(crate) const USUAL_KINDS: usize = 64;
 
 /// Lists the kinds of a tag or author with one look-up: all rows of each rare kind, and the newest rows of
@@ -285,6 +296,8 @@ pub(crate) fn overview(
 
     let mut overview: Vec<Listed> = Vec::new();
     let mut kinds = 0;
+
+    // The index in `overview` of the current kind's first row.
     let mut first_of_kind = 0;
     while let Some(row) = rows.next()? {
         cost.rows += 1;
@@ -304,7 +317,8 @@ pub(crate) fn overview(
         };
         overview.push(listed);
 
-        // Of a frequent kind, the overview keeps the newest row in each half, and skips the rest.
+        // Of a frequent kind, the overview keeps the newest row in each half of the index (public events, then rooms).
+        // It skips the rest, by seeking to the half of rooms or to the next kind.
         if overview.len() - first_of_kind > MAX_OVERVIEW_ROWS || overview[first_of_kind].has_more {
             let mut newest = overview.split_off(first_of_kind);
             newest.dedup_by_key(|row| row.is_public());
@@ -347,8 +361,8 @@ pub(crate) struct IndexScan {
 }
 
 const LARGEST_PAGE: usize = 2_048;
-/// The size of a table's further pages, until an eighth of the rows so far is more. A seek in a table costs
-/// only as much as a few rows, so reading far ahead does not pay.
+/// The pages of a scan by time or kind grow to this size, or to an eighth of the rows read so far if that is more. A
+/// seek in a table costs only as much as a few rows, so reading far ahead does not pay.
 const TABLE_PAGE: usize = 64;
 
 impl IndexScan {
@@ -367,6 +381,7 @@ impl IndexScan {
         }
     }
 
+    /// Returns the next entry, and skips those whose events are known to be removed.
     pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<IndexEntry>, Error> {
         loop {
             while self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
@@ -412,6 +427,7 @@ impl IndexScan {
         }
     }
 
+    /// Replaces the buffered page with the next one, from the cached head if possible and otherwise from the file.
     fn read_page(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<(), Error> {
         let below = self.read.floor;
         let head = match self.path {
@@ -434,9 +450,12 @@ impl IndexScan {
             keys.push((key, mark));
             self.ids.iter_mut().for_each(|ids| ids.push(*id_rest));
         })?;
+
+        // A page that is not full has reached the end of the range.
         let end_of_full_page = keys.get(self.page - 1).map(|(key, _)| *key);
         self.read.floor = end_of_full_page.unwrap_or(rest.floor());
 
+        // Append the page to the cached head if it continues that head. Then quadruple the page size, up to a limit.
         let is_head = head.is_some_and(|(shards, path)| view.heads().extend(shards, path, below, &self.read));
         self.rows_read = self.rows_read.saturating_add(self.read.keys.len());
         let largest = match self.path {

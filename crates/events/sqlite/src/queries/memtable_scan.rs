@@ -1,5 +1,8 @@
 //! A scan of the memtable. It reads in pages, because a busy author has thousands of rows there, and a query
 //! usually needs few.
+//!
+//! The memtable holds the tag index's newest rows in memory, until a flush writes them to the file. A "tag" is the
+//! 64-bit index key of a tag value, an author or an id.
 
 use esker_db_sqlite::Error;
 
@@ -16,12 +19,14 @@ pub(crate) struct MemtableScan {
     kinds: Option<Vec<u16>>,
     /// The buffered rows, the newest last.
     rows: Vec<Row>,
-    /// The range of the further rows, if there may be any.
+    /// The range of keys that was not read yet. `None` once the scan has read all its rows.
     rest: Option<Range>,
+    /// The least number of rows that the next page asks for. It grows, so that a long scan needs few pages.
     page: usize,
 }
 
-/// The snapshot is too old for the rows in memory.
+/// The memtable cannot serve this snapshot, usually because it has dropped rows whose flush the snapshot does not
+/// see yet. The query must continue in a newer snapshot.
 pub(crate) struct Stale;
 
 impl MemtableScan {
@@ -53,6 +58,7 @@ impl MemtableScan {
         self.rows.into_iter().map(IndexEntry::from)
     }
 
+    /// Returns the newest remaining row, or `None` at the end.
     pub(crate) fn next(&mut self, view: &View<'_>) -> Result<Result<Option<IndexEntry>, Stale>, Error> {
         Ok(self.fill(view)?.map(|()| self.rows.pop().map(IndexEntry::from)))
     }
@@ -73,6 +79,7 @@ impl MemtableScan {
             return Ok(Err(Stale));
         }
 
+        // `gather` raises the floor if it leaves out older rows. The next page reads those.
         self.rest = (newest.floor > range.floor()).then_some(Range {
             below: newest.floor,
             ..range

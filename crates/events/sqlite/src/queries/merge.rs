@@ -2,6 +2,17 @@
 //!
 //! A scan starts only when the merge reaches the upper bound of its keys. A query for many authors therefore
 //! usually fills its limit without reading the rows of the quiet ones.
+//!
+//! An index row has a `Key`: the event's time, the first 64 bits of its id, and its offset (`seq`). The first two
+//! are its *sort key*. Events with the same sort key come out as one *group*, which the caller orders by whole ids.
+//!
+//! A *source* yields the rows of one filter in descending order. It may read the file, or the memtable, which has
+//! the tag index's unflushed rows. A *feed* serves a filter with many authors: it scans each kind and picks the
+//! authors out, until that becomes too expensive. A row *proves* its match if the event need not be read to confirm
+//! it.
+//!
+//! Each index has two *halves*: one for public events, and one for the events of rooms (NIP-29), whose times are
+//! shifted down. `Key::in_order` undoes the shift, so that both halves merge by `created_at`.
 
 use std::collections::BinaryHeap;
 
@@ -26,7 +37,9 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     pub(super) key: Key,
+    /// The filter's index in the query.
     pub(super) filter: usize,
+    /// The index in `Merge::sources` of the source that found the event.
     source: usize,
     /// The candidate's index entry, if that proves the match.
     pub(super) proven: Option<IndexEntry>,
@@ -41,15 +54,19 @@ pub(super) struct Merge {
     feeds: Vec<Feed>,
     /// The proof of each filter. Empty if every event must be read.
     proofs: Vec<Proof>,
+    /// True if the consumer of the rows needs whole ids, and not only their first 64 bits.
     needs_ids: bool,
     /// The scans that have not started, each with an upper bound of its keys and an index into `starts`.
     pending: BinaryHeap<(Key, PendingScan, usize)>,
+    /// The parameters that the pending scans of a filter share.
     starts: Vec<ScanParameters>,
-    /// True if sources are missing ([`StopReason::Stale`](super::StopReason::Stale)).
+    /// True if the memtable could not serve this snapshot. Sources are then missing, so the merge yields nothing
+    /// more.
     pub(super) is_stale: bool,
 }
 
-/// A path that is not scanned yet, or a tag that is not looked up.
+/// A scan that has not started: of an index range (`Path`), or of a key of the tag index whose kinds must be looked
+/// up first (`Tag`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum PendingScan {
     Path(Path),
@@ -61,6 +78,7 @@ enum PendingScan {
 struct ScanParameters {
     filter: usize,
     range: Range,
+    /// The number of rows that a scan reads first.
     first_page: usize,
 }
 
@@ -74,9 +92,10 @@ struct MergeSource {
 
 enum SourceInput {
     IndexScan(IndexScan),
+    /// Rows that are already in memory.
     Entries(BinaryHeap<IndexEntry>),
     Memtable(MemtableScan),
-    /// One kind of a feed.
+    /// One kind of a feed: `feed` is an index into `Merge::feeds`, and `slot` selects the feed's scan of that kind.
     Feed {
         feed: usize,
         slot: usize,
@@ -86,8 +105,8 @@ enum SourceInput {
 }
 
 impl Merge {
-    /// Plans the open filters and starts their first scans. `proofs` is `Some` if index entries may prove
-    /// their match, and `Some(true)` if the sink also needs whole ids.
+    /// Plans the filters that still want events, and starts their first scans. `proofs` is `None` if every event
+    /// must be read. Otherwise rows may prove their match, and the flag says whether whole ids are needed.
     pub(super) fn begin(
         view: &View<'_>,
         progress: &Progress,
@@ -113,6 +132,7 @@ impl Merge {
                 continue;
             }
 
+            // A query that continues an earlier page begins after that page's last event.
             let mut below = progress.after.map_or(Key::TOP, Key::after);
             if let Some(until) = filter.until {
                 below = below.min(Key {
@@ -143,6 +163,7 @@ impl Merge {
         let filter = &progress.filters[index];
         let wanted = progress.remaining[index];
         let reach = Reach::at(view.reach, index);
+        // A filter that names its events by id or address needs no plan.
         let found = match look_up(view, filter, cost)?.transpose() {
             Ok(found) => found,
             Err(Stale) => {
@@ -163,6 +184,7 @@ impl Merge {
                 None => plan(view, narrowed.as_ref().unwrap_or(filter), range, wanted, cost)?,
             };
 
+            // A filter has one proof for both halves, so rows prove a match only if both plans agree.
             let covers = match &planned {
                 Some(Plan::Scans(scans)) if covered.is_none_or(|other| other == scans.covers) => scans.covers,
                 _ => Covers::Part,
@@ -199,6 +221,7 @@ impl Merge {
         }
     }
 
+    /// Adds the sources of a plan: the memtable's rows at once, and the file's scans as pending.
     fn add_scans(
         &mut self,
         view: &View<'_>,
@@ -234,6 +257,7 @@ impl Merge {
     }
 
     /// Adds the entries that were already read from the file, and queues the scans that must still read it.
+    /// `start` is an index into `starts`.
     fn add_file_sources(&mut self, progress: &Progress, mut scans: ScanSet, start: usize) {
         let ScanParameters { filter, range, .. } = self.starts[start];
 
@@ -269,13 +293,15 @@ impl Merge {
         );
     }
 
+    /// Unwraps the next row of a memtable scan. If the snapshot is too old, it sets `is_stale` and returns `None`.
     fn or_stale(&mut self, next: Result<Option<IndexEntry>, Stale>) -> Option<IndexEntry> {
         self.is_stale |= next.is_err();
         next.unwrap_or_default()
     }
 
-    /// Starts the pending scans whose upper bound reaches the sort key of `group`, or else the newest of
-    /// `next_keys`.
+    /// Starts each pending scan that may have a row at or above the merge's position. That position is `group`, the
+    /// key of the group that is being collected, or else the newest of `next_keys`. Without either, any scan
+    /// qualifies.
     fn begin_scans(
         &mut self,
         view: &View<'_>,
@@ -303,7 +329,8 @@ impl Merge {
                     let mut scans = ScanSet::default();
                     let kinds = progress.filters[filter].kinds.as_deref();
 
-                    // A quiet author waits for the time of their newest row, which a feed may never reach.
+                    // The cache may know the time of this tag's newest row. If that is below the bound, the tag is
+                    // queued again for that time, which the merge may never reach.
                     let own_bound = view.heads().bound(view.shards()?, tag, kinds, range);
                     if let Some(lower) = own_bound.map(Key::in_order).filter(|own| *own < bound) {
                         self.pending.push((lower, next, start));
@@ -318,6 +345,7 @@ impl Merge {
         Ok(())
     }
 
+    /// Adds a source for each kind of a feed, and reads its first row.
     fn add_feed(
         &mut self,
         view: &View<'_>,
@@ -339,6 +367,7 @@ impl Merge {
             };
             self.sources.push(MergeSource {
                 filter,
+                // A placeholder until `push` sets the first row.
                 entry: below.into(),
                 input,
             });
@@ -356,7 +385,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Continues below `below` with a scan for each author.
+    /// Replaces a feed that has become too expensive with a scan for each author, for the keys below `below`.
     fn leave_feed(
         &mut self,
         view: &View<'_>,
@@ -463,6 +492,7 @@ impl Merge {
             && let Some(proof) = self.proofs.get(*filter)
         {
             self.next_keys.pop();
+            // `other` is the highest sort key that any other source or pending scan may have.
             let other = self.next_keys.peek().map(|(key, _)| *key);
             let other = other
                 .max(self.pending.peek().map(|(bound, ..)| *bound))
@@ -524,6 +554,7 @@ impl Merge {
     }
 }
 
+/// The part of a key that orders the results, which leaves out the offset.
 fn sort_key(key: Key) -> (i64, i64) {
     (key.time, key.id_order)
 }

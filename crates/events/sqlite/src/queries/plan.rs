@@ -14,6 +14,11 @@
 //!
 //! A condition counts only if its optional index is complete (STORE-I01). Scans are merged newest first. Each
 //! event that a path yields is compared with the filter (STORE-F06), unless its row is enough (`proof.rs`).
+//!
+//! The tag index finds events by 64-bit keys, which the code calls "tags": those of tag values, authors and ids,
+//! and optionally of *pairs* of a tag value and an author. Its newest rows are in the *memtable*, which a process
+//! fills on first use. A *feed* is the plan for many authors in the table above. `Covers` says how much of a filter
+//! a plan's rows verify, and `cost` counts the work.
 
 use std::borrow::Cow;
 
@@ -58,6 +63,7 @@ const EVENTS_PER_LOOKUP: usize = 3;
 
 /// Chooses the access path for a filter that can match something, and that cannot be [looked up](look_up).
 /// Returns `None` if the snapshot is too old for the memtable.
+/// `wanted` is the number of events that the filter still needs.
 pub(crate) fn plan(
     view: &View<'_>,
     filter: &Filter,
@@ -72,6 +78,8 @@ pub(crate) fn plan(
     } else {
         IndexStates::default()
     };
+    // `covered` is the filter without the conditions that have no complete index. It is borrowed if none was left
+    // out.
     let covered = indexes.covered(filter);
     let is_whole = matches!(covered, Cow::Borrowed(_));
     let filter = &*covered;
@@ -124,8 +132,10 @@ fn is_feed(authors: &[PublicKey], kinds: &[u16], wanted: u64) -> bool {
         && !kinds.iter().all(|kind| kind::is_replaceable(*kind))
 }
 
+/// The stored kinds below 20,000, which include all replaceable ones.
 pub(crate) const KINDS_BELOW_EPHEMERAL: &str =
     "SELECT kind FROM esker_event_kinds WHERE events > 0 AND kind < 20000";
+/// The events under the hash of an address.
 pub(crate) const ADDRESSES: &str = "
     SELECT json, checksum, expires, esker_events.seq FROM esker_events_by_address JOIN esker_events USING (seq)
     WHERE address = ?1";
@@ -161,6 +171,7 @@ fn addresses_without_memtable(view: &View<'_>, filter: &Filter) -> Option<Vec<Ad
     Address::named_by(&filter.clone().tag('d', [""]), ADDRESSES_WITHOUT_MEMTABLE)
 }
 
+/// Finds the rows of ids: in the event cache, or else in the memtable and the file.
 fn by_ids(
     view: &View<'_>,
     ids: &[EventId],
@@ -220,8 +231,8 @@ fn author_tags(authors: &[PublicKey]) -> Vec<i64> {
     tags
 }
 
-/// A path for each replaceable kind that the filter may find. Their events have an empty `d` without a row
-/// for it.
+/// A scan for each replaceable kind that the filter may find. Such events match an empty `#d`, but the tag index
+/// has no row for that.
 fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Result<Vec<(Path, Key)>, Error> {
     let kinds = match &filter.kinds {
         Some(kinds) => kinds.to_vec(),
@@ -238,6 +249,8 @@ fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Resul
 }
 
 /// The scans of the condition with the fewest rows.
+/// `has_pairs` is true if the index of pairs is complete. Returns `None` if the snapshot is too old for the
+/// memtable.
 fn by_tags(
     view: &View<'_>,
     filter: &Filter,
@@ -301,7 +314,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Ta
         .tags
         .iter()
         .map(|condition| (condition.name, condition.values.iter().collect::<Vec<_>>()))
-        // Any single value of `&x` will do.
+        // A match has every value of an `&x` condition (NIP-91), so each value alone is an access path.
         .chain(
             filter
                 .tags_all
@@ -313,6 +326,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Ta
     let all_if = |is_all: bool| if is_all { Covers::All } else { Covers::Part };
     let is_alone = conditions.len() == 1;
     let authors = filter.authors.as_deref().unwrap_or_default();
+    // Only events that are neither replaceable nor addressable have rows of pairs.
     let paired = has_pairs
         && !authors.is_empty()
         && filter
@@ -395,5 +409,6 @@ fn smallest(
         }
     }
 
+    // There is only one alternative, or all exceed the largest probe.
     Ok(alternatives.swap_remove(0))
 }

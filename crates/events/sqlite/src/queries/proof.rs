@@ -2,6 +2,9 @@
 //!
 //! An author's key in the index is only 64 bits of the public key. Each row therefore has a *mark*: 16 further,
 //! secret bits, which distinguish the authors that share a key.
+//!
+//! A filter's *reader*, if it has one, is the set of keys whose private events it may return. It also lists the
+//! private kinds.
 
 use esker_nostr::Filter;
 
@@ -31,6 +34,7 @@ pub(crate) struct Proof {
 }
 
 impl Proof {
+    /// Builds the proof for a filter whose access path verifies the conditions in `covers`.
     pub(crate) fn new(view: &View<'_>, filter: &Filter, covers: Covers) -> Self {
         let authors = filter
             .authors

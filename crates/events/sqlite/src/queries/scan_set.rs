@@ -1,4 +1,9 @@
 //! The scans and rows that together lead to all matches of a filter.
+//!
+//! The planner builds a `ScanSet` for a filter, and the merge reads it. A "tag" is a 64-bit key of the tag index,
+//! for a tag value or an author. The index sorts a tag's rows by kind and then by time, so each kind needs its own
+//! scan, a `Path`. A tag's *overview* tells which kinds it has: it lists all rows of the rare kinds, and the newest
+//! rows of the others. Unflushed rows are in the *memtable*.
 
 use esker_db_sqlite::Error;
 
@@ -32,7 +37,9 @@ pub(crate) struct ScanSet {
     pub(crate) tags: Vec<(i64, Key)>,
     /// Rows that were looked up. Some may be outside of the range.
     pub(crate) entries: Vec<IndexEntry>,
+    /// The scan of the unflushed rows.
     pub(crate) memtable: Option<MemtableScan>,
+    /// The conditions of the filter that these rows verify without their events.
     pub(crate) covers: Covers,
 }
 
@@ -58,6 +65,7 @@ impl ScanSet {
         for tag in tags {
             let bound = view.runs()?.bound(tag)?;
             match kinds {
+                // The file has no row of this tag that is new enough.
                 _ if bound.time < range.since => {}
                 Some(kinds) if kinds.len() <= DIRECT_KINDS => scans.add_paths(tag, kinds, bound),
                 _ if are_few => scans.look_up(view, (tag, bound), kinds, range, cost)?,
@@ -81,6 +89,8 @@ impl ScanSet {
         range: Range,
         cost: &mut Cost,
     ) -> Result<(), Error> {
+        // If the filter names few kinds and the tag has very many, a scan for each named kind replaces the
+        // overview.
         let are_few = kinds.is_some_and(|kinds| kinds.len() <= FEW_KINDS);
         let most = if are_few { USUAL_KINDS } else { usize::MAX };
         let Some(overview) = overview(view, tag, most, cost)? else {
@@ -97,6 +107,8 @@ impl ScanSet {
             };
             let time = rows[0].key.time;
             if rows[0].has_more {
+                // The kind is frequent, so it needs a scan, which its newest row bounds. The index has public
+                // events above those of rooms, and a range in the rooms' half ignores the public row.
                 if let Some(newest) = rows.iter().find(|row| !row.is_in_higher_half(range)) {
                     let time = newest.key.time;
                     self.paths.push((path, Key { time, ..Key::TOP }));
@@ -134,6 +146,7 @@ impl ScanSet {
                 while let Some(entry) = scan.next(view, cost)? {
                     self.entries.push(entry);
                     if memtable + self.entries.len() == most {
+                        // The path stays and is scanned again later, so its rows must not be kept too.
                         self.entries.truncate(known);
                         return Ok(most);
                     }

@@ -1,4 +1,8 @@
 //! Sinks consume a query's matches: they collect events, count them, or build an index-only result.
+//!
+//! An index-only result, an `Outline`, has the offsets (`seq`) of the matches, and optionally their positions (time
+//! and id) or a count of their distinct authors. Index rows usually have all of that, so the events need not be
+//! read.
 
 use bytes::Bytes;
 use esker_db_sqlite::Error;
@@ -12,6 +16,7 @@ use crate::{
     view::View,
 };
 
+/// Finds the last 24 bytes of an id. An index key has only the first 8, as `id_order`.
 pub(crate) const ID_REST: &str =
     "SELECT id_rest FROM esker_events_by_time WHERE time = ?1 AND id_order = ?2 AND seq = ?3";
 
@@ -31,6 +36,7 @@ pub(crate) trait Sink {
     /// True if the index row of an event may be enough.
     const TAKES_ROWS: bool = false;
 
+    /// Takes a match by its offset and its stored JSON.
     fn event(&mut self, seq: i64, json: Bytes) -> Take;
 
     /// Returns `true` if the sink needs the whole id of each entry.
@@ -75,6 +81,7 @@ pub(crate) struct OutlineSink {
 }
 
 impl OutlineSink {
+    /// The answer after a match was added.
     fn taken(&self) -> Take {
         if self.outline.offsets.len() < self.most {
             Take::More
@@ -104,6 +111,7 @@ impl Sink for OutlineSink {
         }: IndexEntry,
     ) -> Result<Option<Take>, Error> {
         if let Some(authors) = &mut self.outline.authors {
+            // A mark is two bytes about the event's author. Rows of an older format lack it.
             if mark == UNMARKED {
                 return Ok(None);
             }

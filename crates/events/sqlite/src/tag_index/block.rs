@@ -10,6 +10,10 @@
 //! Fixed numbers are big-endian. A distance is a zigzag number in LEB128, and the first ones count from 0.
 //! The highest bit of a length says that the rows have marks, and the next that they have the rest of the id.
 //! Groups in a row may differ only in that.
+//!
+//! The tag index stores its sorted rows in blocks, each a blob that fits into one page. A *tag* is the 64-bit key
+//! of a tag value, an author or an id. `id_order` is the id's first 64 bits, inverted, `seq` is the event's offset,
+//! and the *mark* is two bytes about its author.
 
 use crate::{
     keys::Key,
@@ -22,8 +26,11 @@ const FULL: usize = 3_984;
 pub(super) const MOST_ROWS: usize = FULL / 12;
 /// The bytes of a group before its rows.
 const HEADER: usize = 12;
+/// The flag in a group's length for rows with marks. Only an older format lacks it.
 const HAS_MARKS: u16 = 1 << 15;
+/// The flag in a group's length for rows with the last 24 bytes of the id.
 const HAS_IDS: u16 = 1 << 14;
+/// The key from which the distances of a group's first row count.
 const ZERO: Key = Key {
     time: 0,
     id_order: 0,
@@ -75,6 +82,8 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
     packed
 }
 
+/// Appends `to - from`. Zigzag encoding moves the sign to the lowest bit, so that small differences of either sign
+/// are short. LEB128 writes seven bits per byte, and sets the highest bit if more follow.
 fn push_distance(block: &mut Vec<u8>, from: i64, to: i64) {
     let distance = to.wrapping_sub(from);
     let mut rest = ((distance << 1) ^ (distance >> 63)).cast_unsigned();
@@ -93,8 +102,11 @@ pub(super) struct Malformed;
 #[derive(Debug)]
 pub(super) struct BlockDecoder {
     bytes: Vec<u8>,
+    /// The position of the next unread byte.
     at: usize,
+    /// The position at which the current group ends.
     group_end: usize,
+    /// The current group's length field, with `HAS_MARKS` and `HAS_IDS`.
     flags: u16,
     /// The last row that was read, or the beginning of its group.
     row: Row,
@@ -128,8 +140,8 @@ impl BlockDecoder {
         Ok(None)
     }
 
-    /// Passes the next rows of the last row's group to `take`, while they are above `floor` and it wants more.
-    /// Returns the last.
+    /// Passes the next rows of the current group to `take`, while they are above `floor` and `take` returns `true`.
+    /// Returns the last row that was consumed, which is the current one if none was passed.
     pub(super) fn take_above(
         &mut self,
         floor: Key,
@@ -139,6 +151,7 @@ impl BlockDecoder {
             let at = self.at;
             let row = self.row;
             self.read_row()?;
+            // A row that is too low, or out of order, is put back for the next read.
             if self.row.key <= floor || self.row.key >= row.key {
                 self.at = at;
                 self.row = row;
@@ -211,6 +224,7 @@ impl BlockDecoder {
         Ok(*bytes)
     }
 
+    /// Reads a number that `push_distance` has written.
     fn distance(&mut self) -> Result<i64, Malformed> {
         let mut zigzag = 0_u64;
         for shift in (0..64).step_by(7) {

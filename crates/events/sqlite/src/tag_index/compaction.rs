@@ -3,6 +3,10 @@
 //! A merge writes its output in parts, over several transactions if it is large, and any process may write
 //! the next. Readers use the inputs until the output is complete. Then the inputs are obsolete, and give up
 //! their pages to later parts.
+//!
+//! The tag index is an LSM tree. Its key range is split into *shards*, which the SQL calls `slice`. A shard has
+//! *runs*: sorted sequences of rows that never change. A run consists of *parts*, each added by one write, and a
+//! part of page-sized *blocks*. A merge also drops the rows of removed events. Work is measured in rows.
 
 use std::mem::take;
 
@@ -24,13 +28,13 @@ use crate::{
     view::newest_offset,
 };
 
-/// The rows that may be merged for each new row. Merges keep up while a row is merged less often than that in
-/// its life.
+/// The rows that a flush may merge for each row that it adds. Merging keeps up with the inserts as long as a row
+/// takes part in fewer merges than this.
 pub(super) const EFFORT: usize = 16;
 /// A merge takes at most this many steps, unless its parts would be too large.
 const STEPS: usize = 16;
-/// A task leaves the reading of a merge with more rows to a reader, so that other writes need not wait for
-/// it.
+/// A maintenance task does not read a merge with more rows than this inside a write. A reader thread prepares its
+/// steps instead, so that other writes need not wait.
 const LARGE: usize = PART_ROWS / 4;
 /// The work of deleting a block, in rows.
 const DELETION: usize = 25;
@@ -49,12 +53,15 @@ struct Run {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RunState {
+    /// The output of an unfinished merge, which readers ignore.
     Building,
+    /// Readers use the run, even while it is the input of a merge.
     Live,
+    /// The run was replaced, and its blocks wait for deletion.
     Obsolete,
 }
 
-/// Work on the runs that no flush has done.
+/// Background work on the runs, beyond the merges that flushes do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MaintenanceTask {
     /// A merge has begun, or is due.
@@ -72,12 +79,15 @@ pub(super) enum MaintenanceTask {
 pub(crate) struct Compactor<'c> {
     sql: &'c Connection,
     cache: &'c RunCache,
+    /// The bitmap of removed events, whose rows are dropped.
     removed: Removed<'c>,
+    /// The newest offset. A new run records it as `clean_to`: it has no rows of events that were removed by then.
     newest: i64,
+    /// The time in unix seconds, which a new run records as `began`.
     now: i64,
     /// The work so far, in rows.
     pub(super) spent: usize,
-    /// True if a task has come to a large merge.
+    /// True if a task has stopped at a merge of more than `LARGE` rows.
     needs_reader: bool,
     /// The fewest runs with which a merge begins.
     pub(super) least_inputs: usize,
@@ -118,6 +128,7 @@ impl<'c> Compactor<'c> {
         let run = self.create(shard)?;
         for rows in live.chunks(PART_ROWS) {
             let mut packed = Packed::default();
+            // `true` packs all rows, even if the last block is not full.
             packed.add(rows, true);
             self.append(run, packed)?;
         }
@@ -147,7 +158,8 @@ impl<'c> Compactor<'c> {
             );
         }
 
-        // New runs must get other numbers, and must not be merged with these.
+        // The old runs move to the unused shard -1, so that the new ones are not merged with them. They are deleted
+        // last, so that no new run gets one of their numbers.
         self.sql
             .execute("UPDATE esker_tag_runs SET slice = -1 WHERE slice = ?1", [shard])?;
         for (part, state) in parts {
@@ -176,6 +188,7 @@ impl<'c> Compactor<'c> {
     }
 
     /// Reads the next step of a task's merge, if one has begun. It changes nothing.
+    /// `known` carries the bitmap of removed events from one step to the next.
     pub(super) fn prepare(
         &self,
         task: MaintenanceTask,
@@ -211,12 +224,14 @@ impl<'c> Compactor<'c> {
             MaintenanceTask::Purge { shard } => {
                 let mut runs = self.list(shard)?;
                 runs.retain(|run| run.state != RunState::Obsolete);
+                // If a merge is under way, it is finished first.
                 if runs.iter().all(|run| run.state == RunState::Live) {
                     self.begin(shard, &runs)?;
                 }
                 self.work(shard, CompactionStrategy::Eager, PART_ROWS, LARGE)
             }
             MaintenanceTask::Delete { run } => {
+                // All blocks but one count as work.
                 self.spent += self.shorten(run, usize::MAX)?.saturating_sub(1) * DELETION;
                 Ok(())
             }
@@ -236,6 +251,7 @@ impl<'c> Compactor<'c> {
             let runs = self.list(shard)?;
             let is_free = |run: &&Run| run.state == RunState::Live && run.output.is_none();
             let free: Vec<&Run> = runs.iter().filter(is_free).collect();
+            // The policy says how many of the smallest runs should be merged.
             let due = &free[..policy.due(shard, free.iter().map(|run| run.rows))];
             if due.len() >= self.least_inputs {
                 self.begin(shard, due.iter().copied())?;
@@ -250,6 +266,8 @@ impl<'c> Compactor<'c> {
                 break;
             }
 
+            // A step uses the budget, but does at least a `STEPS`th of the merge, and at most one part. The `+ 1`
+            // keeps the step from being empty.
             let most = budget
                 .max(merge.total / STEPS)
                 .min(merge.total + 1)
@@ -305,6 +323,7 @@ impl<'c> Compactor<'c> {
         Ok(runs)
     }
 
+    /// Creates an empty run in the state `Building`, and returns its number.
     fn create(&self, shard: usize) -> Result<i64, Error> {
         self.sql
             .prepare_cached("INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to, newest) VALUES (?1, 'building', 0, ?2, ?3, ?4)")?
@@ -345,6 +364,7 @@ impl<'c> Compactor<'c> {
     }
 
     /// Lets readers use a run in place of its inputs.
+    /// An empty run becomes obsolete at once. The shard's new stamp invalidates the caches of all processes.
     fn publish(&self, shard: usize, run: i64, rows: usize) -> Result<(), Error> {
         self.sql
             .prepare_cached("UPDATE esker_tag_runs SET state = 'obsolete', output = NULL WHERE slice = ?1 AND output = ?2")?
@@ -355,9 +375,9 @@ impl<'c> Compactor<'c> {
         shards::restamp(self.sql, shard)
     }
 
-    /// Adds a part to the end of a run, in place of obsolete blocks. SQLite writes the page of a deleted
-    /// block too, so a page that is used again in the same transaction saves a write. The newest go first,
-    /// because the log may have their pages already.
+    /// Adds a part to the end of a run, after deleting up to as many obsolete blocks. SQLite writes the page of a
+    /// deleted block too, so reusing it in the same transaction saves a write. The newest blocks are deleted first,
+    /// because the WAL may have their pages already.
     fn append(&self, run: i64, packed: Packed) -> Result<(), Error> {
         // The plus sign keeps SQLite from reading all runs through their index.
         let mut newest_obsolete = self.sql.prepare_cached(

@@ -1,4 +1,8 @@
 //! Reads several runs as one, in descending order.
+//!
+//! A *run* is a sorted sequence of rows of the tag index, ordered by tag (a 64-bit key), kind and `Key`. It
+//! consists of *parts*, and a part of *blocks*. A part's *directory* has a Bloom filter of its tags, and a *fence*
+//! for each block: the leading fields of the block's last, and so lowest, row. A row's *group* is its tag and kind.
 
 use std::sync::Arc;
 
@@ -26,11 +30,13 @@ pub(crate) struct MergeIterator<'c> {
     heads: Vec<(Row, usize)>,
     /// The inclusive upper bound of the next row. `None` at the end.
     ceiling: Option<Row>,
+    /// The lowest tag whose rows are returned.
     last_tag: i64,
 }
 
 enum RowSource {
     Run(Run),
+    /// The plain table in which an older file format kept the index.
     Unpacked(UnpackedCursor),
 }
 
@@ -47,7 +53,8 @@ struct Run {
 }
 
 impl<'c> MergeIterator<'c> {
-    /// Each run comes with an upper bound of its times. The latest run must come first.
+    /// Creates a cursor from the row `first` down to the rows of `last_tag`. Each run comes with an upper bound of
+    /// its times, and the latest run must come first. `has_unpacked` adds the table of the older format.
     pub(super) fn new<'r>(
         sql: &'c Connection,
         cache: &'c RunCache,
@@ -64,6 +71,7 @@ impl<'c> MergeIterator<'c> {
             let Some(part) = parts.get(number) else { continue };
 
             let directory = cache.directory(sql, part)?;
+            // The Bloom filter can rule out a run only if a single tag is wanted.
             if first.tag != last_tag || directory.may_have(last_tag) {
                 let run = Run {
                     newest,
@@ -76,6 +84,8 @@ impl<'c> MergeIterator<'c> {
             }
         }
 
+        // Sources are started from the end, so the latest run goes there. The old table follows, as its times have
+        // no bound.
         sources.reverse();
         sources.extend(has_unpacked.then(|| RowSource::Unpacked(UnpackedCursor::default())));
         Ok(Self {
@@ -115,6 +125,7 @@ impl<'c> MergeIterator<'c> {
             return Ok(None);
         };
 
+        // Advances the sources whose current row was returned or skipped.
         while let Some((_, number)) = self.heads.pop_if(|(row, _)| *row > ceiling) {
             self.advance(number, &ceiling)?;
         }
@@ -133,6 +144,7 @@ impl<'c> MergeIterator<'c> {
         Ok(next)
     }
 
+    /// Moves the source with this index to its next row that is not above `ceiling`.
     fn advance(&mut self, number: usize, ceiling: &Row) -> Result<(), Error> {
         let row = match &mut self.sources[number] {
             RowSource::Run(run) => run.next(self.sql, self.cache, ceiling)?,
@@ -144,6 +156,7 @@ impl<'c> MergeIterator<'c> {
         Ok(())
     }
 
+    /// Inserts a source's current row into `heads`, unless it is past `last_tag`.
     fn add_head(&mut self, row: Row, number: usize) {
         if row.tag >= self.last_tag {
             let lower = self.heads.iter().rposition(|(other, _)| *other < row);
@@ -154,6 +167,7 @@ impl<'c> MergeIterator<'c> {
 
     /// Continues in the block of the last row, which often has the next rows too. `read` also gets the
     /// highest row of the other sources, and returns the last row that it has read.
+    /// Returns that row, or `None` if the last row did not come from a block.
     fn continue_in_block(
         &mut self,
         read: impl FnOnce(&mut block::BlockDecoder, Option<&Row>) -> Result<Row, block::Malformed>,
@@ -235,6 +249,7 @@ impl Run {
     fn next(&mut self, sql: &Connection, cache: &RunCache, ceiling: &Row) -> Result<Option<Row>, Error> {
         let wanted = FencePointer::of(ceiling);
         loop {
+            // The current block is of use only if it reaches down to `ceiling`.
             if let Some((_, block)) = self.block.as_mut().filter(|(fence, _)| *fence <= wanted)
                 && let Some(row) = block.next(ceiling).map_err(|_| damaged())?
             {

@@ -1,4 +1,8 @@
 //! Writes the unflushed rows to the file, as a new run of their shard.
+//!
+//! New rows of the tag index collect in memory, in the *memtable*. The index's key range is split into *shards*,
+//! and a *run* is a sorted sequence of one shard's rows. For each shard, `complete_to` is the event offset (`seq`)
+//! up to which the file has all rows. A flush writes the run and raises that offset in one transaction.
 
 use std::sync::Arc;
 
@@ -12,16 +16,19 @@ use crate::{
 impl EventWriter {
     /// Flushes shards in round-robin order, until `most` shards or at least `due` rows are written.
     pub(crate) fn flush(&self, savepoint: &mut Savepoint<'_>, most: usize, due: usize) -> Result<(), Error> {
+        // This call makes the memtable catch up with the committed events. Its result is not needed.
         Added::of(savepoint, &self.memtable)?;
         let sql = savepoint.connection();
         let mut shards = Shards::read(sql)?;
         let mut compactor = self.compactor(sql)?;
+        // A bulk load lets more runs add up before it merges them.
         compactor.least_inputs = self.memtable.bulk_load.least_inputs();
 
         let mut flushed = Vec::new();
         let mut done = 0;
         while flushed.len() < most && done < due {
             let shard = shards.next();
+            // The memtable has the rows of all events up to the offset `derived_to`.
             let (derived_to, mut rows) = self.memtable.unflushed(shard, shards.complete_to[shard]);
             debug_assert!(
                 rows.iter()
@@ -47,6 +54,7 @@ impl EventWriter {
         Ok(())
     }
 
+    /// Returns a `Compactor`, which adds and merges runs on this connection.
     pub(crate) fn compactor<'c>(&'c self, sql: &'c Connection) -> Result<Compactor<'c>, Error> {
         Compactor::new(sql, &self.memtable.runs, self.options.clock.now())
     }

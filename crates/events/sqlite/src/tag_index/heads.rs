@@ -2,6 +2,14 @@
 //!
 //! Each entry carries the stamp of its shard. It is valid for every snapshot with that stamp, even if other
 //! processes write.
+//!
+//! A "tag" is the 64-bit key of a tag value or an author. A *shard* is a range of such keys, and its *stamp* is a
+//! random number that changes whenever its rows in the file do. The cache has two types of entries. A *head* has
+//! the newest rows of one tag and kind, without gaps, down to its *floor*. An *overview* tells which kinds a tag
+//! has.
+//!
+//! The index has two *halves*. Events of rooms (NIP-29) have their times shifted down, so that they sort below all
+//! public events. Each half has its own heads. A row's *mark* is two bytes about its author.
 
 use esker_events_api::{audience::Half, cache::Cache};
 
@@ -16,8 +24,9 @@ use crate::{
 
 /// A head with this many keys grows no further.
 pub(crate) const LONG_HEAD: usize = 512;
-/// The fewest and the most keys that a scan copies from a head at a time.
+/// The fewest keys that a scan asks a head for at a time.
 const FEWEST_COPIED: usize = 8;
+/// The most keys that a scan copies from a head at a time.
 const COPIED: usize = 64;
 
 /// Consecutive keys of a scan.
@@ -40,7 +49,8 @@ pub(crate) struct Listed {
     pub(crate) has_more: bool,
 }
 
-/// A row in the cache.
+/// A row in the cache: the time, `id_order` and `seq` of its key, and a word with the mark, the kind and
+/// `has_more`.
 type Packed = [[u8; 8]; 4];
 
 impl Listed {
@@ -49,7 +59,8 @@ impl Listed {
         self.key > top_of_rooms()
     }
 
-    /// Returns `true` for a public row if a range ends in the half of rooms.
+    /// Returns `true` if the row is public while `range` covers only the half of rooms, so that the row lies above
+    /// it.
     pub(crate) fn is_in_higher_half(&self, range: Range) -> bool {
         range.below <= top_of_rooms() && self.is_public()
     }
@@ -78,8 +89,8 @@ impl Listed {
     }
 }
 
-/// Overviews of tags, and the beginnings of scans through one kind of a tag, their *heads*. Each value begins
-/// with its [`label`], and the last row of a head is its floor.
+/// The cache of overviews and heads. Each value is a `label`, followed by packed rows. The last row of a head only
+/// holds its floor.
 #[derive(Debug)]
 pub(crate) struct Heads(Cache);
 
@@ -120,9 +131,10 @@ impl Heads {
         })
     }
 
-    /// Adds the page that was read below a key to the head. Returns `false` if the head does not end there,
-    /// or is long enough.
+    /// Appends a page, which was read below the key `below`, to its head. Returns `false` if the head's floor is
+    /// not `below`, or if the head is long enough.
     pub(crate) fn extend(&self, shards: &Shards, (tag, kind): (i64, u16), below: Key, page: &Page) -> bool {
+        // A page from the top of a half begins a new head.
         let known = if below == Key::TOP || below == top_of_rooms() {
             Some(Vec::new())
         } else {
@@ -191,6 +203,7 @@ pub(crate) fn top_of_rooms() -> Key {
     Range::ALL.within(Half::Rooms).below
 }
 
+/// The cache key of an overview. The sign bit keeps it apart from the keys of cached events.
 fn overview_key(tag: i64) -> i64 {
     tag | i64::MIN
 }
@@ -198,6 +211,8 @@ fn overview_key(tag: i64) -> i64 {
 /// The cache key of a head. It differs between kinds, between halves, and from the key of the overview.
 fn head_key(tag: i64, kind: u16, below: Key) -> i64 {
     let of_rooms = i64::from(Half::of(below.time) == Half::Rooms);
+    // The kind and the half flip separate bits. The `+ 1` keeps kind 0 apart from the overview. Keys of different
+    // tags may collide, which `label` detects.
     overview_key(tag) ^ ((i64::from(kind) + 1) << 16) ^ (of_rooms << 40)
 }
 

@@ -1,4 +1,9 @@
 //! Checks that the runs of a shard can be searched (STORE-K06).
+//!
+//! A *shard* (`slice` in SQL) is a range of the tag index's keys, and a *run* is a sequence of its rows in
+//! descending order. A run consists of *parts*, and a part of *blocks*. A look-up trusts a part's Bloom filter, its
+//! *fence pointers* (the leading fields of each block's last row), and the run's newest time. If any is wrong, it
+//! silently misses rows.
 
 use esker_db_sqlite::{
     Error,
@@ -58,6 +63,7 @@ pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
 /// Reads the rows of a part. Returns `None` if a block is unreadable, or if the part's fence pointers or its Bloom
 /// filter would hide a row.
 fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> {
+    // `true` reads the Bloom filter too.
     let directory = BlockIndex::read(sql, part, true)?;
     let mut rows = Vec::new();
     let mut fences = Vec::new();
@@ -72,7 +78,8 @@ fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> 
     Ok(Some(rows).filter(|rows| fences_match && rows.iter().all(|row| directory.may_have(row.tag))))
 }
 
-/// Returns `true` if a part belongs to no run. A new run could get that number.
+/// Returns `true` if a part names a run that does not exist. A new run could get that number, and so inherit the
+/// part.
 pub(crate) fn has_orphans(sql: &Connection) -> Result<bool, Error> {
     Ok(sql
         .prepare("SELECT 1 FROM esker_tag_parts WHERE run NOT IN (SELECT run FROM esker_tag_runs)")?

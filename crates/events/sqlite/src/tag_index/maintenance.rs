@@ -1,5 +1,10 @@
 //! Background compaction of the tag index: finishes merges, and purges the rows of removed events
 //! (STORE-K10).
+//!
+//! The index is split into *shards* (`slice` in SQL), each with several sorted *runs* of rows. A merge writes a
+//! `building` run from `live` ones, which then become `obsolete`. The rows of a removed event stay until a merge
+//! drops them, so a *purge* merges all runs of a shard. A run records when it `began`, and the offset up to which
+//! it reflects removals, `clean_to`. A *sweep* is the periodic call of `delete_expired`.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -30,6 +35,7 @@ const COMMIT_COST: usize = 1_024;
 /// readers and the writer busy.
 const WORKERS: usize = 4;
 
+/// The offset of the newest removal, even if the change log has forgotten it.
 const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) FROM esker_event_removals), 0)) FROM esker_event_store";
 
 /// Returns the most urgent task among the shards that `includes` selects. A run is purged if it was begun at
@@ -57,6 +63,7 @@ pub(super) fn next_task(
             "building" | "live" if is_old => return Ok(Some(MaintenanceTask::Purge { shard })),
             "building" => building = Some(MaintenanceTask::Compaction { shard, policy }),
             "live" => sizes.push((shard, rows)),
+            // The remaining runs are obsolete. An old one may still hold rows of removed events.
             _ if is_old => return Ok(Some(MaintenanceTask::Delete { run })),
             _ => delete = Some(MaintenanceTask::Delete { run }),
         }
@@ -89,6 +96,7 @@ impl SqliteStore {
         let budget = AtomicUsize::new(rows);
         let worker = |number| {
             let due = move |sql: &Connection| {
+                // With both bounds at `i64::MIN`, no run is due for a purge.
                 let task = next_task(
                     sql,
                     |shard| shard % WORKERS == number,
@@ -130,6 +138,7 @@ impl SqliteStore {
         due: impl Fn(&Connection) -> Result<Option<MaintenanceTask>, Error> + Copy + Send + 'static,
         budget: &AtomicUsize,
     ) -> Result<(), Error> {
+        // The bitmap of removed events, which the steps of a merge share.
         let mut known = CachedBits::default();
         while budget.load(Relaxed) > 0 {
             // A reader prepares the next step of a merge, to take that work off the writer.
@@ -139,6 +148,7 @@ impl SqliteStore {
                 let step = due(sql)?.map(|task| writer.compactor(sql)?.prepare(task, &mut known));
                 Ok::<_, Error>(step.transpose()?.map(|step| (step, known)))
             };
+            // The result is `None` if no task is due. `step` is `None` if the task has no merge under way.
             let Some((step, updated)) = self.database.read(Duration::MAX, prepare).await? else {
                 break;
             };

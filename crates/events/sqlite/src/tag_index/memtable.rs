@@ -1,4 +1,8 @@
 //! The data structures of the memtable. The fields that an event's rows share are stored once, in [`Events`].
+//!
+//! The memtable holds the rows of the tag index that are not flushed to the file yet. It has a hash table for each
+//! *shard*, a range of the index's keys. A "tag" is such a 64-bit key, a *mark* is two bytes about an event's
+//! author, and `seq` is an event's offset, assigned in commit order.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -16,7 +20,8 @@ use crate::{
 /// The memory to allow for each row of the memtable, in bytes: the row, its share of the event, the spare
 /// capacity of the hash tables, and as much again for flushes and merges.
 pub const WAITING_ROW_BYTES: u64 = 128;
-/// The most bytes of the directories of runs, for each row of the memtable's capacity.
+/// The memory for caching the block directories of the flushed rows, in bytes for each row of the memtable's
+/// capacity.
 pub(crate) const DIRECTORY_BYTES: u64 = 64;
 
 /// The events that have unflushed rows, in order.
@@ -55,12 +60,14 @@ impl Events {
         let mut greatest = i64::MIN;
         for (event, latest) in &mut self.events {
             greatest = greatest.max(event.key.time);
+            // Once a maximum is unchanged, all later ones are too.
             if std::mem::replace(latest, greatest) == greatest {
                 break;
             }
         }
     }
 
+    /// The event with this number, and the latest time among it and the events before it.
     fn get(&self, event: u32) -> &(EventColumns, i64) {
         &self.events[event.wrapping_sub(self.first) as usize]
     }
@@ -73,6 +80,7 @@ pub(crate) struct NewestRows {
     pub(crate) rows: Vec<Row>,
     /// The inclusive lower bound of the keys. It rises whenever there are too many rows.
     pub(crate) floor: Key,
+    /// The exclusive upper bound of the keys.
     pub(crate) below: Key,
     /// The number of rows that are kept at least.
     pub(crate) least: usize,
@@ -89,6 +97,7 @@ impl NewestRows {
     ) {
         for &(event, kind, mark) in rows.iter().rev().filter(|(_, kind, _)| kinds.contains(*kind)) {
             let (event, latest) = events.get(event);
+            // Neither this event nor any earlier one reaches the floor.
             if *latest < self.floor.time {
                 break;
             }
@@ -98,6 +107,7 @@ impl NewestRows {
         }
     }
 
+    /// Adds a row. Once there are about twice as many as `least`, it keeps the newest and raises the floor.
     fn add(&mut self, row: Row) {
         self.rows.push(row);
         if self.rows.len() / 2 > self.least {
@@ -107,7 +117,8 @@ impl NewestRows {
                 .1
                 .key;
             self.rows.retain(|row| row.key >= self.floor);
-            // One event may have many of the tags.
+            // An event with many of the tags has many rows with the same key, which all stay. Raising `least`
+            // avoids trimming again after every row.
             self.least = self.least.max(self.rows.len() - 1);
         }
     }
@@ -119,7 +130,9 @@ pub(crate) type Posting = (u32, u16, Mark);
 /// The kinds of a query. A busy author has thousands of unflushed rows, and the bit mask rules out most of
 /// them without a search.
 pub(crate) struct Kinds<'k> {
+    /// The wanted kinds. `None` stands for all.
     sorted: Option<&'k [u16]>,
+    /// Bit `kind % 64` is set for each wanted kind.
     mask: u64,
 }
 
@@ -142,6 +155,7 @@ impl<'k> Kinds<'k> {
 pub(crate) struct ShardMemtable {
     /// Rows up to this `seq` were dropped, because the file has them.
     pub(crate) dropped_up_to: i64,
+    /// The rows of each tag, in the order of their events' offsets.
     tags: HashMap<i64, SmallVec<[Posting; 1]>, DefaultHashBuilder>,
     len: usize,
 }

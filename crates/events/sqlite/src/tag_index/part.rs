@@ -1,5 +1,10 @@
 //! A part of a run: the blocks that one write has added, and the directory that finds a row among them. This
 //! is part of the file format.
+//!
+//! A *run* is a sequence of rows of the tag index, in descending order of tag (a 64-bit key), kind and time. A
+//! *block* packs about a page of rows, and a part's blocks have consecutive numbers. The *directory*, `BlockIndex`,
+//! has a Bloom filter of the part's tags, and a *fence* for each block, by which a binary search finds the block of
+//! a row. Public events sort above those of rooms (NIP-29), so the index has two *halves*.
 
 use std::ops::Range;
 
@@ -18,11 +23,12 @@ use crate::{
 
 /// The most rows of a part.
 pub(super) const PART_ROWS: usize = 65_536;
-/// The bits of a filter for each tag, and the number of those that a tag sets. One absent tag in 50 passes.
+/// The bits of a Bloom filter for each tag. With `PROBES`, one absent tag in 50 passes.
 const BITS: usize = 10;
+/// The number of bits that a tag sets, all in one word.
 const PROBES: u32 = 5;
 
-/// The leading fields of a block's last row. Several blocks in a row may have the same.
+/// The leading fields of a block's last, and so lowest, row. Consecutive blocks may have equal fences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FencePointer {
     tag: i64,
@@ -49,11 +55,13 @@ impl FencePointer {
         Some(Self {
             tag: i64::from_be_bytes(tag),
             kind: u16::from_be_bytes([k0, k1]),
+            // A narrow fence has no byte for the half, and is public.
             is_public: half != [0],
             time: u32::from_be_bytes([t0, t1, t2, t3]),
         })
     }
 
+    /// Encodes the fence in `NARROW` bytes, or in one more.
     fn bytes(self, width: usize) -> impl Iterator<Item = u8> {
         let bytes = self.tag.to_be_bytes().into_iter().chain(self.kind.to_be_bytes());
         bytes
@@ -66,8 +74,10 @@ impl FencePointer {
 /// A part, without its directory.
 #[derive(Debug, Clone)]
 pub(super) struct Part {
+    /// The numbers of its blocks in `esker_tag_blocks`.
     pub(super) blocks: Range<i64>,
-    /// A random number. Unlike the numbers of blocks, it is not used again after a rollback or a merge.
+    /// A random number that identifies the part in caches. Unlike the numbers of blocks, it is not used again after
+    /// a rollback or a merge.
     pub(super) stamp: i64,
     /// The fence pointer of the part's last block.
     pub(super) last: FencePointer,
@@ -77,6 +87,7 @@ pub(super) struct Part {
 
 impl Part {
     /// Returns `true` if the part reaches into the keys of ids, which every insert searches for a duplicate.
+    /// Those keys are the lowest of the index.
     pub(super) fn has_ids(&self) -> bool {
         self.last.tag <= keys::id(EventId([0; 32]))
     }
@@ -100,6 +111,7 @@ impl BlockIndex {
         let mut rows = statement.query(params![part.blocks.start, with_filter])?;
         let row = rows.next()?.ok_or_else(damaged)?;
 
+        // The length of the column `last` is the width of this part's fences.
         let fences = blob(row, 0)?.chunks_exact(FencePointer::NARROW.max(row.get(2)?));
         let (words, _) = blob(row, 1)?.as_chunks();
         Ok(Self {
@@ -124,6 +136,7 @@ impl BlockIndex {
         self.filter.get(word).is_none_or(|word| word & bits == bits)
     }
 
+    /// The approximate size in memory, with 128 bytes for overhead.
     pub(super) fn bytes(&self) -> u64 {
         (128 + size_of_val(&*self.fences) + size_of_val(&*self.filter)) as u64
     }
@@ -133,6 +146,7 @@ impl BlockIndex {
 fn probe(tag: i64, words: usize) -> (usize, u64) {
     // The tags of a shard share their first bits, so the bits must be mixed.
     let mixed = tag.cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    // The high bits of `mixed` choose the word, and each group of six low bits chooses a bit in it.
     let word = usize::try_from((u128::from(mixed) * words as u128) >> 64).expect("it is below `words`");
     (
         word,
@@ -174,6 +188,7 @@ pub(super) fn readable_rows(sql: &Connection, block: i64) -> Result<Vec<Row>, Er
 }
 
 pub(crate) const BLOCK: &str = "SELECT packed FROM esker_tag_blocks WHERE block = ?1";
+/// The first block number above all blocks, and above those that a part claims.
 const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_tag_blocks), 0), \
     coalesce((SELECT first_block + blocks - 1 FROM esker_tag_parts ORDER BY first_block DESC LIMIT 1), 0))";
 
@@ -182,8 +197,11 @@ const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_
 pub(super) struct Packed {
     pub(super) blocks: Vec<Vec<u8>>,
     pub(super) rows: usize,
+    /// The fence of each block.
     fences: Vec<FencePointer>,
+    /// The distinct tags, for the Bloom filter.
     tags: Vec<i64>,
+    /// The latest time of any row.
     newest: Option<i64>,
 }
 
@@ -243,6 +261,7 @@ impl Packed {
     }
 }
 
+/// Builds the stored form of a Bloom filter.
 fn filter(tags: &[i64]) -> Vec<u8> {
     let mut words = vec![0_u64; (tags.len() * BITS).div_ceil(64)];
     for &tag in tags {
@@ -254,6 +273,7 @@ fn filter(tags: &[i64]) -> Vec<u8> {
 
 /// Deletes up to `most` blocks of a part, and the part itself once it is empty. Returns the number of deleted
 /// blocks.
+/// It deletes from the end. A shortened part loses its directory, so it must not be one that readers use.
 pub(super) fn delete(sql: &Connection, part: &Part, most: usize) -> Result<usize, Error> {
     let Range { start, end } = part.blocks;
     let from = end.saturating_sub_unsigned(most as u64).max(start);

@@ -1,4 +1,8 @@
 //! Decides which runs are merged, and when (STORE-K09).
+//!
+//! The tag index is an LSM tree with size-tiered compaction. Each *shard*, a range of its keys, has several sorted
+//! *runs* of rows, and each *flush* of the rows in memory adds one. More runs make queries slower, and more merges
+//! make writes slower. A *sweep* is the store's periodic background maintenance.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
@@ -27,6 +31,8 @@ impl CompactionStrategy {
         let mut due = 0;
         let mut smaller = 0_usize;
         for (number, rows) in (1..).zip(sizes) {
+            // The ratio is 12 to 27, depending on the shard, over `divisor`. The largest run that qualifies is
+            // merged with all smaller ones.
             if number > 1 && rows <= smaller.saturating_mul(12 + shard % 16) / divisor {
                 due = number;
             }
@@ -40,6 +46,7 @@ impl CompactionStrategy {
 #[derive(Debug, Default)]
 pub(crate) struct BulkLoad {
     is_running: AtomicBool,
+    /// The rows flushed since the load began, which set the budget for the merges at its end.
     rows: AtomicUsize,
 }
 
@@ -58,6 +65,7 @@ impl BulkLoad {
         }
     }
 
+    /// Counts the rows of a flush.
     pub(super) fn count(&self, rows: usize) {
         self.rows.fetch_add(rows, Relaxed);
     }

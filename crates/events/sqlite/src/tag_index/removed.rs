@@ -1,4 +1,8 @@
 //! A bitmap of the removed events, by `seq`. Their index rows stay in the runs until a merge drops them.
+//!
+//! The tag index keeps its rows in sorted *runs*, which never change, so a removal only sets the bit of the event's
+//! offset (`seq`). The bitmap is stored in *pages*, each a row of `esker_removed_events`. A merge of runs proceeds
+//! in steps, and is identified by a list of numbers, its *identity*.
 
 use esker_db_sqlite::{
     Error,
@@ -9,17 +13,21 @@ use super::Row;
 
 /// The bytes of a row of `esker_removed_events`. It is part of the file format.
 const BYTES: usize = 1_000;
+/// The number of offsets that a page covers.
 const SEQS: usize = 8 * BYTES;
 
 type Bits = Box<[u8; BYTES]>;
 
-/// The rows that were read. Offsets jump, so they are kept in chunks, of which most stores need one.
+/// The pages that were read, in chunks of consecutive pages, each with its number. Most stores need one chunk. But
+/// after a store has lost commits, its offsets jump far ahead, and a single vector would be huge.
 #[derive(Default)]
 struct BitmapPages(Vec<(usize, Vec<Option<Bits>>)>);
 
 impl BitmapPages {
+    /// The number of pages in a chunk.
     const CHUNK: usize = 4_096;
 
+    /// The place of a page, which is `None` until the page is read.
     #[inline]
     fn slot(&mut self, page: usize) -> &mut Option<Bits> {
         let number = page / Self::CHUNK;
@@ -38,13 +46,13 @@ impl BitmapPages {
     }
 }
 
-/// The row of an event, and its byte and its bit there.
+/// The page of an event's bit, the byte within that page, and the mask within that byte.
 fn bit_position(seq: i64) -> (usize, usize, u8) {
     let seq = usize::try_from(seq).unwrap_or(0);
     (seq / SEQS, seq % SEQS / 8, 1 << (seq % 8))
 }
 
-/// The bits of a row. Those that the file lacks are not set.
+/// Reads a page. Bits that the file lacks are not set.
 #[cold]
 fn read(sql: &Connection, page: usize) -> Result<Bits, Error> {
     let mut statement = sql.prepare_cached("SELECT bits FROM esker_removed_events WHERE page = ?1")?;
@@ -76,7 +84,9 @@ pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Er
 /// The bits that the earlier steps of a merge have read. Each step needs nearly all of them, and they grow
 /// with the store.
 ///
-/// Later removals may be missing, because the output is only clean up to the merge's beginning.
+/// The pages that the earlier steps of a merge have read, kept because each step needs nearly all of them. They may
+/// lack later removals. That is harmless: a merge only promises to drop the events that were removed before it
+/// began.
 #[derive(Default)]
 pub(super) struct CachedBits {
     /// The merge's identity.
@@ -84,7 +94,7 @@ pub(super) struct CachedBits {
     pages: BitmapPages,
 }
 
-/// The removed events of a snapshot. Each row of bits is read when it is first needed.
+/// The removed events of a snapshot. Each page is read when it is first needed.
 pub(crate) struct Removed<'c> {
     sql: &'c Connection,
     /// The newest offset. Only damage names a later one.
@@ -132,6 +142,7 @@ impl<'c> Removed<'c> {
         Ok(())
     }
 
+    /// Returns `true` if the event at this offset was removed.
     #[inline]
     pub(crate) fn has(&mut self, seq: i64) -> Result<bool, Error> {
         if seq > self.last {

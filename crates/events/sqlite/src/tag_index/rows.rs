@@ -1,4 +1,8 @@
 //! The rows of the tag index, and those that an event has.
+//!
+//! A row's `tag` is the 64-bit key of a tag value, an author or an id. Its `Key` orders the events: the time, the
+//! id's first 64 bits (`id_order`), and the event's offset (`seq`). The file keeps rows in sorted sequences, called
+//! *runs*.
 
 use esker_events_api::{check::IndexRow, indexes::IndexStates};
 use esker_nostr::{DistinctAuthors, EventFields};
@@ -26,8 +30,9 @@ pub(crate) type IdRest = [u8; 24];
 /// The placeholder in rows that lack the rest of the id. Only the marked rows of authors have a real one.
 pub(crate) const NO_REST: IdRest = [0; 24];
 
-/// A row of the tag index. Runs have them in descending order, so the newest event of a tag and kind comes
-/// first. Rows that differ only after their keys are one row, which is the highest of them.
+/// A row of the tag index. Runs have them in descending order, so the newest event of a tag and kind comes first.
+/// The tag, the kind and the key identify a row. If two copies differ in `mark` or `id_rest`, readers use the
+/// higher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Row {
     pub(crate) tag: i64,
@@ -40,6 +45,7 @@ pub(crate) struct Row {
 impl Row {
     /// The highest possible row.
     pub(crate) const FIRST: Self = Self::first_of(i64::MAX);
+    /// The length of the encoding that `bytes` returns.
     pub(super) const BYTES: usize = 40;
 
     /// The highest possible row of a tag.
@@ -74,6 +80,7 @@ impl Row {
         Self::highest(self.tag, self.kind, self.key)
     }
 
+    /// The tag and the kind, which the rows of one scan share.
     pub(super) fn group(&self) -> (i64, u16) {
         (self.tag, self.kind)
     }
@@ -81,6 +88,7 @@ impl Row {
     /// The highest row that can follow this one.
     pub(crate) fn below(self) -> Option<Self> {
         let Key { time, id_order, seq } = self.key;
+        // Subtracts one from the key, borrowing from the next field if one is at its minimum.
         let key = match (seq.checked_sub(1), id_order.checked_sub(1), time.checked_sub(1)) {
             (Some(seq), ..) => Key { seq, ..self.key },
             (_, Some(id_order), _) => Key {
@@ -126,6 +134,7 @@ impl Row {
         )
     }
 
+    /// Encodes the identifying fields, so that an unfinished merge of runs can save its position.
     pub(super) fn bytes(self) -> Vec<u8> {
         self.numbers().into_iter().flat_map(i64::to_be_bytes).collect()
     }
@@ -136,7 +145,8 @@ impl Row {
         }))
     }
 
-    /// The mark shares a column with the kind, so that an unmarked row has the columns of the plain table.
+    /// Converts to the generic row that integrity checks use. The mark goes above the 16 bits of the kind, so that
+    /// an unmarked row has the same columns as in the table of the older format.
     pub(crate) fn to_index_row(self) -> IndexRow {
         let [tag, kind, time, id_order, seq] = self.numbers();
         let [a, b, c] = std::array::from_fn(|number| i64::from_be_bytes(self.id_rest.as_chunks().0[number]));
@@ -171,6 +181,7 @@ pub(crate) struct EventColumns {
 }
 
 impl EventColumns {
+    /// Builds the event's row for a tag. Only a marked row of the author gets the rest of the id.
     pub(crate) fn row(&self, tag: i64, kind: u16, mark: Mark) -> Row {
         let has_id = tag == self.author && mark != UNMARKED;
         Row {
@@ -193,6 +204,7 @@ pub(crate) struct TagRows {
 }
 
 impl TagRows {
+    /// Derives the rows of an event. `indexes` says which optional rows it has.
     pub(crate) fn of(event: &impl EventFields, seq: i64, secret: Secret, indexes: &IndexStates) -> Self {
         let author = event.pubkey();
         let mut tags = vec![
@@ -205,6 +217,7 @@ impl TagRows {
         tags.sort_unstable();
         tags.dedup_by_key(|(key, _)| *key);
 
+        // An event that an older version indexed has rows without marks, and the derived rows must equal those.
         if !indexes.has_marks(seq) {
             for (_, mark) in &mut tags {
                 *mark = UNMARKED;

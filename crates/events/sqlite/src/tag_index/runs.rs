@@ -1,4 +1,8 @@
 //! The runs of each shard, as one snapshot has them.
+//!
+//! A *shard* (`slice` in SQL) is a range of the tag index's keys, which the code calls "tags". A *run* is a sorted
+//! sequence of a shard's rows, and consists of *parts*. A part's *directory* has *fences*, which locate the block
+//! of a row, and a Bloom filter of its tags. The *unpacked* rows are those in the table of an older file format.
 
 use std::{
     cmp::Reverse,
@@ -25,6 +29,7 @@ pub(super) type Parts = Arc<[Part]>;
 /// The runs of a shard that readers use.
 #[derive(Debug)]
 struct LiveRuns {
+    /// The shard's stamp when this list was read.
     stamp: i64,
     /// Each run with an upper bound of its times, the latest first.
     runs: Vec<(i64, Parts)>,
@@ -51,10 +56,13 @@ enum FilterSize {
 }
 
 impl FilterSize {
-    /// Fences must fit, while filters only save reads. A filter saves as many reads in a small run as in a
-    /// large one, so small runs always keep theirs. Among large runs, those of ids come first.
+    /// Chooses by the bytes that the cache of directories has `used`. Fences must fit, while filters only save
+    /// reads, so filters are halved once the cache is a quarter full, and left out once it is three quarters full.
+    /// Parts with the keys of ids, which every insert searches, get another eighth. A filter saves as many reads in
+    /// a small run as in a large one, so small runs always keep theirs.
     fn choose(part: &Part, used: u64, capacity: u64) -> Self {
         let eighth = capacity / 8;
+        // A run is small if one such run for each shard fits into an eighth of the cache.
         let is_small_run = part.run_blocks <= eighth / SHARDS as u64 / BYTES_PER_BLOCK;
         let limit = if part.has_ids() { 7 * eighth } else { 6 * eighth };
         if is_small_run || used < 2 * eighth {
@@ -71,7 +79,9 @@ impl FilterSize {
 /// stamps that change with the data, so a stale entry is never used.
 #[derive(Debug)]
 pub(crate) struct RunCache {
+    /// For each shard, the list of runs that was read last.
     listings: Box<[Mutex<Option<Arc<LiveRuns>>>]>,
+    /// The directories, by the stamps of their parts.
     directories: Cache<i64, Arc<BlockIndex>, DirectoryWeighter>,
     /// The cache that shrinks by the size of the directories.
     lender: Option<cache::Cache>,
@@ -101,6 +111,7 @@ impl RunCache {
         }
     }
 
+    /// Returns a part's directory, from the cache or else from the file.
     pub(super) fn directory(&self, sql: &Connection, part: &Part) -> Result<Arc<BlockIndex>, Error> {
         if let Some(directory) = self.directories.get(&part.stamp) {
             return Ok(directory);
@@ -147,8 +158,8 @@ impl<'c> Runs<'c> {
         self.cursor(first, first.tag, i64::MIN)
     }
 
-    /// The rows from `first` down to those of `last_tag`, which is in the same shard. It skips the runs that
-    /// end before `since`.
+    /// The rows from `first` down to those of `last_tag`, which is in the same shard. It skips the runs whose rows
+    /// are all older than `since`.
     pub(crate) fn cursor(&self, first: Row, last_tag: i64, since: i64) -> Result<MergeIterator<'c>, Error> {
         let listing = self.of_shard(shard_of(first.tag))?;
         let runs = listing.runs.iter().take_while(|(newest, _)| *newest >= since);
@@ -172,6 +183,7 @@ impl<'c> Runs<'c> {
         Ok(Key { time, ..Key::TOP })
     }
 
+    /// Returns a shard's live runs, from the cache if its stamp matches the snapshot's.
     fn of_shard(&self, shard: usize) -> Result<Arc<LiveRuns>, Error> {
         let stamp = self.shards.stamps[shard];
         let known = || {

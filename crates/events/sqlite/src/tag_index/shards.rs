@@ -1,4 +1,8 @@
 //! The shards of the tag index: equal ranges of its keys. The tables call a shard `slice`.
+//!
+//! New index rows wait in memory. A *flush* writes those of one shard to the file as a sorted *run*, and the shards
+//! take turns. `seq` is an event's offset, assigned in commit order. The file keeps the state of all shards in one
+//! row, as blobs with eight bytes for each shard.
 
 use esker_db_sqlite::{
     Error,
@@ -10,6 +14,8 @@ pub(crate) const SHARDS: usize = 128;
 
 /// The shard of a tag key. A shard is a range of keys, and has runs of its own.
 pub(crate) fn shard_of(tag: i64) -> usize {
+    // Flipping the sign bit maps the signed keys to unsigned ones in the same order. The product scales them to the
+    // shards.
     let spread = u128::from(tag.cast_unsigned() ^ (1 << 63)) * SHARDS as u128;
     usize::try_from(spread >> 64).expect("a shard is below SHARDS")
 }

@@ -1,4 +1,8 @@
-//! One step of a merge. Its inputs never change, so any connection can read and pack its rows.
+//! One step of a merge in the tag index.
+//!
+//! A merge combines several sorted *runs* of index rows into one, and drops the rows of removed events. All belong
+//! to one *shard*, a range of the index's keys. Each step produces one *part* of the output, packed into blocks.
+//! The inputs never change, so any connection can compute a step, and only storing it needs the writer.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
@@ -17,9 +21,11 @@ const CHUNK: usize = 2_048;
 /// A merge that has begun, as one snapshot has it.
 pub(super) struct Compaction {
     pub(super) shard: usize,
+    /// The number of the output run.
     pub(super) output: i64,
     /// The rows of the output so far.
     pub(super) written: usize,
+    /// The parts of each input run.
     pub(super) inputs: Vec<Parts>,
     /// The rows of all inputs.
     pub(super) total: usize,
@@ -31,7 +37,7 @@ pub(super) struct Compaction {
 pub(super) struct CompactionStep {
     pub(super) merge: Compaction,
     pub(super) packed: Packed,
-    /// The rows that were read, with those of removed events.
+    /// The number of rows that were read, including the dropped ones.
     pub(super) read: usize,
     /// The first row of the next step, if there is one.
     pub(super) rest: Option<Row>,
@@ -43,7 +49,8 @@ impl Compaction {
         self.first == other.first && self.identity() == other.identity()
     }
 
-    /// Identifies this merge by the stamps of its inputs, because the number of a run may be used again.
+    /// Identifies this merge by the random stamps of its input parts, because the number of a run may be used
+    /// again.
     pub(super) fn identity(&self) -> Vec<i64> {
         let parts = self.inputs.iter().flat_map(|run| &**run);
         parts.map(|part| part.stamp).chain([self.output]).collect()
@@ -57,6 +64,8 @@ impl Compaction {
         removed: &mut Removed<'_>,
         most: usize,
     ) -> Result<CompactionStep, Error> {
+        // A merge reads all rows, so the runs need no bound on their times. `false` leaves out the table of the
+        // older format.
         let mut cursor = MergeIterator::new(
             sql,
             cache,
@@ -72,6 +81,7 @@ impl Compaction {
         while let taken @ 1.. = cursor.take(CHUNK.min(most - read), &mut rows)? {
             read += taken;
             removed.drop_from(&mut rows)?;
+            // Rows that might not fill a block stay for the next chunk. The call after the loop packs the rest.
             rows.drain(..packed.add(&rows, false));
         }
         packed.add(&rows, true);

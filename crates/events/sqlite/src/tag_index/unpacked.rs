@@ -2,6 +2,9 @@
 //!
 //! Readers merge its rows like those of a run. A backfill derives the same rows from the events and writes them as
 //! runs (`indexes.rs`). The table is then emptied.
+//!
+//! A *run* is the current format: a sorted sequence of rows, packed into blocks. Rows are read in descending order,
+//! and `tag` is the 64-bit key of a tag value, an author or an id.
 
 use esker_db_sqlite::{
     Error,
@@ -20,7 +23,9 @@ pub(crate) const PAGE: &str = "
 pub(super) struct UnpackedCursor {
     /// The rest of the last page, in ascending order.
     rows: Vec<Row>,
+    /// The number of rows that the last page asked for.
     size: usize,
+    /// True if no page follows the last one.
     is_last: bool,
 }
 

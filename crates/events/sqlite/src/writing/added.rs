@@ -1,4 +1,8 @@
 //! The events that the running transaction has added, by id. The index finds them only after the commit.
+//!
+//! The tag index gets an event's rows after the commit, in its *memtable*. Until then, the transaction finds the
+//! event here, for example to detect a duplicate. Several writes share one transaction, and so one `Added`. An
+//! event's `seq` is its offset, and its *audience* is its room (NIP-29), which a reply inherits from its parent.
 
 use std::{
     cell::{Cell, RefCell},
@@ -16,10 +20,13 @@ use crate::{tag_index::Memtable, view::newest_offset};
 /// to none.
 #[derive(Debug, Default)]
 pub(crate) struct Added {
+    /// True once the memtable has caught up in this transaction.
     is_begun: Cell<bool>,
+    /// Pairs of an index key and a `seq`.
     keys: RefCell<BTreeSet<(i64, i64)>>,
     /// The optional indexes at the beginning of the current write.
     pub(crate) indexes: RefCell<IndexStates>,
+    /// True if the store assigns audiences, as of the beginning of the current write.
     pub(crate) has_audiences: Cell<bool>,
 }
 

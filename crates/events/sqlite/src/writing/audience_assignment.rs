@@ -1,5 +1,13 @@
 //! Assigns the events of a batch to their rooms (audiences), and moves the stored events that thereby get one
 //! (STORE-A01 to A03). [`Assignment`] decides, and this file runs its lookups.
+//!
+//! An *answer*, such as a reply or a reaction, inherits the room (NIP-29) of its *targets*, the events that it
+//! refers to. An answer may arrive before its target, so a new event can also give stored answers a room. Those are
+//! *moved*: removed, and stored again with their audience. A *held* reply has the placeholder room `HELD`, which
+//! only its author can read, because its missing parent may belong to a private room.
+//!
+//! The events of rooms are indexed under shifted times, below all public events. A lookup from `public_since` on
+//! therefore finds only public events.
 
 use std::sync::Arc;
 
@@ -24,8 +32,8 @@ impl EventWriter {
         self.secret.tag(TAG, &name)
     }
 
-    /// Returns the events with their audiences. The moves of the answers, and of the `lacking` events, are
-    /// added to `batch`.
+    /// Returns the events with their audiences. `lacking` names stored events that still need an audience. Their
+    /// moves, and those of the stored answers, are written and added to `batch`.
     pub(super) fn assign(
         &self,
         facts: &FileFacts<'_>,
@@ -59,6 +67,7 @@ impl EventWriter {
             );
         }
 
+        // The change log remembers the room of a removed target, or that it was public.
         assignment.add_targets(&found, audiences::of_removed(facts.sql, &missing)?);
         if needs_public {
             assignment.add_removed_public_targets(audiences::removed_in_public(facts.sql, &missing)?);
@@ -100,6 +109,7 @@ impl EventWriter {
                 tally,
                 changes,
             )?;
+            // `unflushed.1` is the set of this transaction's events. `None` says that this is no request to vanish.
             self.keep(facts.sql, facts.unflushed.1, &to, None, &mut done)?;
             batch.take(done);
         }

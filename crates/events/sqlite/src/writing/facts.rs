@@ -1,4 +1,11 @@
 //! Looks up the facts that admission needs, one by one (see `esker_events_api::facts`).
+//!
+//! Admission decides whether a new event is stored. It asks whether the event is a duplicate, whether it was
+//! deleted or its author has vanished (NIP-62), and which version is at its address. Index keys are hashes or
+//! prefixes that can collide, so each lookup reads the events to confirm.
+//!
+//! `seq` is an event's offset. The tag index has its rows in sorted *runs* in the file, and the newest in the
+//! *memtable*. A vanished event keeps its rows for a while, and `Vanishing` hides it.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -86,8 +93,8 @@ impl FileFacts<'_> {
         self.find_since(id, i64::MIN)
     }
 
-    /// The event with this id, even if it has vanished and still has rows. The log does not have its removal
-    /// yet.
+    /// The event with this id, even if it has vanished and still has rows. The change log, which remembers the
+    /// rooms of removed events, does not have such an event yet.
     pub(crate) fn json_of(&self, id: EventId) -> Result<Option<Bytes>, Error> {
         for seq in self.with_id(id, i64::MIN)? {
             if let Some(json) = fetch(self.sql, seq)?.filter(|json| Canonical::new(json).id() == id) {
@@ -98,6 +105,8 @@ impl FileFacts<'_> {
     }
 
     /// The earliest time under which the index may have an event.
+    /// In a store with audiences, the event may belong to a room, and is then indexed under a time before its
+    /// `created_at`.
     fn earliest(&self, event: &Event) -> i64 {
         if self.unflushed.1.has_audiences.get() {
             i64::MIN
@@ -106,6 +115,7 @@ impl FileFacts<'_> {
         }
     }
 
+    /// Like `find`, but may miss an event whose indexed time is before `since`.
     fn find_since(&self, id: EventId, since: i64) -> Result<Option<i64>, Error> {
         for seq in self.with_id(id, since)? {
             if self
@@ -119,7 +129,8 @@ impl FileFacts<'_> {
         Ok(None)
     }
 
-    /// The time of a damaged request of this author, which blocks by its index rows alone (STORE-K13).
+    /// If the event at `seq` is a damaged request of this author, to delete or to vanish, returns its time from its
+    /// index rows. Such a request must still keep its targets out (STORE-K13).
     fn unreadable_at(&self, seq: i64, author: PublicKey) -> Result<Option<i64>, Error> {
         if fetch(self.sql, seq)?.is_some() {
             return Ok(None);
@@ -170,7 +181,7 @@ impl Facts for FileFacts<'_> {
     type Error = Error;
 
     fn holds(&mut self, event: &Event) -> Result<bool, Error> {
-        // The id is a hash of the time too, so a new event needs no look at the older runs.
+        // An event with the same id has the same `created_at`, so runs with only older rows can be skipped.
         Ok(self.find_since(event.id(), self.earliest(event))?.is_some())
     }
 

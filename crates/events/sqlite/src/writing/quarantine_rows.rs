@@ -1,4 +1,8 @@
 //! Adds events to the quarantine, and deletes those that their owners withdraw (STORE-Q03).
+//!
+//! The quarantine keeps the events of a ban or a sudden removal, until they are restored or deleted. The events of
+//! one such change are a *case*. An owner withdraws events by a deletion request (NIP-09) or a request to vanish
+//! (NIP-62), and a restore must not bring those back.
 
 use esker_db_sqlite::{
     Error,
@@ -13,13 +17,16 @@ use esker_nostr::{Event, EventFields, PublicKey};
 const PUT: &str = "INSERT OR REPLACE INTO esker_quarantine (case_number, id, address, owner, time, json) \
     VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 
-/// The plus signs keep SQLite from scanning all events of the owner.
+/// Deletes an owner's events with an id or an address key, up to a time. The unary plus keeps SQLite from using an
+/// index for that column, which would scan all events of the owner.
 const DELETE: &str =
     "DELETE FROM esker_quarantine WHERE (id = ?1 OR address = ?1) AND +owner = ?2 AND +time <= ?3";
 
+/// Deletes a limited number of an owner's events up to a time. `cursor` identifies a row.
 const VANISH: &str = "DELETE FROM esker_quarantine WHERE cursor IN \
     (SELECT cursor FROM esker_quarantine WHERE owner = ?1 AND time <= ?2 LIMIT ?3)";
 
+/// Adds an event to the case with this number.
 pub(crate) fn put(sql: &Connection, case: i64, event: &Event) -> Result<(), Error> {
     let address = Address::of(event).as_ref().map(address_key);
     let id = event.id().0;

@@ -10,7 +10,9 @@ use esker_nostr::{Event, EventFields, kind};
 
 use crate::{damage, keys::Secret, log::add_removal, rows, tag_index::removed, writing::tally::Tally};
 
-/// Removes a stored event and adds the change.
+/// Removes the stored event at the offset `seq`, and records that in the change log. It adds the removal to
+/// `changes`, for the observers, and to `tally`, for the statistics. `secret` is the key of the hashes in the
+/// indexes.
 pub(crate) fn remove(
     sql: &Connection,
     secret: Secret,
@@ -22,12 +24,15 @@ pub(crate) fn remove(
 ) -> Result<(), Error> {
     sql.prepare_cached("DELETE FROM esker_events WHERE seq = ?1")?
         .execute([seq])?;
+    // A request to vanish has an extra row if it was honoured. Deleting a missing row is harmless.
     for row in rows::of(event, seq, secret, event.kind() == kind::VANISH) {
         rows::delete(sql, &row)?;
     }
+    // The tag index keeps its rows until a later merge, so the event is only marked as removed there.
     removed::set(sql, seq, true)?;
     tally.removed(event);
 
+    // The log keeps the event's room (NIP-29), so that later replies to it still get that room.
     let room = audience::remembered(event);
     changes.push(Change::Removed(Removal {
         offset: add_removal(sql, (event.id(), room), audience::is_public(event), reason, now)?,

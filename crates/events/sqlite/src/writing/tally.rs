@@ -1,5 +1,9 @@
 //! Counts the events and bytes of each kind with every write, so that statistics are cheap (STORE-K01). The
 //! sums of ids are updated at the same time.
+//!
+//! The *figures* of a kind are its events, their bytes, and the number of those events that belong to rooms
+//! (NIP-29). The *sums of ids* cover ranges of consecutive events, and answer reconciliations (NIP-77). A write
+//! collects its changes to both in a `Tally`, and stores them once at its end.
 
 use esker_db_sqlite::{
     Error,
@@ -44,7 +48,8 @@ impl Tally {
         self.sums.absorb(other.sums);
     }
 
-    /// Writes the changes to the stored figures and sums, after all other rows.
+    /// Writes the changes to the stored figures and sums. Call it after writing the index rows, because splitting a
+    /// large range of the sums reads them.
     pub(crate) fn write(&self, sql: &Connection) -> Result<(), Error> {
         let mut statement = sql.prepare_cached(
             "INSERT INTO esker_event_kinds (kind, events, bytes, room_events) VALUES (?1, ?2, ?3, ?4)

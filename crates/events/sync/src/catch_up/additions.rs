@@ -2,13 +2,17 @@
 //!
 //! An addition waits behind the other tasks, so that it interrupts none. Only its first page goes ahead,
 //! in turns with the current task, because the user is probably looking at it.
+//!
+//! A *client* is an app's mirror of a relay. Its *catch-up* fetches existing events by a stack of tasks, each a
+//! filter with a range of time. The last task is the current one. A task is done by reconciliation (NIP-77), or by
+//! reading *pages*.
 
 use std::mem;
 
 use super::{CatchUp, Purpose, Task};
 use crate::{Failure, Synchronisation};
 
-/// The most events of the first page. Unlike a reconciliation, it also transfers those that are stored.
+/// The most events of the first page. It is small, because a page also downloads events that the store already has.
 const FIRST_PAGE: u64 = 500;
 
 impl CatchUp {
@@ -21,7 +25,8 @@ impl CatchUp {
         self.tasks.insert(0, task);
     }
 
-    /// The index of the addition whose first page is the next step, if it is not the current task's turn.
+    /// Returns the index of the addition whose first page should be read next, or `None` if the current task is
+    /// next. The two alternate, so this records its choice.
     pub(super) fn addition_to_serve(&mut self) -> Option<usize> {
         let (current, waiting) = self.tasks.split_last_mut()?;
         current.is_new_addition = false;
@@ -47,7 +52,9 @@ impl Synchronisation<'_> {
             ..catch_up.tasks[index].clone()
         };
 
-        // The page must not rely on the events that the current task has found, as that may be cancelled.
+        // `read_page` works on the current task, so the addition takes that place for one step. The current task's
+        // progress and its set of `handled` events are put aside. The page must not skip those events, because that
+        // task may be cancelled before it fetches them.
         let work = mem::take(&mut catch_up.work);
         let handled = mem::take(&mut catch_up.handled);
         catch_up.tasks.push(task.clone());
@@ -57,6 +64,7 @@ impl Synchronisation<'_> {
         let catch_up = &mut self.catch_up;
         catch_up.tasks.pop();
         catch_up.handled = handled;
+        // `next` has the tasks for the events beyond the page. It is `None` if the page must be read again.
         if let Some(rest) = mem::replace(&mut catch_up.work, work).next {
             let finished = catch_up.tasks.remove(index);
             catch_up.tasks.splice(index..index, rest);

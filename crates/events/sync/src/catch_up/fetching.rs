@@ -1,4 +1,8 @@
-//! Gets events by their ids.
+//! Downloads events by their ids, after a reconciliation (NIP-77) has shown that the store lacks them.
+//!
+//! The ids belong to the catch-up's current `Task`, a filter with a range of time. They wait in `work.needed`, and
+//! move to `work.asked` one request at a time. Those that the relay does not send end in `work.unsent`, for a later
+//! recheck.
 
 use std::collections::HashMap;
 
@@ -14,6 +18,7 @@ const MAX_REPEATED_FILTER_BYTES: usize = 4096;
 /// The most messages that are read for each id, from a relay that sends other events too.
 const MESSAGES_PER_ID: usize = 100;
 
+/// The filter that requests these ids. It repeats the task's conditions, or only its kinds if they are too long.
 fn by_ids(task: &Task, ids: impl ExactSizeIterator<Item = EventId>) -> Filter {
     let mut filter = Filter {
         since: None,
@@ -98,6 +103,7 @@ impl Synchronisation<'_> {
                 }
 
                 missing.retain(|id| !times.contains_key(id));
+                // The relay may cap an answer, so only one without any new event ends the search.
                 if missing.len() == before {
                     break;
                 }

@@ -1,4 +1,9 @@
 //! Finds the differences by reading the relay's events page by page.
+//!
+//! This is the catch-up's method where reconciliation (NIP-77) is not possible. A `Task` is a filter with a range
+//! of time, and a *page* is the answer to one `REQ` with a limit. Any relay may cap its answer, so a page *settles*
+//! only the time after its oldest second: there, all the relay's events are known. The rest becomes new tasks, in
+//! `work.next`. A *possible gap* tells the user that events may be missing.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -23,7 +28,9 @@ struct Page {
     unexpected: usize,
     /// True if an event is from the second after the range.
     has_next_second: bool,
+    /// True if the events did not come newest first.
     is_unordered: bool,
+    /// What the `EOSE` said about further events.
     hints: Hints,
 }
 
@@ -54,6 +61,8 @@ impl Synchronisation<'_> {
         }
 
         let has_enough = filter.limit.is_some_and(|limit| page.times.len() as u64 >= limit);
+        // `oldest` is `None` if nothing remains to be read: the page is empty, the relay says that it is finished,
+        // or the filter's limit is reached.
         let oldest = page
             .times
             .values()
@@ -117,7 +126,9 @@ impl Synchronisation<'_> {
         (settled, next)
     }
 
-    /// The tasks that follow a page whose events are all from the last second of its task.
+    /// The tasks that follow a page whose events are all from the last second of its task. The page had `events`
+    /// events, for a limit of `asked`. If the second may have more, it is read again with half of a list of the
+    /// filter at a time.
     async fn after_second(
         &mut self,
         task: &Task,
@@ -157,6 +168,8 @@ impl Synchronisation<'_> {
     fn learn_edges(&mut self, task: &Task, page: &Page) -> bool {
         let excludes = &mut self.catch_up.limits.excludes_edges;
         let before = excludes.unwrap_or(false);
+        // An event beyond `until` shows that widening the range was wrong. Otherwise, if the relay is known to have
+        // an event at `until` and leaves it out, its bounds are exclusive.
         if page.has_next_second && before {
             *excludes = Some(false);
         } else if task.has_last_second && excludes.is_none() {
@@ -170,7 +183,10 @@ impl Synchronisation<'_> {
         Ok(self.page(filter, limit, false).await?.times.len())
     }
 
+    /// Requests one page. With `takes_events`, its new events are stored, or reported in a dry run
+    /// (`only_compares`).
     async fn page(&mut self, filter: &Filter, limit: u64, takes_events: bool) -> Result<Page, Failure> {
+        // For a relay with exclusive bounds, the range is widened by a second at each end.
         let slack = i64::from(self.catch_up.limits.excludes_edges == Some(true));
         let asked = Filter {
             since: filter
@@ -228,6 +244,7 @@ impl Synchronisation<'_> {
     }
 
     /// Counts a malformed event once, however many pages have it. Its hash stands in for its id.
+    /// It does nothing unless `counts` is set.
     fn count_invalid(&mut self, json: &[u8], counts: bool) {
         let digest = <sha2::Sha256 as sha2::Digest>::digest(json);
         if counts && self.catch_up.handled.add(EventId(digest.into())) {

@@ -3,6 +3,10 @@
 //! A relay that ignores the first `NEG-OPEN`, the *probe*, cannot be told from a slow one. Once the answer is
 //! overdue, the catch-up goes on by pages. If the answer still comes, that work is repeated by reconciliation,
 //! which skips the stored events, and finds those that pages cannot reach.
+//!
+//! A *client* is an app's mirror of a relay. Its *catch-up* fetches existing events by a stack of tasks, each a
+//! filter with a range of time. `limits.reconciles` holds the verdict, and is `None` until there is one. A
+//! *possible gap* is a message for the user about events that may be missing.
 
 use std::{mem, time::Duration};
 
@@ -18,6 +22,7 @@ use crate::{
 /// The time after which the answer is overdue.
 const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 
+/// The state of an overdue probe, and the work to repeat if its answer still comes.
 #[derive(Default)]
 pub(super) struct Probe {
     /// True once the relay has answered late. Its answers are then awaited.
@@ -26,14 +31,15 @@ pub(super) struct Probe {
     deadline: Option<Instant>,
     /// The probes that were overdue since the last verdict. A lost connection takes its probe with it.
     attempts: u32,
-    /// The tasks that have finished since the first of them, in their order.
+    /// The tasks that have finished since the first overdue probe, in their order.
     finished: Vec<Task>,
-    /// The number of possible gaps before the first of them.
+    /// The number of possible gaps before the first overdue probe. Later ones are dropped if the tasks are
+    /// repeated.
     earlier_gaps: usize,
 }
 
 impl Probe {
-    /// The state without an open question.
+    /// The state after a verdict, which only remembers whether the relay is slow.
     pub(super) fn renewed(&self) -> Self {
         Self {
             is_slow: self.is_slow,
@@ -45,6 +51,7 @@ impl Probe {
         self.deadline.is_some()
     }
 
+    /// Remembers a finished task for repeating, if a probe was overdue.
     pub(super) fn note_finished(&mut self, task: Task) {
         if self.attempts > 0 && !self.repeats(&task) {
             self.finished.push(task);
@@ -111,6 +118,7 @@ impl Synchronisation<'_> {
 
         let is_lost = self.peer.session.is_none();
         let has_expired = probe.deadline.is_some_and(|deadline| deadline <= Instant::now());
+        // A relay that loses the connection after several probes in a row counts as ignoring them.
         if has_expired || is_lost && probe.attempts >= RECONCILIATION_ATTEMPTS {
             tracing::warn!("the relay ignores reconciliation (NIP-77), so its events are read page by page");
             *reconciles = Some(false);
@@ -123,6 +131,7 @@ impl Synchronisation<'_> {
         }
     }
 
+    /// Puts the tasks that were done by pages back on the stack, in place of the tasks that they contain.
     fn repeat_finished_tasks(&mut self) {
         self.restart_task();
         let catch_up = &mut self.catch_up;

@@ -2,6 +2,10 @@
 //!
 //! Only a second reconciliation with the same filter can do that. strfry, for example, lists private events
 //! for a range of time, but not for their ids.
+//!
+//! An *unsent* event is one that the relay listed in a reconciliation (NIP-77), but did not send on request. It
+//! counts as unavailable. If the relay no longer lists it, it was removed, and nothing is missing. A `Task` is the
+//! filter and range of time that the catch-up is working on.
 
 use std::{collections::HashSet, mem::take};
 
@@ -24,6 +28,7 @@ impl Synchronisation<'_> {
         let removed = self.count_removed(&id, task, unsent.into_iter().collect()).await;
         self.peer.close_later("NEG-CLOSE", &id);
 
+        // A refusal only makes the check inconclusive. Other failures are returned.
         if !matches!(removed, Err(Failure::Refused(_))) {
             let unavailable = &mut self.status.figures.unavailable;
             *unavailable = unavailable.saturating_sub(removed? as u64);
@@ -31,6 +36,8 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
+    /// Reconciles the task again under the subscription `id`, and returns how many of `unsent` the relay no longer
+    /// lists. Returns 0 if that cannot be known.
     async fn count_removed(
         &mut self,
         id: &str,
@@ -59,6 +66,7 @@ impl Synchronisation<'_> {
                     let message = self.exchange_messages(id, None, &message).await?;
                     step = self.reconcile_step(task, Some(message));
                 }
+                // The reconciliation has ended. A capped set may have left the events out, so it proves nothing.
                 None if self.has_older(id, task, first, time).await? => break,
                 None => return Ok(unsent.len()),
             }
@@ -66,9 +74,11 @@ impl Synchronisation<'_> {
         Ok(0)
     }
 
-    /// Returns `true` if the relay has events before the first of its set, which was therefore capped.
+    /// Returns `true` if the relay has events before `first`, the oldest of its set, whose `created_at` is `time`.
+    /// The set was then capped.
     async fn has_older(&mut self, id: &str, task: &Task, first: EventId, time: i64) -> Result<bool, Failure> {
-        // The cap may fall within that second, or the second may fill it.
+        // A set that ends at `time` reveals a cap within that second. If that second alone fills the cap, only a
+        // set that ends before it reaches older events.
         for until in [time, time - 1] {
             if until >= task.filter.since.unwrap_or(0) {
                 self.peer.close_later("NEG-CLOSE", id);

@@ -1,4 +1,12 @@
 //! Finds the differences by reconciliation (NIP-77).
+//!
+//! The catch-up works through *tasks*, each a filter with a range of time. For a task, both sides exchange
+//! fingerprints of their *sets* of matching events, until the ids that only one side has are known. The code calls
+//! this a *comparison*. A relay may silently cap its set to the newest events, so a comparison first finds the
+//! set's oldest event, and leaves the time before it to a new task.
+//!
+//! If reconciliation fails, the task is read *by pages* instead. The *probe* is the first attempt, which shows
+//! whether the relay reconciles at all.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -28,10 +36,12 @@ const OLDEST_IDS_TO_LOOK_UP: usize = 10;
 
 /// A reconciliation that is under way.
 pub(super) struct Comparison {
+    /// The id of the subscription.
     id: String,
     local: LocalSet,
     /// The next message for the relay.
     message: Vec<u8>,
+    /// The consecutive answers that have revealed no new difference.
     fruitless: u32,
     /// The tasks that follow.
     next: Vec<Task>,
@@ -46,6 +56,7 @@ pub(super) enum LocalSet {
 }
 
 impl LocalSet {
+    /// Prepares the set of a filter, leaving out the kinds in `without` if it is loaded into memory.
     async fn read(
         store: &dyn EventStore,
         filter: &Filter,
@@ -97,6 +108,7 @@ impl LocalSet {
     }
 }
 
+/// Treats an invalid message of the relay as a permanent refusal.
 fn protocol_failure(error: &NegentropyError) -> Failure {
     Failure::Refused(RelayRefusal::own(RefusalCause::Permanent, error.to_string()))
 }
@@ -140,11 +152,14 @@ impl Synchronisation<'_> {
         Ok(oldest)
     }
 
+    /// Does the work of `begin_comparison` under the subscription `id`. It sets `work.comparison`, or `work.next`
+    /// if nothing is left to compare.
     async fn begin_comparison_as(&mut self, id: &str, task: &Task) -> Result<(), Failure> {
         let oldest = self.open_at_oldest(id, &task.filter).await?;
         self.catch_up
             .limits
             .note_size(ListingMethod::Reconciliation, oldest.at_least());
+        // The relay has no match, so it lacks all stored ones.
         if oldest.ids().is_empty() {
             self.list_stored(task, task.filter.clone(), HashSet::new());
             self.catch_up.work.next = Some(Vec::new());
@@ -221,12 +236,15 @@ impl Synchronisation<'_> {
             }
         }
 
+        // A time outside the task's range cannot be right, and is ignored.
         let is_in_range = |time: &i64| {
             task.filter.since <= Some(*time) && task.filter.until.is_none_or(|until| *time <= until)
         };
         Ok(time.or(oldest.before()).filter(is_in_range))
     }
 
+    /// The parameters for answering a message of the relay, or for the first message if it is `None`.
+    /// `LocalSet::answer` fills in the range of time.
     pub(super) fn reconcile_step(&self, task: &Task, message: Option<Vec<u8>>) -> Reconcile {
         Reconcile {
             since: None,
@@ -281,6 +299,7 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
+    /// Drops the reconciliation that is under way, and queues its `NEG-CLOSE`.
     pub(super) fn end_comparison(&mut self) {
         if let Some(comparison) = self.catch_up.work.comparison.take() {
             self.peer.close_later("NEG-CLOSE", &comparison.id);
@@ -290,6 +309,7 @@ impl Synchronisation<'_> {
     /// The size of the relay's set for a filter, counted until it is above `most`.
     pub(super) async fn size_of_set(&mut self, filter: &Filter, most: usize) -> Result<usize, Failure> {
         let id = self.peer.new_id();
+        // Against an empty set, the relay lists all its ids.
         let empty = Set::of_items(Vec::new());
         let mut step = empty.begin(negentropy::MESSAGE_MIN);
         let mut opening = Some(filter);
@@ -329,6 +349,7 @@ impl Synchronisation<'_> {
         };
         self.peer.send(vec![message]).await?;
 
+        // Until the relay has answered any reconciliation, silence counts as a refusal.
         let refusal_timeout = self
             .catch_up
             .limits

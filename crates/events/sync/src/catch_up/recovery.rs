@@ -1,5 +1,11 @@
 //! Recovers from a failed step of a catch-up: by waiting, asking for less, asking in another way, or noting a
 //! possible gap.
+//!
+//! A catch-up works through *tasks*, each a filter with a range of time. A step does one of three things: it
+//! reconciles (NIP-77, also called a *comparison*), it reads a *page* with a `REQ`, or it fetches known ids
+//! (`is_fetching`). To *shrink* is to ask for fewer events or send smaller messages, and to *narrow* is to replace
+//! the filter with smaller ones. A *possible gap* tells the user that events may be missing. A *mirror*
+//! (`following`) is a sync that keeps running.
 
 use std::collections::HashSet;
 
@@ -20,8 +26,9 @@ pub(super) const RECONCILIATION_ATTEMPTS: u32 = 3;
 /// The number of consecutive refusals after which filters are no longer narrowed. Half as many bisections
 /// lead from all time to one second.
 const MAX_NARROWINGS: u32 = 80;
-/// The lost connections after which a mirror blames a long filter, and the bytes that count as long.
+/// The number of lost connections after which a mirror blames a long filter.
 const HANG_UPS: u32 = 3;
+/// The bytes from which a filter counts as long.
 const LONG_FILTER: usize = 512;
 
 /// The events that a page asks for. Most relays give fewer.
@@ -35,14 +42,16 @@ pub(super) struct RelayLimits {
     pub(super) counts: bool,
     /// The most ids in one `REQ`.
     pub(super) ids: usize,
-    /// The current limit of a page, and its upper bound.
+    /// The current limit of a page.
     pub(super) page: u64,
+    /// The upper bound of a page's limit.
     pub(super) page_max: u64,
     /// The size of a reconciliation's messages. In hexadecimal, they must fit into the 128 KiB that many
     /// relays accept.
     pub(super) message: usize,
     /// Whether the relay treats `since` and `until` as exclusive, once that is known.
     pub(super) excludes_edges: Option<bool>,
+    /// True once a page did not come newest first.
     pub(super) is_unordered: bool,
     /// The most events in one answer, for each method.
     largest: [usize; 2],
@@ -72,6 +81,8 @@ impl Default for RelayLimits {
 }
 
 impl RelayLimits {
+    /// Counts a lost connection against a long filter. After `HANG_UPS`, filters of that length are split before
+    /// they are sent.
     fn note_hang_up(&mut self, filter: &Filter) {
         let length = filter.to_string().len();
         self.hang_ups += u32::from(length >= LONG_FILTER);
@@ -81,6 +92,7 @@ impl RelayLimits {
         }
     }
 
+    /// Halves a list of a filter that would make the relay hang up.
     pub(super) fn split_if_too_long(&self, filter: &Filter) -> Option<[Filter; 2]> {
         if self.fatal_length? <= filter.to_string().len() {
             by_list(filter)
@@ -97,6 +109,7 @@ impl RelayLimits {
         self.largest[method as usize] = self.largest(method).max(events);
     }
 
+    /// Lets the page size recover by a quarter after a success.
     pub(super) fn page_arrived(&mut self) {
         self.page = (self.page + self.page.div_ceil(4))
             .min(DEFAULT_PAGE_SIZE)
@@ -125,6 +138,8 @@ impl CatchUp {
     }
 
     /// Makes the next request smaller, and returns whether that was possible.
+    /// `is_limit` is true if the relay has refused the `limit` of a page. That limit is then halved for good. After
+    /// a lost connection, it is quartered but may recover.
     fn shrink(&mut self, task: &Task, is_fetching: bool, is_limit: bool) -> bool {
         let reconciles = self.reconciles(task);
         let is_comparing = self.work.comparison.is_some();
@@ -141,6 +156,7 @@ impl CatchUp {
             limits.message = (before / 4).max(MESSAGE_MIN);
             limits.message < before
         } else if reconciles {
+            // The opening message of a reconciliation has nothing to shrink.
             false
         } else {
             let before = task.page.unwrap_or(limits.page);
@@ -221,6 +237,7 @@ impl Synchronisation<'_> {
         if refusal.is_notice && attempts == 1 {
             return Ok(());
         }
+        // A transient refusal is retried after a pause, but a `NOTICE` only up to the second attempt.
         if refusal.cause == RefusalCause::Transient && attempts < most && !(refusal.is_notice && attempts > 2)
         {
             self.catch_up.not_before = Instant::now() + pause;
@@ -233,6 +250,7 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
+    /// Ends the reconciliation, unless only a fetch has failed, which leaves it valid.
     fn end_comparison_unless(&mut self, is_fetching: bool) {
         if !is_fetching {
             self.end_comparison();
@@ -249,6 +267,8 @@ impl Synchronisation<'_> {
             && !refusal.mentions(&["author", "kind", "ids", "tag", "values", "message"])
     }
 
+    /// Shrinks the next request if the last may have caused the loss, and gives the task up after `most` attempts,
+    /// or fewer if its message was probably too large.
     fn recover_from_loss(&mut self, task: &Task, is_fetching: bool, most: u32, reason: &str) {
         let is_too_large = self.peer.may_be_too_large();
         if is_too_large && self.following.is_some() && !is_fetching && self.catch_up.work.comparison.is_none()
@@ -261,6 +281,7 @@ impl Synchronisation<'_> {
             self.catch_up.shrink(task, is_fetching, false);
         }
 
+        // This call only counts the attempt.
         self.catch_up.attempts.pause();
         let max_attempts = if is_too_large && !is_fetching {
             RECONCILIATION_ATTEMPTS
@@ -323,6 +344,7 @@ impl Synchronisation<'_> {
             }]);
         } else {
             if let Some(client) = self.client.as_mut().filter(|_| task.direction.downloads()) {
+                // If the subscription is refused too, all events are compared again once it opens.
                 client.checkpoint.was_locked_out |= self.subscription.refusal.is_some();
                 tracing::debug!(filter = %task.filter, reason, "the relay did not serve a filter");
                 self.note_possible_gap(&format!("the relay did not serve some events: {reason}"));
@@ -349,6 +371,7 @@ impl Synchronisation<'_> {
 }
 
 /// The beginning and the end of a long filter. The end has its range of time.
+/// A filter of over 160 characters keeps its first 100 and its last 50.
 fn excerpt(filter: &str) -> String {
     esker_support::text::elide(filter, 160, 100, 50)
 }

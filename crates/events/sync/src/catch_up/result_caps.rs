@@ -1,5 +1,8 @@
 //! Decides whether an answer has all events of one second. A range of time cannot be divided below a second,
 //! so a relay's cap on results could hide some.
+//!
+//! A relay does not announce its cap, so the catch-up infers it from the sizes of other answers, and from `COUNT`
+//! (NIP-45). In doubt, the second counts as incomplete.
 
 use esker_nostr::Filter;
 
@@ -14,6 +17,7 @@ pub(super) enum ListingMethod {
 
 impl Synchronisation<'_> {
     /// Returns `true` if the `size` events that the relay has returned for one second are all that it has.
+    /// `second` is the filter for that second. If `size` is `None`, the relay is asked for it.
     pub(super) async fn has_whole_second(
         &mut self,
         second: &Filter,
@@ -30,6 +34,7 @@ impl Synchronisation<'_> {
         }
     }
 
+    /// Does the work of `has_whole_second`, with the cheapest evidence first.
     async fn examine_second(
         &mut self,
         second: &Filter,
@@ -76,6 +81,8 @@ impl Synchronisation<'_> {
             return Ok(false);
         };
         self.store_arrived().await?;
+        // The second is complete if the answer had as many events as the relay counts. After pages, it is enough
+        // that the store has that many, except in a dry run (`only_compares`), which stores nothing.
         Ok(count <= size as u64
             || method == ListingMethod::Pages
                 && count <= self.store.count([exact].into()).await?
@@ -113,6 +120,7 @@ impl Synchronisation<'_> {
                 Err(Failure::Refused(refusal))
             }
             Err(Failure::Interrupted) => Err(Failure::Interrupted),
+            // After any other outcome, the relay is not asked to count again.
             answer => {
                 self.catch_up.limits.counts = false;
                 match answer {

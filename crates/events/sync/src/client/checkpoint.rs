@@ -3,6 +3,11 @@
 //! A filter enters the checkpoint together with the tasks that transfer it, and both are saved in one sync position.
 //! So every event of such a filter is either transferred or covered by a task. Code that cancels a task must take its
 //! part out of the checkpoint.
+//!
+//! A *client's mirror* keeps an app's store in sync with a relay. A *task* is a filter whose events are yet to be
+//! transferred, and the *sync position* is the mirror's saved state. The *last contact* is the time up to which the
+//! mirror has heard of the relay's new events. A *full comparison* goes through all events again. A *plain* filter
+//! is one that can be intersected and subtracted, for example because it has no limit.
 
 use std::{mem, slice, sync::Arc};
 
@@ -26,9 +31,11 @@ pub(crate) struct Checkpoint {
     pub(super) retry_at: Option<i64>,
     /// The comparisons in a row that have left out events.
     pub(super) retries: u32,
-    /// The oldest and newest date of the events from elsewhere whose deletions are yet to be looked up.
+    /// The range of `created_at` of the stored events that did not come from this relay, and whose deletion
+    /// requests are yet to be looked up there.
     pub(super) unchecked: Option<(i64, i64)>,
     /// True if a download was given up while the relay also refused to subscribe.
+    /// A full comparison is then due once a subscription opens.
     pub(crate) was_locked_out: bool,
 }
 
@@ -43,6 +50,7 @@ pub(super) struct DownloadPlan {
 /// A part of a filter that needs its whole history.
 pub(super) struct FilterAddition {
     pub(super) part: Filter,
+    /// The app's filter that `part` was cut from.
     pub(super) origin: Arc<Filter>,
 }
 
@@ -70,6 +78,7 @@ impl Checkpoint {
         let mut plan = DownloadPlan::default();
         for filter in wanted {
             let missing = sets::difference(filter, &before);
+            // Unless the whole filter is missing, some of it was downloaded before.
             if missing != slice::from_ref(filter) {
                 plan.resumed.push(filter.clone());
             }
@@ -107,7 +116,8 @@ impl Checkpoint {
     }
 }
 
-/// Only the task of a plain filter can be narrowed. Any other filter is forgotten if it may rely on the task.
+/// Restricts `filters` to `wanted`, after a task that served `origin` was cancelled. Only the task of a plain
+/// filter can be narrowed. Any other filter is forgotten, unless it is known to be unrelated to `origin`.
 fn restrict_all(filters: &[Filter], wanted: &[Filter], origin: Option<&Filter>) -> Vec<Filter> {
     let is_unrelated = |filter| origin.is_some_and(|origin| sets::intersection(filter, origin).is_none());
     let kept = filters
@@ -116,6 +126,7 @@ fn restrict_all(filters: &[Filter], wanted: &[Filter], origin: Option<&Filter>) 
     kept.flat_map(|filter| sets::restrict(filter, wanted)).collect()
 }
 
+/// Serialises filters as strings of their JSON.
 mod filters_as_text {
     use esker_nostr::Filter;
     use serde::{Deserialize as _, Deserializer, Serializer};

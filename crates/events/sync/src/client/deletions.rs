@@ -5,6 +5,9 @@
 //!
 //! The store does not know where an event came from, so any event may be private. A lookup names only
 //! the events that this relay has sent. For the others, it asks for their authors' requests.
+//!
+//! A *client* is an app's mirror of a relay, and a *task* is a unit of its catch-up. A *lookup* is a task that
+//! reads stored events, and turns into tasks that request the deletions (NIP-09) which name them.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +29,7 @@ const DRAFTS: [u16; 3] = [30_024, 30_403, 31_234];
 const DAY: i64 = 86_400;
 
 /// The filter for all deletion requests that may concern the events of some filters.
+/// Returns `None` if the filters match nothing that can be deleted.
 pub(super) fn requests_for(downloads: &[Filter]) -> Option<Filter> {
     let requests = Filter::default().kinds([kind::DELETION]);
     let mut authors = Vec::new();
@@ -76,6 +80,9 @@ impl Synchronisation<'_> {
 
         let time = event.created_at();
         let has_listened = client.listening_since.is_some_and(|since| since <= time);
+        // The mirror may have missed the request: it was not listening yet when the event was created, or it has
+        // discarded a request of this author. (`Seen` holds ids, so the key is wrapped as one.) `unchecked` is the
+        // range of dates for the next lookup.
         if !has_listened || client.discarded_authors.has(EventId(event.owner().0)) {
             let (oldest, newest) = client.checkpoint.unchecked.unwrap_or((time, time));
             client.checkpoint.unchecked = Some((oldest.min(time), newest.max(time)));
@@ -121,7 +128,8 @@ impl Synchronisation<'_> {
             }
         }
 
-        // Whole days hide the time of an event, and one more allows for wrong clocks.
+        // Rounding down to whole days hides the time of the oldest event from the relay. One more day allows for
+        // wrong clocks.
         let since = since.max((oldest / DAY - 1) * DAY).max(0);
         if !authors.is_empty() {
             let requests = Filter::default().kinds([kind::DELETION]);

@@ -2,6 +2,10 @@
 //!
 //! Only the relay's word counts as delivery. An awaited event without it enters the outbox, whatever the
 //! checkpoint says.
+//!
+//! A *call* is one call of `ClientMirror::wait_for_delivery`, and calls are numbered. The mirror's task takes a
+//! list of the awaited events, and then either queues each in the *outbox*, its queue of uploads, or reports why it
+//! is not sent. The *checkpoint* is the mirror's record of what it has already transferred.
 
 use std::{
     collections::HashMap,
@@ -52,6 +56,7 @@ struct WaitingCalls {
 }
 
 struct Waiter {
+    /// The number of the call that waits.
     call: u64,
     result: oneshot::Sender<Delivery>,
 }
@@ -60,6 +65,7 @@ struct Waiter {
 #[derive(Default)]
 pub(crate) struct AwaitedDeliveries {
     ids: Vec<EventId>,
+    /// The number of the latest call when the list was taken.
     last_call: u64,
 }
 
@@ -118,10 +124,12 @@ impl Synchronisation<'_> {
     /// Passes the relay's answer for an event to the calls that wait for it.
     pub(crate) fn report_delivery(&self, id: EventId, delivery: &Delivery) {
         if let Some(client) = &self.client {
+            // The relay's answer holds for all calls, however late they began.
             client.deliveries.settle(id, delivery, u64::MAX);
         }
     }
 
+    /// Lists the events for which calls are waiting now.
     pub(crate) fn awaited_deliveries(&self) -> AwaitedDeliveries {
         let state = self.client.as_ref().map(|client| client.deliveries.lock());
         state.map_or_else(AwaitedDeliveries::default, |state| AwaitedDeliveries {
@@ -134,6 +142,7 @@ impl Synchronisation<'_> {
     /// have left the outbox without an answer.
     pub(crate) async fn queue_awaited(&mut self, mut awaited: AwaitedDeliveries) -> Result<(), Error> {
         let Some(client) = &self.client else { return Ok(()) };
+        // Events in the outbox only need to wait, unless the URL is invalid and no answer can ever come.
         let may_be_answered = !self.has_invalid_url();
         if may_be_answered {
             awaited.ids.retain(|id| self.outbox.get(*id).is_none());

@@ -1,4 +1,7 @@
 //! The handle through which an app starts and controls its mirror.
+//!
+//! A mirror is a background task that keeps the app's store in sync with one relay. The handle sends it settings
+//! through one watch channel, and receives its status through another.
 
 use std::{
     fmt, mem,
@@ -24,6 +27,7 @@ const MIN_INTERVAL: Duration = Duration::from_mins(1);
 #[must_use = "a mirror does nothing until you call `try_start`"]
 pub struct ClientMirrorBuilder {
     synchronisation: Synchronisation<'static>,
+    /// The store's choice of indexes, which is applied to each filter.
     indexes: Indexes,
     settings: Settings,
     name: String,
@@ -116,11 +120,13 @@ impl ClientMirrorBuilder {
             task: JoinSet::new(),
         };
         mirror.task.spawn(async move {
+            // This keeps the handle's weak reference alive for as long as the task runs.
             let _reporter = reporter;
             let closed = synchronisation.store.closed();
             tokio::select! {
                 biased;
                 () = closed => {}
+                // The filters come from the settings, so none are passed here.
                 _ = Box::pin(synchronisation.follow(Vec::new())) => {}
             }
         });
@@ -135,7 +141,9 @@ impl ClientMirrorBuilder {
 #[must_use = "dropping a mirror stops it"]
 pub struct ClientMirror {
     settings: watch::Sender<Settings>,
+    /// The download filters that were replaced since the task's last step, so that it notices every dropped filter.
     replaced_downloads: ReplacedDownloads,
+    /// The calls of `wait_for_delivery` that are waiting.
     deliveries: Arc<Deliveries>,
     indexes: Indexes,
     status: watch::Receiver<Status>,
@@ -218,6 +226,7 @@ impl ClientMirror {
                 *settings != before
             });
 
+            // Any change ends "caught up", but only a reconnection ends an interruption.
             let is_outdated = match status.phase {
                 Phase::CatchingUp => false,
                 Phase::CaughtUp => has_changed,

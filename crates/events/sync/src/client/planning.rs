@@ -1,4 +1,12 @@
 //! Plans the tasks of a client's mirror: after a gap, for added filters, and for a full comparison.
+//!
+//! A *client's mirror* keeps an app's store in sync with a relay. A *task* is a filter whose existing events are to
+//! be transferred. Tasks form a stack: `add_task` puts downloads on top, and `enqueue` puts a task at the bottom.
+//! The *checkpoint* lists the filters that are transferred or have a task, and a *full comparison* discards it.
+//!
+//! A *gap* is a time without a subscription. `contact` is the time up to which every event that reached the relay
+//! is stored or has a task, so fetching resumes `OVERLAP` seconds before it. A *lookup* is a task that asks for the
+//! deletion requests of stored events, from a time on, where 0 means all time.
 
 use std::{mem, slice, sync::Arc};
 
@@ -33,8 +41,11 @@ impl Synchronisation<'_> {
         if !self.subscription.has_gap {
             return self.plan_added_downloads();
         }
+        // The gap lasts until a subscription is open.
         self.subscription.has_gap = !self.subscription.is_open();
 
+        // Downloads were given up while the relay refused everything. It accepts requests again, so a full
+        // comparison is due.
         if let Some(client) = &mut self.client
             && client.checkpoint.was_locked_out
             && self.subscription.is_open()
@@ -58,9 +69,11 @@ impl Synchronisation<'_> {
         };
 
         let checkpoint = &mut client.checkpoint;
+        // The store was restored or has failed over, so the checkpoint cannot be trusted.
         if mem::take(&mut following.is_stale) {
             checkpoint.compared_at = None;
         }
+        // Events that were left out are retried by an early comparison, after a pause that doubles.
         if has_left_out && self.catch_up.is_done() {
             let pause = HOUR << checkpoint.retries.min(MAX_DOUBLINGS);
             checkpoint.retry_at.get_or_insert(now + pause);
@@ -68,10 +81,13 @@ impl Synchronisation<'_> {
             checkpoint.retry_at = None;
         }
 
+        // Planning needs a connection, and a subscription that is either open or refused.
         let is_subscribed = self.subscription.is_open();
         if self.peer.session.is_none() || !is_subscribed && self.subscription.refusal.is_none() {
             return;
         }
+        // If far too much time has passed, or the clock went back, events may have been missed, and are fetched.
+        // Otherwise the open subscription lets the time of contact advance.
         let elapsed = now - self.contact.unwrap_or(now);
         if self.is_comparison_due() {
             self.begin_full_comparison();
@@ -83,7 +99,7 @@ impl Synchronisation<'_> {
         self.plan_lookups();
     }
 
-    /// Adds tasks that look up the deletions of the events from elsewhere, once other work is done.
+    /// Once other work is done, adds lookups for the stored events that came from other sources than this relay.
     fn plan_lookups(&mut self) {
         let Some(client) = &mut self.client else { return };
         let Some((oldest, newest)) = client.checkpoint.unchecked.take_if(|_| self.catch_up.is_done()) else {
@@ -97,6 +113,7 @@ impl Synchronisation<'_> {
         }
     }
 
+    /// Returns `true` if any event may be missing, or was refused, unavailable or invalid.
     fn has_left_out_events(&self) -> bool {
         let figures = &self.status.figures;
         !self.catch_up.possible_gaps.is_empty()
@@ -104,7 +121,8 @@ impl Synchronisation<'_> {
             || figures.unavailable + figures.invalid > 0
     }
 
-    /// A comparison waits for unfinished tasks. An app that runs only briefly might otherwise never finish.
+    /// Returns `true` if a full comparison should begin. Except at the first contact, it waits for unfinished
+    /// tasks, because an app that runs only briefly might otherwise never finish.
     fn is_comparison_due(&self) -> bool {
         let Some(client) = &self.client else { return false };
         let now = self.clock.now();
@@ -118,6 +136,7 @@ impl Synchronisation<'_> {
         is_first_contact || is_due && self.catch_up.is_done()
     }
 
+    /// Empties the checkpoint and the record of failures, and plans all filters from the beginning.
     fn begin_full_comparison(&mut self) {
         self.restart_task();
         let has_left_out = self.has_left_out_events();
@@ -197,6 +216,8 @@ impl Synchronisation<'_> {
             let since = contact - OVERLAP;
             let origin = Arc::new(filter.clone());
             if let Some(requests) = deletions::requests_for(slice::from_ref(&filter)) {
+                // Reading all requests of the gap is cheap if authors or time limit them. Otherwise they are looked
+                // up by target, and for all time if the relay refuses the subscription for them.
                 let are_few = requests.authors.is_some() || now - contact <= SHORT_GAP;
                 let task = if !serves_all_deletions {
                     deletions::lookup_task(&filter, 0)
@@ -236,6 +257,7 @@ impl Synchronisation<'_> {
     }
 }
 
+/// Raises a filter's `since` to at least `time`.
 fn not_before(filter: Filter, time: i64) -> Filter {
     let since = filter.since.unwrap_or(0).max(time);
     filter.since(since)

@@ -2,6 +2,9 @@
 //!
 //! A step cannot simply be dropped, because it may be in the middle of changing its state. So each wait for the
 //! relay fails instead, as it can at any time.
+//!
+//! A *step* is one iteration of the loop of an app's mirror. The app asks by incrementing
+//! `Settings::reconnections`, and a request is pending while that counter differs from `handled`.
 
 use std::mem;
 

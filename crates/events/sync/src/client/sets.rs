@@ -3,6 +3,8 @@
 //! A plain filter is a product of sets: of ids, authors, kinds, seconds, and the values of each tag. Where no
 //! filters can express a result, a difference is too large and an intersection too small. Either way, a
 //! mirror fetches an event twice rather than never.
+//!
+//! An app's mirror uses them to work out which events it must still fetch after its filters have changed.
 
 use esker_nostr::{Filter, SortedList};
 
@@ -23,6 +25,7 @@ pub(super) fn is_plain(filter: &Filter) -> bool {
         && filter.reader.is_none()
         && filter.tags_all.is_empty()
         && filter.long_names().next().is_none()
+        // Strict order means that no tag name has two conditions.
         && filter.tags.is_sorted_by(|a, b| a.name < b.name)
 }
 
@@ -30,6 +33,7 @@ pub(super) fn is_plain(filter: &Filter) -> bool {
 pub(super) fn intersection(a: &Filter, b: &Filter) -> Option<Filter> {
     let since = a.since.max(b.since);
     let mut common = Filter { since, ..a.clone() };
+    // Such filters intersect only if they are equal apart from `since`.
     if !is_plain(a) || !is_plain(b) {
         let other = Filter { since, ..b.clone() };
         return (common == other).then_some(common);
@@ -92,10 +96,13 @@ pub(crate) fn contains(outer: &Filter, inner: &Filter) -> bool {
 /// in common, or if a piece would have to say "all values except these".
 fn subtract(filter: &Filter, other: &Filter) -> Option<Vec<Filter>> {
     let common = intersection(filter, other)?;
+    // `other` restricts a tag that `filter` leaves open.
     if common.tags.len() != filter.tags.len() {
         return None;
     }
 
+    // Each piece differs from `common` in one condition. `rest` is then narrowed to `common` in that condition, so
+    // that the pieces do not overlap.
     let mut pieces = Vec::new();
     let mut rest = filter.clone();
     if let Some(ids) = common.ids {
@@ -146,6 +153,7 @@ fn common_values<T: Ord + Clone>(
     }
 }
 
+/// The values of `all` that are not in the sorted list `except`.
 fn other_values<T: Ord + Clone>(all: &[T], except: &[T]) -> impl Iterator<Item = T> {
     all.iter()
         .filter(|value| except.binary_search(value).is_err())

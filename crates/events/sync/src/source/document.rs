@@ -1,4 +1,5 @@
-//! The other relay's information document (NIP-11).
+//! Fetches the information document (NIP-11) of the relay that a synchronisation downloads from, to learn whether
+//! that relay hosts rooms (NIP-29 groups).
 
 use std::{io, sync::Arc, time::Duration};
 

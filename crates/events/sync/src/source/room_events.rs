@@ -1,6 +1,10 @@
-//! Finds out whether a relay that hosts no rooms has a copy of a room's events (RELAY-222).
+//! Finds out whether another relay that hosts no rooms (NIP-29 groups) has a copy of a room's events. If it has, a
+//! downloaded reply whose parent is missing may belong to that room, and counts as private (RELAY-222).
 //!
-//! No filter selects the events that have an `h` tag, so the relay's newest events are read until one has it.
+//! A room's event has an `h` tag. No filter selects that tag regardless of its value, so the relay's newest events
+//! are read until one has it. The search runs for each downloaded batch that needs the check. A *full* search, once
+//! an hour, reads many events of the usual kinds of rooms and of any kind. A *quick* search reads a few of the
+//! usual kinds.
 
 use std::{
     collections::HashSet,
@@ -25,7 +29,7 @@ const ROOM_KINDS: [u16; 9] = [9, 10, 11, 12, 9000, 9001, 9002, 9005, 9007];
 /// The number of events that a full search reads for each filter, and the time between full searches.
 const FULL_DEPTH: usize = 10_000;
 const FULL_INTERVAL: Duration = Duration::from_hours(1);
-/// The number of events that are read for a batch between full searches.
+/// The number of events that a quick search reads.
 const QUICK_DEPTH: usize = 100;
 /// The most events of one request, and the most requests for one filter.
 const PAGE_SIZE: usize = 500;
@@ -36,6 +40,7 @@ const MAX_REQUESTS: usize = 100;
 pub(crate) struct RoomSighting(Arc<AtomicBool>);
 
 impl RoomSighting {
+    /// Records a sighting if the event names a room.
     pub(crate) fn note(&self, event: &Event) {
         if !self.has_happened() && names_room(event) {
             self.0.store(true, Relaxed);
@@ -86,6 +91,7 @@ impl RoomEventSearch {
     }
 
     /// Reads the newest `depth` events that match, and stops at the first page with an event of a room.
+    /// The result is recorded in `self.sighting`.
     async fn read(&self, reader: &mut SideReader, mut filter: Filter, depth: usize) -> Result<(), ReadError> {
         let mut seen = HashSet::new();
         let mut page_size = PAGE_SIZE.min(depth);

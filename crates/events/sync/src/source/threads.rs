@@ -1,7 +1,12 @@
-//! Follows events up their threads, through the batch, the store and the other relay (RELAY-196).
+//! Decides which downloaded events may belong to a private room (a NIP-29 group), by following their threads
+//! upwards (RELAY-196). A reply inherits the room of its ancestors.
 //!
-//! The store alone is not enough. A room's event may arrive after its replies, lie outside the filter, or
-//! have been declined.
+//! The *suspects* are the events of a batch that may be private. An *orphan* is an event whose parent cannot be
+//! found. The search first collects the suspects' ancestors level by level, from the batch, the store and the other
+//! relay. It then spreads "private" down from each event of a room, and from each ancestor that is in doubt.
+//!
+//! The store alone is not enough. A room's event may arrive after its replies, lie outside the synchronisation's
+//! filter, or have been rejected by the local rules.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -50,12 +55,14 @@ struct ThreadGraph {
     private: HashSet<Reference>,
     /// Each event that is private if a parent is missing, with that parent.
     required_parents: Vec<(EventId, Reference)>,
-    /// True if that holds for all events, and not only for those that name a kind that rooms use.
+    /// True if every orphan counts as private. Otherwise an orphan does so only if its `k` or `K` tag says that its
+    /// parent has a kind that rooms use.
     requires_all_parents: bool,
 }
 
-/// Leaves only these among the suspects: a room's events, orphans that name a kind that rooms use, and the
-/// descendants of both. If the relay has events of a room, orphans of any kind stay too.
+/// Removes the events that cannot be private from `suspects`. What stays is a room's events, orphans whose parent
+/// has a kind that rooms use, and the descendants of both. With `has_room_events`, which says that the relay has
+/// events of some room, all orphans stay.
 pub(super) async fn remove_ordinary(
     store: &dyn EventStore,
     reader: &mut SideReader,
@@ -90,7 +97,8 @@ pub(super) async fn remove_ordinary(
         }
     }
 
-    // An event of a room may have been public here before that room became private.
+    // A missing parent counts as found if it was public when the store removed it. That is no proof if the relay
+    // has events of rooms, because the parent's room may have become private since.
     if !has_room_events {
         let removed = removed_in_public(store, graph.missing_required_parents()).await?;
         graph.found.extend(removed.into_iter().map(Reference::Id));
@@ -102,6 +110,7 @@ pub(super) async fn remove_ordinary(
 }
 
 impl ThreadGraph {
+    /// Records an event as found. An event of a room is private, and the parents of any other are queued.
     fn add(&mut self, event: &Event) {
         let own = Reference::Id(event.id());
         if !self.found.insert(own.clone()) {
@@ -148,6 +157,7 @@ impl ThreadGraph {
         chunks.map(<[Reference]>::to_vec).collect()
     }
 
+    /// Adds the events that the store has for one group of references, including the events of private rooms.
     async fn read_store(&mut self, store: &dyn EventStore, lookup: &[Reference]) -> Result<(), StoreError> {
         let read_page = |query| audience::page(store, query, [Reach::ALL].into());
         let mut pager = Pager::unbudgeted(Query::new([filter_for(lookup)]));
@@ -162,6 +172,8 @@ impl ThreadGraph {
         Ok(())
     }
 
+    /// Adds the events that the relay has for one group of references. A request that is too large is split. If the
+    /// relay refuses for another reason, the references count as private.
     async fn read_relay(
         &mut self,
         reader: &mut SideReader,
@@ -195,6 +207,7 @@ impl ThreadGraph {
         Ok(())
     }
 
+    /// Returns the ids of the required parents that were not found. Parents that are named by address are left out.
     fn missing_required_parents(&self) -> Vec<EventId> {
         let parents = self.required_parents.iter();
         parents
@@ -207,6 +220,8 @@ impl ThreadGraph {
 
     /// Returns all references that may belong to a private room.
     fn into_private(mut self) -> HashSet<Reference> {
+        // The starting points are the references that the limits left unexplored, the known private ones, and the
+        // orphans that require their parent.
         let mut unvisited = self.pending;
         unvisited.extend(self.private);
         for (id, parent) in self.required_parents {

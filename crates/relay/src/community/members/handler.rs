@@ -1,4 +1,8 @@
 //! Requests to join the relay and to leave it (NIP-43, RELAY-53).
+//!
+//! A *handler* decides about events inside a write turn, a transaction during which all other writers wait. This
+//! one turns requests into records of the relay's settings, and does not store the requests. A request to join has
+//! its invite code in a `claim` tag. The handler also refuses the kinds of NIP-43 that only the relay may sign.
 
 use std::net::IpAddr;
 
@@ -25,7 +29,7 @@ const MAX_CLOCK_SKEW: u64 = 300;
 const GUESSES_PER_MINUTE: u32 = 10;
 
 pub(crate) struct MemberHandler {
-    /// The number of unknown codes that each IP address has sent.
+    /// The rate limit on unknown codes, for each IP address (in IPv6, each /64).
     guesses: Mutex<Senders<IpAddr>>,
 }
 
@@ -36,6 +40,7 @@ impl MemberHandler {
         }
     }
 
+    /// Decides about one event, and limits how fast a client can guess codes.
     fn decide(
         &self,
         settings: &Settings,
@@ -58,6 +63,7 @@ impl MemberHandler {
         }
 
         let code = values(event, "claim").next().unwrap_or_default();
+        // A request without a code, or without a client (from a hook), is not a guess.
         let Some(client) = client.as_ref().filter(|_| !code.is_empty()) else {
             return Invites(settings).join(event.pubkey(), code, now);
         };
@@ -76,6 +82,7 @@ impl MemberHandler {
         }
 
         let claim = Invites(settings).join(event.pubkey(), code, now);
+        // The attempt was counted in advance. Take that back if the code exists.
         if !matches!(claim, MembershipDecision::Unknown) {
             guesses.forgive(&address);
         }
@@ -105,6 +112,8 @@ impl Handler for MemberHandler {
             let mut draft = SettingsDraft::begin(node, turn).await?;
             let now = node.clock.now();
 
+            // `draft.after` includes the earlier requests of this batch, so an invite's limit on uses holds within
+            // a batch.
             let mut answer = |incoming| match self.decide(&draft.after, incoming, now) {
                 MembershipDecision::Accepted(reason, records) => {
                     draft.add(Record::together(records));
@@ -124,6 +133,7 @@ impl Handler for MemberHandler {
         })
     }
 
+    /// Loads the committed records, so that a membership is in force before the client gets its answer.
     fn committed<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             if let Err(error) = node.read_changes().await {

@@ -1,4 +1,11 @@
 //! Invites, and the decisions about requests to join and to leave (RELAY-53).
+//!
+//! The relay's settings are a stream of *records*. Invites are stored there as `InviteRecord`s, and each snapshot
+//! of the settings carries the resulting `InviteState` as its *annex*. The maps are persistent, so cloning the
+//! state is cheap.
+//!
+//! A *claim* is a key's use of a code. An invite *lapses* when it is used up or expires. Flotilla is a Nostr
+//! client.
 
 use std::{any::Any, sync::Arc};
 
@@ -14,8 +21,9 @@ use crate::{
 
 /// The most bytes of a code.
 const CODE_BYTES: usize = 256;
-/// The most invites that an admin may have, and that any other operator may have.
+/// An admin cannot make an invite once the relay has this many in total.
 const ADMIN_INVITES: usize = 10_000;
+/// The most invites of their own that any other operator may have.
 const INVITES: usize = 100;
 
 /// A code with which keys become members.
@@ -78,7 +86,9 @@ impl Invite {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum InviteRecord {
+    /// Creates an invite.
     Invite(Invite),
+    /// Deletes the invite with this code.
     Uninvite(String),
     /// A key has used this code. Older releases wrote this.
     Claimed(String),
@@ -110,7 +120,7 @@ impl From<InviteRecord> for Record {
 #[derive(Debug, Clone, Default)]
 pub(super) struct InviteState {
     by_code: Map<String, Invite>,
-    /// The codes of each creator.
+    /// The codes of each creator. `None` is the local operator, who uses the command line and has no key.
     codes: Map<Option<PublicKey>, Set<String>>,
     /// The keys that have used each code, with the ends of their memberships.
     claims: Map<String, Map<PublicKey, Option<i64>>>,
@@ -142,6 +152,7 @@ impl InviteState {
 }
 
 impl Annex for InviteState {
+    /// Returns the state after a record, or `None` if the record is not about invites or cannot be applied.
     fn with(&self, record: serde_json::Value) -> Option<Arc<dyn Annex>> {
         let mut next = self.clone();
         match serde_json::from_value(record).ok()? {
@@ -169,6 +180,8 @@ impl Annex for InviteState {
         Some(Arc::new(next))
     }
 
+    /// Returns the state without the invites and claims of a key that has asked to vanish, or `None` if the state
+    /// has nothing about the key.
     fn without(&self, key: PublicKey) -> Option<Arc<dyn Annex>> {
         let mut next = self.clone();
         let own = self.codes.get(&Some(key));
@@ -275,6 +288,8 @@ impl<'s> Invites<'s> {
         let invite = self
             .get(code.trim())
             .filter(|invite| self.check_inviter(invite).is_ok());
+        // `until` is the end of the key's present membership, if it has one. `earlier_use` is `Some` if the key has
+        // used this code before, and holds the end of the membership that it got then.
         let until = self.0.member_until(&key);
         let claims = invite.and_then(|invite| InviteState::of(self.0).claims.get(&invite.code));
         let earlier_use = claims.and_then(|claims| claims.get(&key)).copied();
@@ -283,6 +298,8 @@ impl<'s> Invites<'s> {
         let renews = until.is_some()
             && earlier_use.is_none()
             && invite.is_some_and(|invite| invite.lapse(now).is_none());
+        // Any other member gets a duplicate's answer, with one exception: a member who could renew and sends an
+        // unknown code goes on, and is told that the code is not valid.
         if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
             return MembershipDecision::Accepted(
                 PrefixedReason::duplicate("you are already a member"),
@@ -316,6 +333,7 @@ impl<'s> Invites<'s> {
         // A key that comes back does not count as another use. It gets the rest of its membership, but no
         // role, because an admin may have revoked that.
         if let Some(until) = earlier_use {
+            // The key must have left by itself, and neither its membership nor the invite may have expired.
             if !InviteState::of(self.0).left.contains(&key)
                 || until.into_iter().chain(invite.expires).any(|end| end <= now)
             {
@@ -334,6 +352,7 @@ impl<'s> Invites<'s> {
             )));
         }
 
+        // A renewal adds its time to what is left of the present membership.
         let until = invite
             .member_secs
             .map(|seconds| until.unwrap_or(now).max(now).saturating_add(seconds));
@@ -360,6 +379,7 @@ impl<'s> Invites<'s> {
 
     /// Decides about a request to leave.
     pub(crate) fn leave(self, key: PublicKey, now: i64) -> MembershipDecision {
+        // These records end the membership and its roles. There are none if the key has neither.
         let mut records = self.0.dismissal(key, Operator::Key(key), now);
         if !records.is_empty() {
             records.push(InviteRecord::Left(key.to_string()).into());

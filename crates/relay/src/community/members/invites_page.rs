@@ -1,4 +1,8 @@
 //! The page on which operators make and delete invites (RELAY-65).
+//!
+//! An *invite* is a code with which keys become members of the relay. The *console* is the relay's web interface
+//! for operators. `Console` is one request to it, and `console.by` is the operator who is signed in. `foreign`
+//! renders text that somebody else wrote, isolated so that it cannot reorder the text around it.
 
 use std::cmp::Reverse;
 
@@ -43,6 +47,7 @@ pub(crate) async fn page(console: Console) -> Page {
         )
     });
 
+    // `?new=CODE` names an invite that was just made, and `?delete=CODE` one whose deletion is to be confirmed.
     let [created, deleted] = ["new", "delete"].map(|name| {
         let code = console.parameter(name);
         all.iter().find(|invite| invite.code == code)
@@ -80,6 +85,7 @@ pub(crate) async fn page(console: Console) -> Page {
     console.page("Invites", "Invites", body).await
 }
 
+/// Shows an invite's link for copying, or only its code if the relay's URL is unknown.
 fn link(console: &Console, invite: &Invite) -> Markup {
     let link = console.site.url(&console.headers).map(|url| invite.link(&url));
     copyable(link.as_ref().unwrap_or(&invite.code), "the link")
@@ -130,7 +136,9 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
             .await;
     }
 
+    // `next` is the page to which the browser is redirected after a success.
     let (changed, next) = if deleted.is_empty() {
+        // An empty field and 0 both mean no limit. `expires` and `membership` are in days.
         let numbers = ["uses", "expires", "membership"].map(|name| match field(&form, name).trim() {
             "" => Ok(None),
             text => text

@@ -2,6 +2,10 @@
 //!
 //! A *list* is a replaceable event with the members, a role, or the keys that may create rooms. A *notice*
 //! announces that one key was added or removed.
+//!
+//! The lists are derived from the settings, and are signed in the *turn* (the exclusive write transaction) that
+//! changes the settings. A `SettingsDiff` has the settings before and after that turn's *records*, which are its
+//! edits. The tag `["-"]` marks an event as protected (NIP-70), so that nobody else can republish it.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -77,8 +81,11 @@ pub(crate) fn lists(settings: &Settings) -> Vec<List> {
     lists
 }
 
-/// Describes a role. Its text has the form `label: description`, or is only one of the two.
+/// Returns the list that describes a role. The role's `text` has the form `label: description`, or is only one of
+/// the two.
 fn role_list(settings: &Settings, id: &str, text: &str) -> List {
+    // `looks` are the role's colour and sort order. If the role has them, a text without `: ` is its label.
+    // Otherwise that text is its description, and the id is the label.
     let looks = InviteState::of(settings).looks.get(id);
     let unlabelled = if looks.is_some() { (text, "") } else { (id, text) };
     let (label, description) = text.split_once(": ").unwrap_or(unlabelled);
@@ -112,7 +119,8 @@ fn affected(
 
         match key_of(change.subject, &change.entry) {
             Some(key) => drop(keys.insert(key)),
-            // The methods of a role make its holders operators.
+            // A change of a role or its permissions can make or unmake operators, who count as members. It may
+            // affect any key that holds a grant.
             None if matches!(change.subject, Subject::Right | Subject::Role) => {
                 keys.extend(
                     before
@@ -130,6 +138,8 @@ fn affected(
 
 /// The date of the newest notice about each key, and of the newest deletion of each role. Clients go by the
 /// newest event, so the next one needs a later date.
+///
+/// The map's keys are public keys in hexadecimal, and the addresses of roles' lists.
 struct NewestDates(HashMap<String, i64>);
 
 impl NewestDates {
@@ -152,7 +162,8 @@ impl NewestDates {
     }
 }
 
-/// Signs each list that differs from the settings, and returns their kinds and names.
+/// Signs and stores each list that differs from the settings, the notices about changed memberships, and deletions
+/// for the roles that are gone. Returns the kind and name of each changed list.
 pub(super) async fn sign(
     node: &Node,
     turn: &mut Turn<'_>,
@@ -177,7 +188,8 @@ pub(super) async fn sign(
             .await?;
     }
 
-    // The lists of roles wait until the dates of their deletions are known.
+    // Replace the outdated lists. Those of roles are signed further down, because each must be dated after any
+    // earlier deletion of its role.
     let mut lists = lists(after);
     lists.retain(|list| !signed.has(list));
     let mut changed: Vec<_> = lists.iter().map(|list| (list.kind, list.name.clone())).collect();
@@ -187,6 +199,7 @@ pub(super) async fn sign(
         return Ok(changed);
     }
 
+    // A key gets a notice if it is a member only before, or only after, the change.
     let configured = after.configured_keys();
     let notice =
         |key: PublicKey| match [before, after].map(|settings| settings.is_named_member(&key, &configured)) {
@@ -197,6 +210,7 @@ pub(super) async fn sign(
     let notices: Vec<_> = affected.into_iter().filter_map(notice).collect();
 
     let address = |role: &str| format!("{ROLE}:{}:{role}", keys.public());
+    // Only events that are dated now or later can compete with the new ones.
     let own = Filter::default().authors([keys.public()]).since(now);
     let dates = NewestDates::read(
         turn,

@@ -1,4 +1,7 @@
 //! The request with which older clients ask for an invite: a `REQ` for kind 28935 (RELAY-53).
+//!
+//! An *invite* is a code with which keys become members of the relay (NIP-43). It *lapses* when it is used up or
+//! expires. The relay answers the request with an event that it signs, which has the code in its `claim` tag.
 
 use esker_nostr::{Event, Filter, PublicKey};
 
@@ -46,6 +49,7 @@ pub(super) async fn invite_for(
     let is_requested = |invite: &&Invite| {
         matches!(invite.uses, Some(1 | USES)) && invite.role.is_none() && invite.member_secs.is_none()
     };
+    // An invite lasts a week, so one that is still valid in six days is less than a day old.
     let is_fresh = |invite: &&Invite| {
         invite.uses == Some(USES) && invite.used == 0 && invite.lapse(now + WEEK - 86_400).is_none()
     };
@@ -71,6 +75,7 @@ pub(super) async fn invite_for(
             let mut entries: Vec<_> = lapsed
                 .map(|old| InviteRecord::Uninvite(old.code.clone()))
                 .collect();
+            // Replacing lapsed invites does not raise their number, so it needs no check against the limit.
             if entries.is_empty() {
                 Invites(settings).check(&invite)?;
             }
@@ -88,6 +93,7 @@ pub(super) async fn invite_for(
         .map_err(|error| PrefixedReason::failure(&error))?;
     Ok(Some(signer.sign(
         INVITE,
+        // The tag `-` marks the event as protected (NIP-70).
         &[vec!["-"], vec!["claim", &invite.code]],
         "",
     )))

@@ -1,5 +1,14 @@
 //! Applies a room's rules to *answers*: the replies, reactions, zaps and reports that name an event of the
 //! room, but not the room itself (RELAY-117).
+//!
+//! A *room* is what NIP-29 calls a group. The events that an answer names are its *parents*. The store files an
+//! answer under its parent's room, which is called its *audience*. A reply is *held*, so that only its author can
+//! read it, while its parent is missing and may belong to a private room. A room is *damaged*, and closed to
+//! everybody, if a stored change of it may be lost.
+//!
+//! `Rooms` is this node's copy of the rooms' state, which can lag behind other nodes. A lookup in the store
+//! therefore returns the offset of the change log that it has seen (`as_of`), and `Rooms::catch_up` brings the copy
+//! up to that offset.
 
 use std::{fmt, sync::Arc};
 
@@ -29,6 +38,8 @@ pub(super) fn may_answer(node: &Node, event: &Event) -> bool {
     }
 
     // Another node may just have made the first room.
+    // `has_records` is true once this node knows of a room. Without one, a reply still counts if the store files
+    // events by room (`are_assigned`), and the reply's `k` or `K` tag gives its parent a kind that rooms use.
     let may_have_rooms = rooms.has_records() || rooms.are_assigned() && held::names_room_kind(event);
     may_have_rooms && audience::is_reply(event)
 }
@@ -52,6 +63,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
 
     let answered = Answered::by(audiences, event).await?;
     let rooms = node.part::<Rooms>();
+    // `answered.rooms` has the rooms of the parents. It is empty if they are public, missing or held.
     let id = match &answered.rooms[..] {
         [] if answered.is_deleted => {
             return refuse(PrefixedReason::invalid("the event that this answers was deleted"));
@@ -60,6 +72,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
         [] if !answered.is_held && held::names_room_kind(event) && !rooms.has_private() => {
             return Ok(rooms.catch_up(node, answered.as_of).await?);
         }
+        // A client's reply that may be held counts against a limit.
         [] if now.is_some() && (answered.is_held || answered.is_missing && held::names_room_kind(event)) => {
             return Box::pin(check_hold_limit(node, event, answered.as_of)).await;
         }
@@ -76,6 +89,8 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
             .map_or(Ok(()), |_| refuse(PrefixedReason::blocked(Request::SWITCHED_OFF)));
     }
 
+    // Decide as if the answer named the room itself. `keeps_private` and `targets` matter only for events that
+    // change a room.
     let request = Request {
         event: &event.with_audience(id, None, false),
         rooms: &|id| rooms.get(id),
@@ -100,8 +115,8 @@ fn parent_tags(event: &Event) -> impl Iterator<Item = (char, &str)> {
         .filter(|(name, _)| matches!(name, 'e' | 'E' | 'a' | 'A'))
 }
 
-/// Returns `true` if an ephemeral event answers a private or held event. The store gives it no room, so
-/// everybody would get it (RELAY-195).
+/// Returns `true` if an ephemeral event answers a private or held event. An ephemeral event is not stored, so it
+/// inherits no room, and everybody would get it (RELAY-195).
 async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -> Result<bool, Error> {
     let mut ids = Vec::new();
     let mut filters = Vec::new();
@@ -126,6 +141,7 @@ async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -
 
     let rooms = node.part::<Rooms>();
     rooms.catch_up(node, as_of).await?;
+    // An unknown or damaged room counts as private.
     let is_private = |id: &str| {
         rooms
             .get(id)
@@ -175,6 +191,8 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
         .chain([version.tag('d', [address.identifier])]);
     let (found, _) = audience::read(audiences, filters.collect(), &Reach::PUBLIC).await?;
 
+    // `found` has only public events. Another author's answer is affected if a public version exists at the
+    // address, or if the answer is older than the new version.
     let was_public = found
         .iter()
         .any(|other| Address::of(other).is_some_and(|own| own.to_string() == named));
@@ -191,8 +209,8 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
     Ok(())
 }
 
-/// The policy that applies these rules to clients and mirrors. It is not a handler, because most answers
-/// concern no room and need no write turn.
+/// The policy that applies these rules to events from clients and from mirrored relays. A policy runs before the
+/// write transaction, which suits answers, because most of them concern no room.
 pub(crate) struct AnswerRules(pub(crate) Arc<Node>);
 
 impl fmt::Debug for AnswerRules {

@@ -2,6 +2,16 @@
 //!
 //! A deleted room keeps its events, hidden, until it is *purged*. Until then, an operator can undo the
 //! deletion.
+//!
+//! A *room* is what NIP-29 calls a group. A *record* is a numbered event in which the relay signs a change of its
+//! rooms, as a list of edits. A *turn* (write turn) is a transaction during which all other writers wait. Dropping
+//! it rolls it back. A `RoomDraft` collects the edits of one turn: `edit` returns their record, `confirm` returns
+//! their notices, and `finish` signs the lists that are out of date.
+//!
+//! A room's `about` is its description, which `Edit::About` replaces as a whole. A deleted room has `deleted_at`
+//! until it is purged, and keeps its former description in `before_deletion`. A room is *damaged*, and closed to
+//! everybody, if a stored change of it may be lost. The *leader* is the one node of a relay that does the shared
+//! background work.
 
 use std::iter::successors;
 
@@ -52,6 +62,7 @@ fn undeletion_edits(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
     };
     let is_hidden = room.is(Flag::Hidden);
     let mut about = room.before_deletion.as_deref().cloned().unwrap_or_default();
+    // A restore compares this counter between two stores, to tell whether a deletion was undone.
     about.undeletions = about.undeletions.max(room.about.undeletions + 1);
     let mut edits = Edits::new();
 
@@ -121,6 +132,7 @@ pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Res
 
     let mut about = room.about.clone();
     about.deleted_at = None;
+    // Only an operator's purge stops the room from counting towards `rooms.max`.
     about.has_freed_place |= expired.is_none();
     let record = draft.edit(vec![(id.to_owned(), Edit::About(about))]);
     insert_own(&mut turn, vec![record]).await?;
@@ -128,7 +140,8 @@ pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Res
     Ok(true)
 }
 
-/// Purges the rooms whose deletion is `moderation.undo_days` old, in time during which the relay has run.
+/// Purges the rooms that were deleted at least `moderation.undo_days` ago. Only time during which the relay ran
+/// counts.
 pub(super) async fn purge_expired(node: &Node) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>().undoable();
     if rooms.is_empty() {

@@ -2,6 +2,15 @@
 //!
 //! A draft copies each room that it changes. The node's own state changes only when the records of those
 //! changes have been committed, so a draft whose turn rolls back leaves nothing behind.
+//!
+//! A *room* is what NIP-29 calls a group. A *turn* (write turn) is a transaction during which all other writers
+//! wait. Dropping it rolls it back. A *record* is a numbered event in which the relay signs a change of its rooms,
+//! as a list of edits. A *list* is a replaceable event in which the relay describes a room to clients, such as its
+//! metadata or members. A *notice* is an event that announces that a key was added to a room (kind 9000) or removed
+//! (kind 9001).
+//!
+//! A caller begins a draft, calls `edit` and stores the record that it returns, and then calls `finish` before it
+//! commits. A room is *damaged*, and closed to everybody, if a stored change of it may be lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,6 +35,7 @@ pub(crate) struct RoomDraft<'n> {
     /// The relay's own keys.
     keys: &'n Keys,
     pub(crate) now: i64,
+    /// The rooms that the draft has touched, with its edits applied.
     changed: BTreeMap<String, Arc<Room>>,
     /// The number of rooms that count towards `rooms.max`.
     pub(crate) rooms: usize,
@@ -57,6 +67,7 @@ impl<'n> RoomDraft<'n> {
         })
     }
 
+    /// Returns a room with the draft's edits.
     pub(crate) fn get(&self, id: &str) -> Option<Arc<Room>> {
         self.changed.get(id).cloned().or_else(|| self.known.get(id))
     }
@@ -81,7 +92,8 @@ impl<'n> RoomDraft<'n> {
         self.record(edits, None)
     }
 
-    /// Like [`edit`](Self::edit), for a repair. The edits replace the `lost` records, and reopen their rooms.
+    /// Like [`edit`](Self::edit), for a repair. It reopens the damaged rooms that the edits name. `lost` is the
+    /// number of records ever lost, which the new record declares as replaced.
     pub(super) fn repair(&mut self, edits: Edits, lost: u64) -> Arc<Event> {
         for (id, _) in &edits {
             Arc::make_mut(self.touch(id)).is_damaged = false;
@@ -89,6 +101,7 @@ impl<'n> RoomDraft<'n> {
         self.record(edits, Some(lost))
     }
 
+    /// Signs the next record, and applies its edits to the draft.
     fn record(&mut self, edits: Edits, lost: Option<u64>) -> Arc<Event> {
         self.records += 1;
         let record = record(self.keys, self.records, lost, &edits, self.now);
@@ -113,8 +126,8 @@ impl<'n> RoomDraft<'n> {
         Arc::new(record)
     }
 
-    /// Signs the relay's own notices (kinds 9000 and 9001) for the edits of members. No notice is needed if
-    /// `cause` is itself the newest such event.
+    /// Signs a notice for each edit of a member. `cause` is the event that led to the edits. If it already has the
+    /// notice's kind and date, it serves as the notice, and none is signed.
     pub(crate) fn confirm(&self, edits: &Edits, cause: &Event) -> Vec<Arc<Event>> {
         let confirm = |(id, edit): &(String, Edit)| {
             let Edit::Person(key, person) = edit else {
@@ -135,7 +148,7 @@ impl<'n> RoomDraft<'n> {
     /// Removes the erased events, and signs each list that differs from the state. Returns the kind and room
     /// of each such list.
     pub(crate) async fn finish(mut self, turn: &mut Turn<'_>) -> Result<Vec<(u16, String)>, TurnError> {
-        // The lists of a damaged room are all that is left of its lost records.
+        // Keep the lists of a damaged room unchanged, because a repair rebuilds the room from them.
         self.changed.retain(|_, room| !room.is_damaged);
         if self.changed.is_empty() {
             return Ok(Vec::new());
@@ -147,6 +160,7 @@ impl<'n> RoomDraft<'n> {
             .tag('d', self.changed.keys().map(String::as_str));
         let signed = SignedLists::read(&*self.node.store, own, filter).await?;
 
+        // A deleted room has no lists, so its stored ones are removed too.
         let is_deleted = |list: &&Event| {
             self.changed
                 .get(list.identifier())

@@ -1,4 +1,8 @@
 //! Reads stored events together with their audiences.
+//!
+//! A *room* is what NIP-29 calls a group. An event's *audience* is the room under which the store files it: the
+//! room in its `h` tag, or else the room of the event that it answers. A *reach* says where a query looks: among
+//! the public events, which have no audience, and among those of which rooms.
 
 use esker_events_api::{
     Error, EventStore, Query,
@@ -23,6 +27,8 @@ impl<'s> RoomEvents<'s> {
         let tagged = Query::new([Filter::default().tag('h', [id])]);
         let mut queries = vec![(Pager::unbudgeted(tagged), [Reach::PUBLIC].into())];
         if store.audiences().is_some() {
+            // The events that are filed under the room, including replies without the tag. `false` leaves out
+            // public events.
             let own = Among::Named([Name::Room(id).into()].into_iter().collect());
             let pager = Pager::unbudgeted(Query::new([Filter::default()]));
             queries.push((pager, [Reach::new(false, own)].into()));
@@ -36,6 +42,7 @@ impl<'s> RoomEvents<'s> {
             let read = |query| audience::page(self.store, query, Reaches::clone(reach));
             if let Some(page) = pager.read(read).await? {
                 let events = page.events.into_iter().flat_map(Event::from_canonical);
+                // A query may find the events of other rooms too.
                 let own = events.filter(|event| rooms_of(event).any(|id| id == self.id));
                 return Ok(Some(own.collect()));
             }

@@ -1,4 +1,12 @@
 //! The forms with which the relay's admins revoke codes, and delete and adopt rooms (RELAY-114).
+//!
+//! A *room* is what NIP-29 calls a group. A *code* is an invite to a room. To *adopt* is to make a room for stored
+//! events that name it. A deleted room keeps its events, hidden, and can be brought back until it is *purged*. A
+//! deleted room also counts towards the limit `rooms.max` until an admin *frees its place*.
+//!
+//! The *console* is the relay's web interface for operators. `Console` is one request to it, and `console.by` is
+//! the operator who is signed in. `foreign` renders text that somebody else wrote, isolated so that it cannot
+//! reorder the text around it.
 
 use axum::body::Bytes;
 use esker_nostr::{EventFields as _, Filter};
@@ -29,6 +37,7 @@ pub(super) fn path(id: &str) -> String {
     format!("/admin/rooms?id={id}")
 }
 
+/// A form that posts `fields` to `change`, with the name of its `action`.
 fn form(action: &str, fields: &Markup) -> Markup {
     html! { form.line method="post" action="/admin/rooms" { (hidden("action", action)) (fields) } }
 }
@@ -133,6 +142,7 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
 
     let node = &console.site.node;
     let id = field(&form, "id");
+    // `next` is the page to which the browser is redirected after a success.
     let (changed, next) = match &*field(&form, "action") {
         "ask" => return confirmation_page(&console, &id, "delete").await,
         "ask-purge" => return confirmation_page(&console, &id, "purge").await,
@@ -142,11 +152,13 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
             operator_actions::revoke(node, &id, &field(&form, "code")).await,
             path(&id),
         ),
+        // For a room that is already deleted, this frees its place.
         "delete" => (
             operator_actions::delete(node, &id).await,
             "/admin/rooms".to_owned(),
         ),
         "adopt" => match author(field(&form, "admin").trim()) {
+            // `false` makes the room private.
             Ok(admin) => (operator_actions::adopt(node, &id, admin, false).await, path(&id)),
             Err(reason) => (Err(ChangeError::Invalid(reason)), String::new()),
         },

@@ -3,6 +3,15 @@
 //! One write turn checks the authors' rights, and stores the events, the records of their changes and the
 //! relay's lists. Each record is stored right before the event that causes it. If the store refuses either of
 //! the two, the whole turn fails, so the state never differs from the events.
+//!
+//! A *room* is what NIP-29 calls a group. A *turn* (write turn) is a transaction during which all other writers
+//! wait. Dropping it rolls it back. A *record* is a numbered event in which the relay signs a change of its rooms,
+//! as a list of edits. A *list* is a replaceable event in which the relay describes a room to clients, such as its
+//! metadata or members. A *notice* is an event that announces that a key was added to a room (kind 9000) or removed
+//! (kind 9001). A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
+//!
+//! `Request::decide` holds the rules, and returns the edits that an event makes. This file fetches what it needs,
+//! and applies the edits to a `RoomDraft`, so each event of a batch sees the changes of those before it.
 
 use std::{
     collections::{HashMap, HashSet, hash_map::Entry},
@@ -28,12 +37,14 @@ use crate::{
     tags::values,
 };
 
+/// Handles the events that name a room, and the kinds that change (`ROOM_CONTROL`) or describe (`ROOM_LISTS`) one.
 pub(crate) struct RoomHandler;
 
 impl Handler for RoomHandler {
     fn wants(&self, node: &Node, event: &Event) -> bool {
         let kind = event.kind();
-        // Rooms that were switched off take no events, or anybody could write to them.
+        // If rooms were switched off, take the events of the existing ones in order to refuse them. Otherwise
+        // anybody could write to those rooms.
         if !node.settings().rules.has_rooms {
             let rooms = node.part::<Rooms>();
             return rooms.has_records() && room_of(event).is_some_and(|id| rooms.get(id).is_some());
@@ -112,8 +123,10 @@ impl<'n> RoomBatch<'n> {
         })
     }
 
+    /// Decides about each event, stores the accepted ones, updates the lists, and returns an answer for each event.
     async fn run(mut self, turn: &mut Turn<'_>, events: &[Incoming]) -> Result<Vec<Handled>, HandlerError> {
-        // Each decision is the result of `accept`, or the reason for a refusal.
+        // Each decision is the reason for a refusal, or the event's position in `accepted` and whether it changes a
+        // room.
         let mut decisions = Vec::with_capacity(events.len());
         for Incoming { event, .. } in events {
             let decision = self.decide(turn, event).await?;
@@ -124,15 +137,16 @@ impl<'n> RoomBatch<'n> {
         let mut answers = Vec::with_capacity(events.len());
         for (index, decision) in decisions.into_iter().enumerate() {
             answers.push(match decision {
-                // The store has refused an event whose record is already written, for example because its
-                // author has deleted it.
+                // The store has refused an event whose record is already written, for example because its author
+                // has deleted it. The error rolls the turn back, and the relay handles the other events again.
                 Ok((position, true)) if outcomes[position] != Outcome::Stored => {
                     return Err(Box::new(Refused {
                         index,
                         outcome: outcomes[position].clone(),
                     }));
                 }
-                // A request to join that changes nothing is kept for the moderators.
+                // A request to join that changes nothing is stored for the moderators, but NIP-29 demands a
+                // refusal.
                 Ok((_, false)) if events[index].event.kind() == JOIN_ROOM => {
                     Handled::Refused(Request::pending(&events[index].event).into())
                 }
@@ -176,7 +190,8 @@ impl<'n> RoomBatch<'n> {
         turn: &mut Turn<'_>,
         event: &Event,
     ) -> Result<Result<Edits, PrefixedReason>, HandlerError> {
-        // A write turn may use the space that is kept for moderation (DB-20).
+        // A write turn may use the disk space that is reserved for moderation (DB-20). On a full disk, only
+        // moderation and withdrawals may therefore pass.
         let moderates = matches!(
             event.kind(),
             REMOVE_USER | EDIT_METADATA | DELETE_EVENT | DELETE_ROOM | LEAVE_ROOM
@@ -219,6 +234,7 @@ impl<'n> RoomBatch<'n> {
         let room = room_of(event).and_then(|id| Some((id, self.draft.get(id)?)));
         let filters = room.map_or_else(Vec::new, |(id, room)| evidence(event, id, &room, self.draft.now));
 
+        // The store does not show this batch's events yet, so they are matched in memory.
         let is_wanted = |fresh: &&Arc<Event>| filters.iter().any(|filter| filter.matches(&***fresh));
         let fresh = self.accepted.iter().take_while(|_| !filters.is_empty());
         let mut events: Vec<_> = fresh.filter(is_wanted).cloned().collect();

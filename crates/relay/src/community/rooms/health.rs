@@ -1,4 +1,7 @@
-//! The lines of the health report about events of rooms that are hidden.
+//! Collects the lines of the health report about hidden events of rooms (NIP-29 groups).
+//!
+//! Events are hidden if they name a room that does not exist (`orphans`), if they are replies that wait for a
+//! missing parent which may be private (`held`), or if their room is deleted (`deletion`).
 
 use crate::{finding::Finding, node::Node, services::ServiceError};
 

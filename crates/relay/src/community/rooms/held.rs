@@ -3,6 +3,10 @@
 //!
 //! A reply is *held* while its parent is missing and may belong to a private room. Only its author can read
 //! it.
+//!
+//! A *room* is what NIP-29 calls a group. The *leader* is the one node of a relay that does the shared background
+//! work. It makes *passes* through the held replies, and moves each one whose parent has arrived to the parent's
+//! room, or makes it public.
 
 use std::{
     collections::HashSet,
@@ -35,7 +39,8 @@ use crate::{
 /// The shortest and the longest pause between two passes through the held replies.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// With many held replies, the pause after a pass is this many times as long as the pass.
+/// The pause after a pass is the pass's duration times the number of held replies, but at most this many times.
+/// Passes through many replies therefore take about 1% of the time.
 const PAUSE_FACTOR: u32 = 100;
 /// The most held replies that the health report counts.
 const COUNT_MAX: u64 = 10_000;
@@ -47,6 +52,7 @@ const STRANGER_LIMIT: u64 = 1000;
 #[derive(Default)]
 pub(super) struct HeldAuthors {
     keys: RwLock<HashSet<PublicKey>>,
+    /// True if `keys` is not empty. Reading it needs no lock.
     has_any: AtomicBool,
     /// True if a reply was held since the leader's last pass began.
     has_new: AtomicBool,
@@ -104,7 +110,7 @@ impl HeldAuthors {
         Ok(())
     }
 
-    /// Notes the held replies of a commit. Returns `true` if they are the node's first.
+    /// Notes the held replies of a commit. Returns `true` if they are the first that this node has seen.
     pub(super) fn observe(&self, changes: &[Change]) -> bool {
         let was_empty = !self.has_any();
         for change in changes {
@@ -137,6 +143,7 @@ fn pause(found: u64, elapsed: Duration) -> Duration {
 /// reply is held.
 async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
     let authors = &node.part::<Rooms>().held_authors;
+    // True if the last pass found held replies, whose parents any commit may bring.
     let mut has_waiting = authors.has_any();
     loop {
         if authors.has_new.swap(false, SeqCst) || has_waiting {

@@ -1,5 +1,12 @@
 //! Derives the state of a room that moves in from another relay, from that relay's lists and moderation
 //! events (RELAY-60).
+//!
+//! A *room* is what NIP-29 calls a group. A *list* is a replaceable event in which that relay describes the room:
+//! its metadata, admins, members or pins. The moderation events add a member (`PUT_USER`, kind 9000), remove one
+//! (`REMOVE_USER`, 9001), or delete an event. The first two are also called *notices*.
+//!
+//! A key's *standing* is `Member`, `Left` or `Removed`. A key that has left may join again, but only a moderator
+//! can bring back a removed one. `dated` is the date of the newest notice about the key, or 0 without one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +63,8 @@ impl RoomImport<'_> {
         }
     }
 
-    /// Returns the keys whose newest notice adds them, which clients take for a membership.
+    /// Returns the keys that clients take for members, because the newest notice about them adds them, whoever
+    /// signed it.
     pub(crate) fn seeming_members(&self) -> BTreeSet<&str> {
         let mut newest = BTreeMap::new();
         for event in self
@@ -66,6 +74,7 @@ impl RoomImport<'_> {
         {
             for key in values(event, "p") {
                 let known = newest.entry(key).or_default();
+                // Within one second, the removal wins, because its kind is the higher number.
                 *known = (event.created_at(), event.kind()).max(*known);
             }
         }
@@ -131,12 +140,14 @@ impl RoomImport<'_> {
                         }
                         Standing::Member
                     }
+                    // A moderator has removed the key. In the next two arms, the other relay has signed the event.
                     REMOVE_USER if event.pubkey() != self.origin => {
                         removals.insert(key, time);
                         Standing::Removed
                     }
                     REMOVE_USER if removals.contains_key(&key) => Standing::Removed,
                     REMOVE_USER => Standing::Left,
+                    // Other kinds change no membership.
                     _ => break,
                 };
                 people.insert(key, person(standing, time));
@@ -147,6 +158,7 @@ impl RoomImport<'_> {
         // withheld and a long one may be cut short, so neither ends a membership.
         if let Some(members) = list(ROOM_MEMBERS) {
             let listed: BTreeSet<_> = keys(members).collect();
+            // A list has at most `TAGS_MAX` tags, one of which is its `d` tag.
             if (1..TAGS_MAX - 1).contains(&listed.len()) {
                 for (_, omitted) in people.iter_mut().filter(|(key, _)| !listed.contains(key)) {
                     if omitted.standing == Standing::Member && omitted.dated < members.created_at() {
@@ -162,6 +174,7 @@ impl RoomImport<'_> {
             }
         }
 
+        // The listed admins are members, whatever the events say.
         for (key, role) in admins {
             let admin = people.entry(key).or_insert_with(|| person(Standing::Member, 0));
             admin.standing = Standing::Member;
@@ -188,6 +201,7 @@ fn roles(list: &Event) -> Vec<(PublicKey, &'static str)> {
     let tags = list.tags().filter(|tag| tag.name() == "p");
     let mut roles: Vec<_> = tags
         .filter_map(|tag| {
+            // The roles follow the key in its tag. A key without any role counts as an admin.
             let is_admin = tag.get(2).is_none()
                 || tag
                     .elements()

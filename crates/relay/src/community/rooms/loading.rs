@@ -8,6 +8,9 @@
 //! A repair (`esker check --repair`) writes a record that accepts the losses so far. Only further losses
 //! close rooms. A room's lists commit with its records, so a list that differs from the rebuilt room shows
 //! which room has lost one.
+//!
+//! A *room* is what NIP-29 calls a group. A *list* is a replaceable event in which the relay describes a room to
+//! clients, such as its metadata or members.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -111,6 +114,8 @@ fn close_rooms(state: &mut RoomsState, lists: &SignedLists, damaged: Vec<(i64, B
         state.rooms.entry(list.identifier().to_owned()).or_default();
     }
 
+    // A room is closed if a damaged record names it, if it is deleted but still has lists, or if its stored lists
+    // differ from those that its rebuilt state demands.
     for (id, room) in &mut state.rooms {
         let expected = room.lists(id);
         let has_wrong_deletion = room.about.is_deleted && lists.has_name(id);

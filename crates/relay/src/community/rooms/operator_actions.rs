@@ -1,4 +1,14 @@
 //! The actions of the relay's operators in rooms, from the console or a terminal (RELAY-114).
+//!
+//! A *room* is what NIP-29 calls a group. A deleted room keeps its events, hidden, and can be brought back until it
+//! is *purged*. To *free its place* is to stop counting it towards the limit `rooms.max`.
+//!
+//! A *turn* (write turn) is a transaction during which all other writers wait. Dropping it rolls it back. A
+//! *record* is a numbered event in which the relay signs a change of its rooms, as a list of edits. A *list* is a
+//! replaceable event in which the relay describes a room to clients, such as its metadata or members. A *notice* is
+//! an event that announces that a key was added to a room (kind 9000) or removed (kind 9001). A `RoomDraft`
+//! collects the edits of one turn: `edit` returns their record, `confirm` returns their notices, and `finish` signs
+//! the lists that are out of date.
 
 use std::sync::Arc;
 
@@ -89,6 +99,7 @@ pub(crate) async fn revoke(node: &Node, id: &str, code: &str) -> Result<(), Chan
 pub(crate) async fn delete(node: &Node, id: &str) -> Result<(), ChangeError> {
     if !room(node, id).await?.about.is_deleted {
         act_as_admin(node, id, DELETE_ROOM, Tags::new()).await?;
+        // This purges the room. `None` marks an operator's purge, which does not wait for the undo period.
         return deletion::finalize(node, id, None).await.map(drop);
     }
 
@@ -110,7 +121,7 @@ pub(crate) async fn delete(node: &Node, id: &str) -> Result<(), ChangeError> {
     Ok(turn.commit().await?)
 }
 
-/// Fails unless the store has events for a room that does not exist.
+/// Checks that a room can be adopted: no room has this id, but stored events name it.
 pub(crate) async fn check_orphaned(node: &Node, id: &str) -> Result<(), ChangeError> {
     if !node.settings().rules.has_rooms {
         return Err(invalid("this relay hosts no rooms; set `rooms.enabled = true`"));
@@ -131,6 +142,9 @@ pub(crate) async fn check_orphaned(node: &Node, id: &str) -> Result<(), ChangeEr
 }
 
 /// Makes a room for stored events that name it. Its admin is its only member.
+///
+/// Unless `is_public` is set, the room is private, restricted and closed: only members read and write, and joining
+/// needs a code.
 pub(crate) async fn adopt(
     node: &Node,
     id: &str,

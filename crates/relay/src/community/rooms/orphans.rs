@@ -2,6 +2,11 @@
 //! (RELAY-172).
 //!
 //! Each node scans for them in the background, and keeps the counts for the console and the health report.
+//!
+//! A *room* is what NIP-29 calls a group. An event's *audience* is the room under which the store files it: the
+//! room in its `h` tag, or else the room of the event that it answers. An operator can *adopt* orphaned events by
+//! making a room with their id. A *withdrawal*, which is a deletion request or a request to vanish, never counts as
+//! orphaned.
 
 use std::{
     cmp::Reverse,
@@ -38,14 +43,17 @@ use crate::{
 /// The name of the service, and of its line in the health report.
 const CHECK: &str = "orphaned events";
 
-/// The most ids in a result, in the console, and in the health report.
+/// The most room ids in the result of a scan.
 const MAX_IDS: usize = 10_000;
+/// The most ids that the operators' web console shows.
 const IDS_IN_CONSOLE: usize = 50;
+/// The most ids that the health report names.
 const IDS_IN_REPORT: usize = 5;
 
 /// The most ids that one query counts again.
 const IDS_AT_ONCE: usize = 100;
 
+/// The pause between two checks whether the counts are outdated. It is also the longest rest after a page.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A running relay rests this many times as long as a page took, because a scan reads the events of all
@@ -94,13 +102,16 @@ async fn recount(node: &Node, earlier: &[(String, u64)]) -> Result<Vec<(String, 
     count_among(node, parts).await
 }
 
-/// Counts the orphaned events in each part of the rooms' index, the largest count first.
+/// Counts the orphaned events by room id, the largest count first. Each of `parts` chooses the audiences for one
+/// query.
 async fn count_among(node: &Node, parts: Vec<Among>) -> Result<Vec<(String, u64)>, Error> {
     let rooms = node.part::<Rooms>();
     let is_serving = node.settings().fixed.is_serving;
     let mut counts = BTreeMap::<String, u64>::new();
 
     for part in parts {
+        // `false` leaves out the events without an audience. The store may return events beyond the reach, so each
+        // one is checked against it below.
         let reach = Reach::new(false, part);
         let mut pager = Pager::unbudgeted(Query::new([Filter::default()]));
         let read_page = |query| audience::page(&*node.store, query, [reach.clone()].into());
@@ -156,6 +167,8 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
 async fn watch(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let orphans = &rooms.orphans;
+    // True if a full scan is needed. Removals alone need only a recount. Both wait until the stored events have
+    // their audiences (`are_assigned`).
     let mut is_due = true;
     loop {
         is_due |= orphans.has_additions.swap(false, SeqCst);

@@ -1,5 +1,10 @@
 //! The console's pages about rooms. Relay admins see every room and its members. Other operators see what
 //! they would see as clients (RELAY-65).
+//!
+//! A *room* is what NIP-29 calls a group. Only members read a *private* room, and only members see that a *hidden*
+//! room exists. The *console* is the relay's web interface for operators. `Console` is one request to it, and
+//! `console.by` is the operator who is signed in. `foreign` renders text that somebody else wrote, isolated so that
+//! it cannot reorder the text around it.
 
 use std::cmp::Reverse;
 
@@ -32,6 +37,7 @@ fn is_inside(console: &Console, room: &Room) -> bool {
             .is_some_and(|key| room.rank(&key) >= Rank::Member)
 }
 
+/// Returns `true` if the operator may know that the room exists.
 fn sees(console: &Console, room: &Room) -> bool {
     !room.about.is_deleted && (!room.is(Flag::Hidden) || is_inside(console, room))
 }
@@ -79,6 +85,7 @@ pub(crate) async fn page(console: Console) -> Page {
     }
 
     let mut all = node.part::<Rooms>().all();
+    // The deleted rooms that can still be brought back, or that still count towards `rooms.max`.
     let deleted = all.iter().filter(|(_, room)| room.awaits_operator());
     let deleted: Vec<String> = deleted.map(|(id, _)| id.clone()).collect();
     all.retain(|(_, room)| sees(&console, room));
@@ -117,6 +124,7 @@ async fn room_page(console: &Console, id: &str, room: &Room) -> Page {
     // A query for a room that the operator may not read would scan all its events, and return none.
     let queries = console.queries();
     let in_room = Filter::default().tag('h', [id]);
+    // Events are read with the operator's key, so an admin who signed in without a key cannot read a private room.
     let may_read = !room.is(Flag::Private) || console.by.key().is_some() && is_inside(console, room);
     let latest = if may_read {
         queries.first(in_room).await?

@@ -2,6 +2,18 @@
 //! forget a key (RELAY-100 to 103).
 //!
 //! The state consists of *records*, the numbered events in which the relay signs each change of a room.
+//!
+//! A *part* is one kind of the relay's stored state, which knows how it is loaded, checked and copied. A *room* is
+//! what NIP-29 calls a group. A *list* is a replaceable event in which the relay describes a room to clients, such
+//! as its metadata or members. A *notice* is an event that announces that a key was added to a room (kind 9000) or
+//! removed (kind 9001). A room is *damaged*, and closed to everybody, if a stored change of it may be lost.
+//!
+//! A *turn* (write turn) is a transaction during which all other writers wait. Dropping it rolls it back. A
+//! `RoomDraft` collects the edits of one turn: `edit` returns their record, `confirm` returns their notices, and
+//! `finish` signs the lists that are out of date.
+//!
+//! A *merge* brings in the events of another store, the *source*. A key has *vanished* if it has asked the relay to
+//! delete its data (NIP-62). A *withdrawal* is such a request, or a deletion request.
 
 use esker_db_api::BoxFuture;
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey};
@@ -33,8 +45,8 @@ use crate::{
 const AT_ONCE: usize = 100;
 
 impl Part for Rooms {
-    /// The records are events. The only other item is the progress in assigning audiences. That is an offset,
-    /// so a copy makes its own.
+    /// The records are events. The only other stored item is the blob that says how far older events have been
+    /// filed under their rooms. It holds an offset of this store's log, so a copy makes its own.
     fn owns(&self, item: Item<'_>) -> bool {
         matches!(item, Item::Blob("audiences"))
     }
@@ -89,6 +101,7 @@ impl Part for Rooms {
         Box::pin(super::restore::carry_grants(restore))
     }
 
+    /// Only reports the members of the rooms that the source alone has. A merge does not take over records.
     fn merge<'n>(&'n self, restore: &'n Restore, is_same_relay: bool) -> Work<'n> {
         Box::pin(async move {
             if is_same_relay {
@@ -107,9 +120,11 @@ impl Part for Rooms {
     fn admits(&self, event: &Event) -> bool {
         let is_welcome = |id: &str| {
             self.get(id).is_none_or(|room| {
+                // `ROOM_CONTROL` has the kinds that change a room. `code_of` finds an invite that the room knows.
                 let fits = !ROOM_CONTROL.contains(&event.kind()) || room.code_of(event).is_some();
                 // Undoing the deletion of a room must not bring back what an author has withdrawn.
                 let must_apply = room.about.is_deleted && is_withdrawal(event.kind());
+                // Any other event must be readable by somebody: now, or once the room's deletion is undone.
                 let awaits_undo = room.undoable_since().is_some() && !room.erased.contains(&event.id());
                 must_apply || fits && (awaits_undo || room.rank_to_read(event, &[]).is_some())
             })
@@ -122,12 +137,14 @@ impl Part for Rooms {
     fn exposes(&self, source: &Node, event: &Event) -> bool {
         let theirs = source.part::<Self>();
         let is_exposed = |id: &str| match (self.get(id), theirs.get(id)) {
+            // The source has erased the event, deleted the room, or lets fewer people read it.
             (Some(room), Some(their)) => {
                 their.erased.contains(&event.id())
                     || !room.about.is_deleted && super::restore::is_deleted_later(&room, &their)
                     || super::restore::has_more_readers(&room, &their)
             }
             (Some(_), None) => false,
+            // If the source has lost records, it may have had the room without knowing it.
             (None, their) => their.is_some() || theirs.health().unrepaired_records > 0,
         };
         rooms_of(event).any(is_exposed)
@@ -137,6 +154,7 @@ impl Part for Rooms {
         &[ROOM_RECORD, PUT_USER, REMOVE_USER]
     }
 
+    /// Ends the memberships of vanished keys, and deletes the notices about them.
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
         Box::pin(async move {
             self.read(node).await?;
@@ -185,6 +203,7 @@ fn leavers(room: &Room, vanished: &Vanished, now: i64) -> impl Iterator<Item = E
             roles: Vec::new(),
             dated: member.dated,
         };
+        // `at` is the time of the request to vanish. A membership that began well after that time stays.
         ends_membership(*at, member.dated, now).then(|| Edit::Person(key.to_string(), left))
     })
 }
@@ -237,6 +256,7 @@ impl Rooms {
             draft.finish(&mut turn).await?;
             turn.commit().await?;
             self.read(node).await?;
+            // Move the damaged records out of the store, and keep their bytes.
             if let Some(quarantine) = node.store.quarantine() {
                 quarantine.set_aside(health.damaged_offsets).await?;
             }

@@ -3,6 +3,16 @@
 //! [`evidence`] names the stored events that a decision needs, and [`Request::decide`] makes the decision.
 //! Neither does I/O or reads a clock. Comments name NIP-29's events by their kinds: 9000 adds a member, 9001
 //! removes one, 9002 edits the metadata, and 9009 creates an invite.
+//!
+//! A *room* is what NIP-29 calls a group. An accepted event results in *edits* of the rooms' state, or in none if
+//! it is an ordinary message. `ROOM_CONTROL` has the kinds that change a room, and `ROOM_LISTS` those in which the
+//! relay describes one.
+//!
+//! A key's *rank* is stranger, member, moderator or admin. A room's flags limit it to members: for reading
+//! (*private*), for writing (*restricted*), and for seeing that it exists (*hidden*). Joining a *closed* room needs
+//! an invite code. A *notice* is a 9000 or 9001, and a participant's `dated` is the date of the newest notice about
+//! them, by which clients go. `erased` has the events that moderators have deleted. A room is *damaged*, and closed
+//! to everybody, if a stored change of it may be lost.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -65,6 +75,7 @@ const DAMAGED: &str =
 /// An event for a room, with everything that the decision depends on.
 pub(crate) struct Request<'r> {
     pub(crate) event: &'r Event,
+    /// Finds the current state of a room by its id.
     pub(crate) rooms: Lookup<'r>,
     /// True if the author is an admin of the relay, and so of every room.
     pub(crate) is_operator: bool,
@@ -104,6 +115,7 @@ pub(super) fn evidence(event: &Event, id: &str, room: &Room, now: i64) -> Vec<Fi
             vec![
                 Filter::default().ids(invites.map(|(id, _)| *id)),
                 requests.clone().authors([author]).limit(1),
+                // Some of these requests are already answered, so more than the limit are read.
                 requests.limit(2 * REQUESTS_MAX as u64),
             ]
         }
@@ -140,7 +152,7 @@ impl Request<'_> {
         }
     }
 
-    /// The refusal of a room's id that is in use. Flotilla ignores this refusal, because it has the word
+    /// The refusal of a room's id that is in use. The client Flotilla ignores this refusal, because it has the word
     /// `already`.
     pub(crate) const TAKEN: &'static str = "a group with this id already exists";
 
@@ -211,6 +223,7 @@ impl Request<'_> {
     fn decide_in(&self, id: &str, room: &Room) -> Result<Edits, PrefixedReason> {
         let event = self.event;
         let kind = event.kind();
+        // The rank that the event needs, and the end of the refusal's text for an author who lacks it.
         let (needed, who) = match kind {
             PUT_USER | REMOVE_USER | DELETE_EVENT | CREATE_INVITE => {
                 (Rank::Moderator, "admins and moderators may do this")
@@ -270,6 +283,8 @@ impl Request<'_> {
         }
 
         let kind = self.event.kind();
+        // If the metadata has `supported_kinds` tags, only those kinds are accepted, besides zap receipts and
+        // reports.
         let mut lists = room
             .about
             .metadata
@@ -286,8 +301,10 @@ impl Request<'_> {
         Err(PrefixedReason::blocked(detail))
     }
 
-    /// Returns the edit of one person. Its date is the event's own, if the event is the newest 9000 or 9001
-    /// about the key. Otherwise, the relay signs such a notice with that date.
+    /// Returns the edit that sets a key's standing and roles.
+    ///
+    /// Its date must be later than that of the key's previous notice. If the event is a notice with such a date,
+    /// that date is used. Otherwise, the edit gets a new date, with which the relay signs a notice itself.
     fn person(&self, room: &Room, key: PublicKey, standing: Standing, roles: Vec<String>) -> Edit {
         let before = room.people.get(&key).map_or(-1, |person| person.dated);
         let own = Some(self.event.created_at())
@@ -303,6 +320,7 @@ impl Request<'_> {
         )
     }
 
+    /// Returns the edits of a 9000 or 9001, each of whose `p` tags has a key, followed by its new roles.
     fn put_or_remove(&self, room: &Room) -> Result<Vec<Edit>, PrefixedReason> {
         let puts = self.event.kind() == PUT_USER;
         let mut named = BTreeMap::new();
@@ -326,6 +344,7 @@ impl Request<'_> {
                 "only admins may give roles, or change those who have one",
             ));
         }
+        // Unless the event names an admin, every named key ends up without that role.
         if !named.values().flatten().any(|role| role == ADMIN) {
             keep_an_admin(room, |key| named.contains_key(key))?;
         }
@@ -358,6 +377,7 @@ impl Request<'_> {
                 }
                 return Ok(Some(self.person(room, key, Standing::Member, roles.clone())));
             }
+            // An admin of the relay may always join.
             _ if self.is_operator => {}
             Some((Standing::Removed, _)) => {
                 return Err(PrefixedReason::restricted(
@@ -373,6 +393,7 @@ impl Request<'_> {
     /// Fails unless a request to join a closed room is to be stored. A hidden room stores none, because that
     /// would show that the room exists.
     fn keep_request(&self, room: &Room) -> Result<(), PrefixedReason> {
+        // A request waits unless its author's membership has changed since.
         let is_waiting = |request: &&Arc<Event>| {
             let person = room.people.get(&request.pubkey());
             person.is_none_or(|person| person.dated < request.created_at())
@@ -435,6 +456,8 @@ impl Request<'_> {
             // The 9009 of an invite may be gone, while its code still holds.
             let is_known = |id: EventId| room.erased.contains(&id) || room.invites.contains_key(&id);
             match self.targets.iter().find(is_target) {
+                // A moderator may not delete another author's event if that author has a role, or if it is a
+                // notice.
                 Some(target)
                     if self.rank(room) < Rank::Admin
                         && target.pubkey() != self.event.pubkey()
@@ -462,6 +485,7 @@ impl Request<'_> {
     fn describe(&self, id: &str, room: &Room) -> Result<Edits, PrefixedReason> {
         let has = |name| self.event.tags().any(|tag| tag.name() == name);
         let mut metadata = metadata(self.event);
+        // A 9002 replaces all metadata, so omitting `private` would publish the room's history by accident.
         let is_guarded = self.keeps_private && room.is(Flag::Private);
         let is_confirmed = is_guarded && take_confirmation(room, &mut metadata);
 
@@ -511,6 +535,8 @@ impl Request<'_> {
             ));
         }
 
+        // A parent keeps its hidden and its visible subgroups apart, so it changes if the room moves in or changes
+        // its visibility.
         if let Some(parent) = parent.filter(|_| moves || is_hidden != room.is(Flag::Hidden)) {
             edits.extend(self.edit_about(parent, |about| {
                 about.forget_child(id);
@@ -543,6 +569,7 @@ impl Request<'_> {
         Ok(())
     }
 
+    /// Returns the edit that changes the description of the room `id`, or `None` if there is no such room.
     fn edit_about(&self, id: &str, edit: impl FnOnce(&mut Description)) -> Option<(String, Edit)> {
         let mut about = (self.rooms)(id)?.about.clone();
         edit(&mut about);

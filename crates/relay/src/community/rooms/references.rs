@@ -3,6 +3,9 @@
 //! NIP-29 calls these tags timeline references. Each has the first four bytes of an id, which no index can
 //! look up. The policy therefore caches the prefixes of recent events, and searches the newest events for a
 //! prefix that the cache lacks.
+//!
+//! A *room* is what NIP-29 calls a group. The *change log* has the store's accepted events and removals in commit
+//! order, each at an *offset*. A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
 
 use std::{collections::HashSet, fmt, hash::BuildHasher, hash::RandomState, sync::Arc};
 
@@ -34,6 +37,7 @@ fn prefix(id: EventId) -> Prefix {
     [id.0[0], id.0[1], id.0[2], id.0[3]]
 }
 
+/// The policy that checks the `previous` tags of clients' events. Clones share the cache.
 #[derive(Clone)]
 pub(crate) struct TimelineReferences {
     node: Arc<Node>,
@@ -55,6 +59,8 @@ impl TimelineReferences {
         }
     }
 
+    /// Caches an id's prefix for one room, or with `None` for all. When the newer generation is full, it replaces
+    /// the older one.
     fn remember(&self, room: Option<&str>, id: EventId) {
         let mut known = self.known.lock();
         if known[0].len() >= REMEMBERED {
@@ -83,6 +89,7 @@ impl TimelineReferences {
         // Most references are to the newest events.
         for limit in [100, SEARCHED] {
             let mut pager = Pager::new(Query::new([Filter::default().tag('h', [id]).limit(limit)]));
+            // An outline with positions returns the ids from the index, without reading the events.
             let mut read = 0;
             let outline = |query| self.node.store.outline(query, Detail::Positions);
             while let Some(part) = pager.read(outline).await? {
@@ -93,6 +100,7 @@ impl TimelineReferences {
                 }
             }
 
+            // If the search hit its limit, an older event may match, so the reference is accepted.
             if missing.is_empty() || read == SEARCHED {
                 return Ok(true);
             }
@@ -104,6 +112,7 @@ impl TimelineReferences {
             self.read_rooms_of(author).await?;
         }
 
+        // `erased` has the events that the room's moderators have deleted.
         let is_erased = |missing| room.erased.iter().any(|id| prefix(*id) == missing);
         Ok(missing
             .into_iter()

@@ -1,4 +1,9 @@
 //! After a recovery, signs the lists and notices again by which clients find their rooms (RELAY-166).
+//!
+//! A *recovery* is a restore from a backup, or a merge with another store. A *room* is what NIP-29 calls a group. A
+//! *list* is a replaceable event in which the relay describes a room to clients, such as its metadata or members. A
+//! *notice* is an event that announces that a key was added to a room (kind 9000) or removed (kind 9001). A *turn*
+//! (write turn) is a transaction during which all other writers wait. Dropping it rolls it back.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -21,6 +26,7 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
         let mut turn = node.begin_short().await?;
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
         for (id, _) in part {
+            // `finish` signs the outdated lists of every touched room.
             draft.touch(id);
             if went_back {
                 draft.renew_lists(id);
@@ -30,7 +36,8 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
         turn.commit().await?;
     }
 
-    // Announcing the ids first keeps hooks from taking the notices for new events.
+    // Hooks turn new events into jobs. Announcing the ids first tells them that these notices are not new. The
+    // empty announcement at the end says that no more follow.
     for (id, room) in &rooms {
         let notices = missing_notices(node, id, room).await?;
         for part in notices.chunks(AT_ONCE) {
@@ -49,6 +56,7 @@ async fn missing_notices(node: &Node, id: &str, room: &Room) -> Result<Vec<Arc<E
     let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds([PUT_USER]).tag('h', [id])]));
     while let Some(page) = pager.page(&*node.store).await? {
         for notice in page.events.into_iter().flat_map(Event::from_canonical) {
+            // `dated` is the date that the newest notice about the key must have.
             let is_latest = |key: &PublicKey| {
                 room.people
                     .get(key)
@@ -67,6 +75,7 @@ async fn missing_notices(node: &Node, id: &str, room: &Room) -> Result<Vec<Arc<E
     for (key, person) in room.members().filter(|(key, _)| !confirmed.contains(*key)) {
         let member = [tag(["p", &key.to_string()]), person.roles.clone()].concat();
         let notice = keys.sign(PUT_USER, person.dated, &[tag(["h", id]), member], "");
+        // A notice that a moderator has deleted, or that a ban hides, is not brought back.
         if !room.erased.contains(&notice.id()) && node.settings().hides(&notice).is_none() {
             notices.push(Arc::new(notice));
         }

@@ -7,6 +7,18 @@
 //!   must not let anybody read what they have lost the right to.
 //! - Grants, which are new members and roles, carry over only if the operator asks for them.
 //! - A room that the backup lacks is created again without its messages, so that nobody else can take its id.
+//!
+//! A *merge* brings in the events of another store. A *room* is what NIP-29 calls a group. A *record* is a numbered
+//! event in which the relay signs a change of its rooms, as a list of edits. A *list* is a replaceable event in
+//! which the relay describes a room to clients, such as its metadata or members. A *notice* is an event that
+//! announces that a key was added to a room (kind 9000) or removed (kind 9001). A deleted room keeps its events,
+//! hidden, and can be brought back until it is *purged*. A room is *damaged*, and closed to everybody, if a stored
+//! change of it may be lost.
+//!
+//! In `Restore`, `node` is the restored store and `previous` the other one. Its methods `keep`, `lose`,
+//! `lose_to_damage`, `note_grant` and `refuse_grant` only add to the report for the operator. A participant's
+//! `dated` is the date of their last change, and a room's `undeletions` counts its undone deletions. Both tell
+//! which of two states is newer. A key has *vanished* if it has asked the relay to delete its data (NIP-62).
 
 use esker_nostr::{EventFields as _, PublicKey};
 
@@ -39,6 +51,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
         let changes = match node.part::<Rooms>().get(&id) {
             Some(room) if room.is_purged() => continue,
             Some(room) => {
+                // The room is deleted in the backup, but that deletion was undone later.
                 if room.undoable_since().is_some()
                     && !later.about.is_deleted
                     && later.about.undeletions > room.about.undeletions
@@ -147,6 +160,7 @@ async fn commit_edits(node: &Node, edits: &[(String, Edit)]) -> Result<(), Servi
 
 /// Returns `true` if `room` lets somebody read who may not read in its `other` state.
 pub(super) fn has_more_readers(room: &Room, other: &Room) -> bool {
+    // A key that is out in `other`, but still a member in `room` by a change that is not newer.
     let is_shut_out = |(key, person): (&PublicKey, &Participant)| {
         let is_back = |own: &Participant| own.standing == Standing::Member && own.dated <= person.dated;
         person.standing != Standing::Member && room.people.get(key).is_some_and(is_back)
@@ -154,8 +168,8 @@ pub(super) fn has_more_readers(room: &Room, other: &Room) -> bool {
     other.is(Flag::Private) && (!room.is(Flag::Private) || other.people.iter().any(is_shut_out))
 }
 
-/// Returns the edits that create a room again which only the previous store has. Its parent and subgroups are
-/// kept only if they are such rooms too.
+/// Returns the edits that recreate a room which only the previous store has. Its parent and subgroups are kept only
+/// if the restored store lacks them too.
 fn creation_edits(restore: &Restore, later: &Room) -> Vec<Edit> {
     if later.is_damaged {
         restore.lose_to_damage("damaged rooms", 1);
@@ -168,6 +182,8 @@ fn creation_edits(restore: &Restore, later: &Room) -> Vec<Edit> {
     about.children.retain(is_new);
     about.hidden_children.retain(is_new);
 
+    // A deleted room is first created with its former description and then deleted, so that the deletion can be
+    // undone.
     let mut edits = vec![Edit::About(about)];
     if later.about.is_deleted {
         restore.keep("deleted rooms", 1);
@@ -230,6 +246,8 @@ fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<E
     concealed.retain(|id| later.about.hidden_children.contains(id));
     about.hidden_children.extend(concealed);
 
+    // The first edit sets the description of the living room. If the room is to be deleted, a second edit deletes
+    // it, and an undo then returns to the first.
     let mut edits = Vec::from_iter(differs.then_some(Edit::About(about)));
     if is_deleted_later(room, later) {
         restore.keep("deleted rooms", usize::from(!room.about.is_deleted));
@@ -250,6 +268,7 @@ fn restriction_edits(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> 
         let own = room.people.get(key);
         let is_removed =
             person.standing == Standing::Removed && own.is_none_or(|own| own.standing != Standing::Removed);
+        // The restored store's entry is newer, so it stays.
         if own.is_some_and(|own| own.dated > person.dated) {
             continue;
         }

@@ -2,6 +2,12 @@
 //!
 //! Comments name NIP-29's events by their kinds: 9000 adds a member, 9001 removes one, and 9009 creates an
 //! invite.
+//!
+//! A *room* is what NIP-29 calls a group. The state results from applying `Edit`s. A *record* is a numbered event
+//! in which the relay signs a change of its rooms, as a list of edits. A *list* is a replaceable event in which the
+//! relay describes a room to clients, such as its metadata or members. `ROOM_LISTS` has the kinds of lists, and
+//! `ROOM_CONTROL` the kinds that change a room. A deleted room keeps its events, hidden, and can be brought back
+//! until it is *purged*.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -44,6 +50,7 @@ pub(crate) enum Flag {
 }
 
 impl Flag {
+    /// The tag names, in the order of the variants.
     pub(crate) const NAMES: [&str; 4] = ["private", "restricted", "hidden", "closed"];
 }
 
@@ -56,6 +63,7 @@ pub(crate) struct Description {
     pub(crate) parent: Option<String>,
     /// The visible subgroups, which its metadata names.
     pub(super) children: Vec<String>,
+    /// The hidden subgroups, which its metadata must not reveal.
     pub(super) hidden_children: Vec<String>,
     /// The tags that name its pinned events.
     pub(super) pins: Tags,
@@ -137,6 +145,7 @@ pub(crate) struct Room {
     pub(super) before_deletion: Option<Arc<Description>>,
     /// The flags in the metadata, indexed by [`Flag`].
     flags: [bool; 4],
+    /// The present and former members.
     pub(super) people: Map<PublicKey, Participant>,
     /// The members, those with the most rights first.
     ranked: Set<(Reverse<Rank>, PublicKey)>,
@@ -149,11 +158,13 @@ pub(crate) struct Room {
 }
 
 impl Room {
+    /// Applies an edit. An edit with a malformed key or id is ignored.
     pub(crate) fn apply(&mut self, edit: Edit) {
         match edit {
             Edit::About(about) => {
                 self.flags = Flag::NAMES.map(|name| about.metadata.iter().any(|tag| tag[0] == name));
 
+                // Keep the former description from the deletion until the room is brought back or purged.
                 let before = std::mem::replace(&mut self.about, about);
                 if self.about.deleted_at.is_none() {
                     self.before_deletion = None;
@@ -251,6 +262,7 @@ impl Room {
             .map(|person| (person.standing, person.dated));
         match standing {
             _ if matches!(event.kind(), ZAP_RECEIPT | REPORT) => true,
+            // A former member's events count up to the date at which the membership ended.
             Some((standing, dated)) if standing == Standing::Member || event.created_at() <= dated => true,
             Some((Standing::Removed, _)) => false,
             _ => !self.is(Flag::Restricted),
@@ -264,6 +276,8 @@ impl Room {
 
     /// The rank that a reader with these keys needs to see an event of the room. `None` if nobody sees the
     /// event (RELAY-58).
+    ///
+    /// `Rank::Stranger` means that this reader needs no rank.
     pub(crate) fn rank_to_read(&self, event: &impl EventFields, keys: &[PublicKey]) -> Option<Rank> {
         let kind = event.kind();
         if self.is_damaged
@@ -286,9 +300,12 @@ impl Room {
         let describes = ROOM_CONTROL.contains(&kind) && kind != DELETE_EVENT || ROOM_LISTS.contains(&kind);
 
         Some(match kind {
+            // Readers always see their own requests, invites and reports, and the changes of their own membership.
             _ if is_about_reader => Rank::Stranger,
             REPORT => Rank::Moderator,
+            // Whoever sees a code could use it.
             CREATE_INVITE | JOIN_ROOM if event.any_long_tag(&mut |name, _| name == "code") => Rank::Moderator,
+            // A request to join that still waits for a moderator.
             JOIN_ROOM if self.is(Flag::Closed) && self.rank(&event.pubkey()) == Rank::Stranger => {
                 Rank::Moderator
             }

@@ -1,5 +1,14 @@
 //! The background services of rooms (RELAY-56). They keep a node's state current, assign the audiences of
 //! older events, and remove the events of purged rooms.
+//!
+//! A *room* is what NIP-29 calls a group. A *record* is a numbered event in which the relay signs a change of its
+//! rooms, as a list of edits. An event's *audience* is the room under which the store files it: the room in its `h`
+//! tag, or else the room of the event that it answers. A deleted room keeps its events, hidden, and can be brought
+//! back until it is *purged*.
+//!
+//! `Rooms::news` signals each change of the rooms' state, and `Node::swaps` each change of the settings. The
+//! *leader* is the one node of a relay that does the shared background work. A *fail-over* replaces the database by
+//! a replica, which may lack the last records.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,6 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The seconds between two checks for deletions that can no longer be undone.
 const EXPIRY_INTERVAL: i64 = 600;
 
+/// Registers the observer that applies each committed record, and returns the three services.
 pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
     let observer = Arc::downgrade(node);
     let observing = Observing::new(&node.store, move |changes| {
@@ -35,6 +45,7 @@ pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
         follow(node)
     });
 
+    // `prepared` makes a first attempt before the node serves clients.
     let audiences = Service::on_every_node("audiences", assign).prepared(async |node| {
         // A relay on a full disk or a standby must still start. The service then reports the failure.
         let _failed = node.part::<Rooms>().assign(&node).await;
@@ -78,7 +89,8 @@ async fn assign(node: Arc<Node>) -> Result<(), ServiceError> {
 async fn remove_purged(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let mut news = rooms.news.subscribe();
-    // The start of the list of purged rooms, as far as their events have been removed.
+    // The purged rooms whose events are removed. It is a prefix of the state's list of purged rooms, which normally
+    // only grows.
     let mut cleared = Vec::new();
     let mut swaps = node.swaps();
 
@@ -86,7 +98,8 @@ async fn remove_purged(node: Arc<Node>) -> Result<(), ServiceError> {
         let next_check = node.clock.now().saturating_add(EXPIRY_INTERVAL);
         deletion::purge_expired(&node).await?;
 
-        // If a fail-over has replaced the end of that list, the work starts again.
+        // Check that the list still has the last cleared room in the same place. If a fail-over has changed that,
+        // start again.
         let known = cleared.len().saturating_sub(1);
         if rooms.purged_from(known).first() != cleared.last() {
             cleared.clear();

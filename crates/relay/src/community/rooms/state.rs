@@ -7,6 +7,16 @@
 //! [`Rooms::observe`] applies each record as it commits. [`Rooms::read`] fetches the records that the
 //! observer has missed, and `loading.rs` rebuilds everything at the start, after a gap and after a fail-over.
 //!
+//! A *room* is what NIP-29 calls a group. The *change log* has the store's accepted events in commit order, and the
+//! *observer* is the callback that hears of each commit. A *fail-over* replaces the database by a replica, which
+//! may lack the last records. A record is *lost* if it is damaged or missing. A repair writes a record that
+//! rebuilds the affected rooms.
+//!
+//! An event's *audience* is the room under which the store files it: the room in its `h` tag, or else the room of
+//! the event that it answers. A reply is *held*, so that only its author can read it, while its parent is missing
+//! and may belong to a private room. A deleted room keeps its events, hidden, and can be brought back until it is
+//! *purged*.
+//!
 //! # Invariants
 //!
 //! - Records are applied in the order of their numbers.
@@ -40,7 +50,9 @@ const UNSTEADY: &str = "the records of the rooms differ from one query to the ne
 pub(crate) struct Rooms {
     /// The key with which the relay signs its records.
     pub(super) own_key: OnceLock<PublicKey>,
+    /// The counts of stored events that name a room which does not exist.
     pub(super) orphans: super::orphans::Orphans,
+    /// The authors of held replies.
     pub(super) held_authors: HeldAuthors,
     state: RwLock<RoomsState>,
     has_records: AtomicBool,
@@ -213,6 +225,8 @@ impl Rooms {
 
     /// Calls `take` with the ids of the rooms whose ordinary events these keys may read. An id may occur
     /// twice.
+    ///
+    /// `take` runs under the state's read lock.
     pub(super) fn readable_by<T>(
         &self,
         keys: &[PublicKey],
@@ -227,7 +241,8 @@ impl Rooms {
         self.state.read().rooms.get(id).cloned()
     }
 
-    /// Asks a question about a room. The answer is `false` while the state is behind.
+    /// Returns the result of `question` for a room, which is `None` if it does not exist. Returns `false` instead
+    /// while the state is behind.
     pub(super) fn ask(&self, id: &str, question: impl FnOnce(Option<&Room>) -> bool) -> bool {
         let state = self.state.read();
         state.newest_heard <= state.last_number && question(state.rooms.get(id).map(|room| &**room))
@@ -278,8 +293,8 @@ impl Rooms {
         state.newest_heard > state.last_number
     }
 
-    /// Applies the records among a commit's changes. Call this before the dispatcher hears of the commit, so
-    /// that a removed member gets no later event.
+    /// Applies the records among a commit's changes. Call this before the commit's events are sent to subscribers,
+    /// so that a removed member gets no later event.
     pub(crate) fn observe(&self, changes: &[Change]) {
         if self.held_authors.observe(changes) {
             self.news.send_replace(());
@@ -288,6 +303,7 @@ impl Rooms {
         if changes.is_empty() {
             // An empty list announces a fail-over, which may have lost records.
             let mut state = self.state.write();
+            // Pretending that another record exists marks the state as behind, until `read` has checked the store.
             state.newest_heard = state.last_number + 1;
             self.news.send_replace(());
         }
@@ -300,6 +316,8 @@ impl Rooms {
                 self.has_records.store(true, SeqCst);
                 let number = number_of(&accepted.event);
                 let mut state = self.state.write();
+                // Apply only the very next record, and only if the state is not behind. Otherwise `read` catches
+                // up.
                 if number == state.last_number + 1 && state.newest_heard <= state.last_number {
                     state.apply(&accepted.event);
                 }
@@ -331,6 +349,8 @@ impl Rooms {
 
         let mut is_loaded = self.is_loaded.lock().await;
         let mut window = WINDOWS[0];
+        // Each round loads all records if that is needed, and then asks for the next `window` of numbers. The loop
+        // ends when the store has no further record.
         let mut loads = 0;
         loop {
             if !*is_loaded {
@@ -343,6 +363,8 @@ impl Rooms {
                 let loaded = loading::load(node, own).await?;
                 self.has_records.fetch_or(loaded.last_number > 0, SeqCst);
                 let mut state = self.state.write();
+                // The reloaded state counts as behind if it has fewer records than this node knew of, until the
+                // query below confirms it.
                 *state = RoomsState {
                     newest_heard: state.newest_heard.max(state.last_number),
                     ..loaded
@@ -376,7 +398,8 @@ impl Rooms {
                 self.has_records.store(true, SeqCst);
                 for record in &records {
                     let number = number_of(record);
-                    // Only loading all records shows what a gap means.
+                    // Skip a record that is already applied, and apply the next one. After a gap or an unreadable
+                    // record, everything is loaded again, because only that shows which rooms are affected.
                     *is_loaded = *is_loaded
                         && (number <= state.last_number
                             || number == state.last_number + 1 && state.apply(record));

@@ -2,6 +2,18 @@
 //!
 //! `sees` is the authority, and checks every event that a reader gets. `reach` only narrows the index scans,
 //! so it may include too much, but must include everything that `sees` allows.
+//!
+//! A *room* is what NIP-29 calls a group. An event's *audience* is the room under which the store files it: the
+//! room in its `h` tag, or else the room of the event that it answers. An event without one is *public*. A `Reach`
+//! names the audiences that a scan covers, and says whether it covers public events. A reply is *held*, so that
+//! only its author can read it, while its parent is missing and may belong to a private room. Its audience is
+//! `HELD`.
+//!
+//! A `Viewer` is a reader with its authenticated keys. Its `is_host` is true if this relay has rooms switched on,
+//! and its `guest_of` has the rooms that it reads like a member, whatever its keys. Only members read a *private*
+//! room, or see that a *hidden* one exists. A *record* is a numbered event in which the relay signs a change of its
+//! rooms, as a list of edits. A *list* is a replaceable event in which the relay describes a room to clients, such
+//! as its metadata or members. A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
 
 use std::sync::Arc;
 
@@ -25,6 +37,7 @@ use crate::{
 /// than by the rooms.
 const MANY_ROOMS: usize = 32;
 
+/// The node's rule for which events readers see, and which events from other relays enter a room.
 pub(crate) struct RoomVisibility(pub(crate) Arc<Rooms>);
 
 /// Returns `true` if a viewer has at least a rank in a room. The relay's admins have every rank.
@@ -78,6 +91,7 @@ impl RoomVisibility {
             Some(room) => {
                 rank_to_read(viewer, room, event).is_some_and(|needed| has_rank(viewer, id, room, needed))
             }
+            // A relay that hosts rooms hides the events of a room that it does not know.
             None => !viewer.is_host,
         })
     }
@@ -87,7 +101,8 @@ impl RoomVisibility {
     /// The answer must not tell a hidden room from one that does not exist. For an anonymous reader, a
     /// missing room therefore counts as closed. For a reader with a key, a hidden room does not.
     fn is_closed(&self, viewer: &Viewer, filter: &Filter) -> bool {
-        // A former member finds the events about their own key.
+        // A filter with a `p` tag is never closed, because a former member may still find the events about their
+        // own key.
         let Some(ids) = rooms_of(filter).filter(|ids| !ids.is_empty() && named(filter, 'p').is_none()) else {
             return false;
         };
@@ -131,6 +146,7 @@ impl VisibilityRule for RoomVisibility {
         self.0.news.subscribe()
     }
 
+    /// Waits until the rooms' state includes every commit up to an offset of the change log.
     fn catch_up<'v>(&'v self, viewer: &'v Viewer, offset: i64) -> BoxFuture<'v, Result<(), Error>> {
         Box::pin(async move {
             if self.is_needed(viewer) {
@@ -150,8 +166,10 @@ impl VisibilityRule for RoomVisibility {
             kind if ROOM_LISTS.contains(&kind) && self.0.own_key.get() == Some(&event.pubkey()) => {
                 self.sees_in(viewer, &event.identifier(), event)
             }
+            // A relay that hosts rooms shows only its own lists.
             kind if ROOM_LISTS.contains(&kind) && viewer.is_host => false,
-            // The lists of another relay's rooms have audiences that mean nothing here.
+            // The viewer must see the event in its audience, and in every other room that an `h` tag names. The
+            // lists of another relay's rooms have audiences that mean nothing on this relay.
             kind => {
                 let audience = event.audience().filter(|_| !ROOM_LISTS.contains(&kind));
                 let is_hidden = |id: &str| !self.sees_in(viewer, id, event);
@@ -164,6 +182,8 @@ impl VisibilityRule for RoomVisibility {
     }
 
     fn reach(&self, viewer: &Viewer, filter: &Filter) -> Reach {
+        // Nothing is narrowed for a viewer who may read beyond its own rooms, or until all stored events have their
+        // audiences (`are_assigned`).
         let reads_all = !viewer.is_host || !viewer.guest_of.is_empty() || is_any(viewer, Settings::is_admin);
         if reads_all || !self.0.are_assigned() {
             return Reach::ALL;
@@ -220,10 +240,12 @@ impl VisibilityRule for RoomVisibility {
         )
     }
 
+    /// True if the rule hides no event without an audience.
     fn sees_public(&self) -> bool {
         self.0.are_assigned()
     }
 
+    /// Returns `true` if all filters ask only for rooms that are closed to the viewer.
     fn is_shut_out<'v>(
         &'v self,
         viewer: &'v Viewer,
@@ -240,6 +262,8 @@ impl VisibilityRule for RoomVisibility {
         })
     }
 
+    /// Decides about an event from another relay as for a client's, whatever its age. Returns `None` if rooms do
+    /// not concern the event.
     fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), PrefixedReason>> {
         let settings = node.settings();
         let kind = event.kind();
@@ -269,6 +293,8 @@ impl VisibilityRule for RoomVisibility {
         Some(request.decide().map(drop))
     }
 
+    /// Decides about an event that names no room, by the room of the event that it answers. `now` is `None` for an
+    /// event from another relay.
     fn admits_answer<'v>(
         &'v self,
         node: &'v Node,
@@ -295,6 +321,7 @@ impl VisibilityRule for RoomVisibility {
         self.0.private_count()
     }
 
+    /// True if an anonymous viewer might see more of what a filter asks for after authenticating.
     fn may_gain_by_auth(&self, viewer: &Viewer, filter: &Filter) -> bool {
         let names_lists = filter
             .kinds

@@ -1,4 +1,11 @@
 //! The changes that operators make with the forms of the console, to one entry or to many (RELAY-67).
+//!
+//! A *change* sets one *entry* of a *subject*: for example, it bans one key (the entry) among the authors (the
+//! subject). An *action* is the group of changes that one form makes. Each change has a number, and an action has that
+//! of its first change. `Console` is the request of a signed-in operator, and `console.by` is that operator.
+//!
+//! A form with check boxes is a *selection*. It sends each ticked row as `entry` and every row as `listed`, and it
+//! sends `all` if "Select all" is ticked.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -25,7 +32,9 @@ pub(super) const DISMISS: &str = "dismiss";
 /// A submitted form: one decision, applied to each of its entries.
 pub(super) struct ChangeForm {
     pub(super) subject: Subject,
+    /// `allow`, `deny`, `text` (sets a text), `clear` (takes a decision back) or `dismiss`.
     pub(super) decision: String,
+    /// The operator's reason, or the new text if the decision is `text`.
     pub(super) reason: String,
     pub(super) changes: Vec<Change>,
 }
@@ -87,8 +96,9 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
         Err(reason) => return console.refuse(reason).await,
     };
 
-    // A change needs confirmation if its form asks for that, if it has several entries, or if it cannot be undone.
-    // Allowing one entry needs it only if that overrides an earlier decision.
+    // A change needs confirmation in three cases. First, its form has the field `ask`, except that allowing an entry
+    // needs confirmation only if that overrides an earlier decision. Second, it has several entries. Third, it deletes
+    // the events that a ban has hidden in the quarantine, which cannot be undone.
     let needs_confirmation = !field(&form, "ask").is_empty()
         && (submitted.decision != "allow" || confirm::overridden(&console, &submitted.changes[0]).is_some())
         || submitted.changes.len() > 1
@@ -127,6 +137,7 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
 
 /// `POST /admin/undo`: restores the settings from before the changes that the form lists.
 pub(super) async fn undo(console: Console, form: Bytes) -> Page {
+    // These are the numbers of the changes.
     let mut offsets: Vec<i64> = fields(&form, "change")
         .map(|offset| offset.parse().unwrap_or_default())
         .collect();
@@ -166,6 +177,7 @@ async fn redirect_back(console: &Console, changed: Result<i64, ChangeError>, for
             let _ = tokio::time::timeout(CARRY_OUT_TIMEOUT, node.carried_out(last)).await;
 
             let page = with(&console.back(form), DONE, &action.to_string());
+            // An undo form says how many changes it leaves in place. The notice on the next page shows that number.
             Ok(match field(form, SPARED).parse::<u64>() {
                 Ok(spared) => see(&format!("{page}&{SPARED}={spared}")),
                 Err(_) => see(&page),

@@ -1,5 +1,8 @@
 //! The page on which an operator reviews a wave of spam: the new keys, or the arrivals with one text, word or IP address
 //! (RELAY-62). An *arrival* is an event that was stored recently, whatever date it claims.
+//!
+//! A *new key* is an author whose first event arrived in the chosen period. An arrival holds only a summary of its
+//! event, so the event is read by its *offset*, its position in the store's change log.
 
 use std::collections::HashSet;
 
@@ -70,7 +73,7 @@ impl Period {
     }
 }
 
-/// Says which events the lists are about.
+/// Shows how many events arrived in the period, and says if the node has forgotten the earliest of them.
 pub(super) fn coverage(console: &Console, recent: &RecentArrivals<'_>) -> Markup {
     html! {
         p.small {
@@ -92,7 +95,8 @@ pub(super) fn unknown(authors: usize) -> Markup {
     html! { @if authors > 0 { p.small { "Still looking up " (counted(authors as u64, "author")) ", who may be new too." } } }
 }
 
-/// Returns the latest arrivals that contain a word, and the number of arrivals that were searched.
+/// Returns the latest arrivals that contain a word, newest first and each with its offset. Also returns the number of
+/// arrivals that were searched.
 pub(super) async fn with_word(
     console: &Console,
     recent: &RecentArrivals<'_>,
@@ -135,6 +139,7 @@ pub(super) async fn page(console: Console) -> Page {
             .into_iter();
         tallies.map(|(_, tally)| (tally.latest, tally.events)).collect()
     };
+    // The parameter `text` is the fingerprint of an event's content, in hexadecimal.
     let (title, about, is_by_author, found): (_, _, _, Vec<(Arrival, u64)>) =
         if let Ok(text) = u64::from_str_radix(&text, 16) {
             let about =
@@ -148,6 +153,7 @@ pub(super) async fn page(console: Console) -> Page {
         } else if !word.is_empty() {
             let (found, searched) = with_word(&console, &recent, &word).await?;
             let about = html! { p.small { "The latest " (number(searched as u64)) " were searched." } };
+            // `found` is in descending order, so the comparison is reversed.
             let has = |arrival: &Arrival| {
                 found
                     .binary_search_by(|(offset, _)| arrival.offset.cmp(offset))
@@ -181,6 +187,7 @@ pub(super) async fn page(console: Console) -> Page {
             )
         };
 
+    // `TOGETHER` is the most changes of one form, so an operator can ban a whole page at once.
     let (shown, pages) = paged(&console, "page", &found, TOGETHER);
     let events = console
         .queries()

@@ -1,4 +1,7 @@
 //! Describes in words what an operator has done (RELAY-67). An *action* is the group of changes that one form or command made.
+//!
+//! A change sets one *entry* (such as a key or a word) of a *subject* (such as the authors or the words). An action is
+//! never empty. `foreign` marks text that somebody else wrote, and `People` has the names of keys.
 
 use maud::{Markup, html};
 
@@ -28,7 +31,8 @@ pub(super) fn groups<'m>(action: &[&'m HistoryEntry]) -> Vec<Vec<&'m HistoryEntr
     groups
 }
 
-/// Describes an action in a sentence that names the operator.
+/// Describes an action in a sentence that names the operator. `Subject::Removal` records events that the relay has
+/// removed by itself, so that sentence names the relay.
 pub(super) fn sentence(people: &People, action: &[&HistoryEntry]) -> Markup {
     let groups = groups(action);
     html! {
@@ -51,10 +55,12 @@ fn clause(people: &People, group: &[&HistoryEntry], is_alone: bool) -> Markup {
     let count = group.len() as u64;
     let subject = first.change.subject;
     let value = &first.change.value;
+    // The value, with its reason, if all changes of the group have the same one.
     let shared = value
         .as_ref()
         .filter(|_| group.iter().all(|record| record.change.value == *value));
 
+    // Dismissing a report is stored as allowing the report's event, with a fixed reason.
     if subject == Subject::Event && shared == Some(&Value::Allowed(DISMISSED.into())) {
         return html! { "dismissed " a href={ "/admin/event/" (first.change.entry) } { (counted(count, "report")) } };
     }
@@ -80,6 +86,7 @@ fn object(people: &People, record: &HistoryEntry) -> Markup {
     if subject == Subject::Removal {
         return html! { (entry) };
     }
+    // The entry of a right is its holder (a key or a role), a space, and the role or NIP-86 method that is granted.
     if let (Subject::Right, Some((holder, right))) = (subject, entry.split_once(' ')) {
         return html! {
             @if METHODS.iter().any(|(name, _)| *name == right) { "the method " } @else { "the role " }

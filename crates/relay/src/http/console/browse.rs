@@ -1,4 +1,7 @@
-//! The pages of an author and of an event, and the search that leads to them.
+//! The pages of an author and of an event in the operators' web console, and the search that leads to them.
+//!
+//! `Console` is the request of a signed-in operator. `console.may(subject, "", Value::Denied)` asks whether that
+//! operator may ban things of that type, and decides whether a button is shown. `decide` draws such a button.
 
 use axum::extract::Path;
 use esker_nostr::{
@@ -30,8 +33,9 @@ pub(super) async fn find(console: Console) -> Page {
     let text = without_secret_keys(console.parameter("q").trim());
     let queries = console.queries();
 
+    // `author` parses a public key, and `event` parses an event's id.
     let path = match (author(&text), event(&text)) {
-        // An id in hexadecimal looks like a key.
+        // Hexadecimal text parses as both. It is taken as a key unless an event has that id.
         (Ok(key), Ok(id)) if queries.events(vec![id]).await?.is_empty() => format!("/admin/author/{key}"),
         (_, Ok(id)) => format!("/admin/event/{id}"),
         (Ok(key), _) => format!("/admin/author/{key}"),
@@ -55,6 +59,7 @@ pub(super) async fn find(console: Console) -> Page {
                 .page("", &format!("Best matches for “{text}”"), body)
                 .await;
         }
+        // Without a search index, only the events that arrived in the last week are searched.
         _ => Period::WEEK.link("word", &text),
     };
     Ok(see(&path))
@@ -75,9 +80,11 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
         queries.first(own.clone().kinds([kind::METADATA])),
         queries.first(own)
     )?;
+    // The number of the author's events (`None` if there are too many to count), and the same in words.
     let (count, stored) = events::affected(&console, &target).await?;
     let people = queries.people(events::people_in(&profile)).await?;
 
+    // `Some(true)` if an operator has allowed the author, `Some(false)` for a ban, and `None` without a decision.
     let decided = console.settings.stored.allows(target[0]);
     let change = Change::new(Subject::Author, &entry, Some(Value::Denied(String::new())));
     let may_ban = decided != Some(false)
@@ -86,7 +93,8 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
             .may(console.by, Action::Change(&change, None))
             .is_ok();
 
-    // The count covers all events that a ban would hide, so it includes private ones, which the list omits.
+    // The count covers all events that a ban would hide, so it includes private ones, which the list omits. It excludes
+    // withdrawals (deletion requests and requests to vanish), which a ban never hides.
     let listed = latest.iter().filter(|event| !is_withdrawal(event.kind())).count();
     let unlisted = count.map(|count| count.saturating_sub(listed as u64));
     let ban = html! { (hidden("entry", &entry)) (reason("")) button.danger { "Ban and hide " (stored) } };
@@ -131,6 +139,7 @@ pub(super) async fn of_event(console: Console, Path(id): Path<String>) -> Page {
     let found = console.queries().events(vec![id]).await?.pop();
     let entry = id.to_string();
     let people = console.queries().people(events::people_in(&found)).await?;
+    // True if no operator has allowed or banned the event.
     let is_open = console.settings.stored.allows(Target::Event(id)).is_none();
 
     let body = html! {

@@ -1,4 +1,11 @@
 //! The page that asks an operator to confirm a change. It says what the change affects, and which entries it skips (RELAY-67).
+//!
+//! A change applies a decision (`allow`, `deny`, `text`, `clear` or `dismiss`) to an *entry*, such as a key, of a
+//! *subject*, such as the authors. `clear` takes an earlier decision back, and `dismiss` ends a membership.
+//!
+//! A ban does not delete events at once. It hides them in the *quarantine*, in a *case* that has the number of the
+//! ban's change, so that it can be undone for some days. A change of `Subject::Quarantine` deletes a case forever.
+//! Uploaded files are banned as `Subject::Event`, with their hash as the id.
 
 use esker_nostr::{PublicKey, text::without_secret_keys};
 use hyper::Uri;
@@ -37,6 +44,7 @@ pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Ur
         Err(error) => return failure(console, &error).await,
     };
 
+    // Separate the changes that would work from those that are skipped, each with the reason.
     let mut changes = Vec::new();
     let mut skipped = Vec::new();
     for (change, checked) in submitted.changes.iter().zip(checked) {
@@ -72,6 +80,7 @@ pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Ur
         .collect();
     let people = console.queries().people(keys).await?;
 
+    // The form is sent again with `confirmed`, so that `actions.rs` makes the changes.
     let fields = html! {
         @for change in &submitted.changes { (hidden("entry", &change.entry)) }
         (hidden("confirmed", "yes")) (hidden("back", &back.to_string()))
@@ -125,6 +134,8 @@ pub(super) fn overridden(console: &Console, change: &Change) -> Option<Question>
         .get(change.subject, &change.entry)
         .filter(|value| matches!(value, Value::Denied(_)));
 
+    // `false` selects the configuration's list of denied entries. An entry that is not banned needs a question only if
+    // it is a member with an end date.
     let (action, text) = if ban.is_some() || settings.listed_in_configuration(&change, false).is_some() {
         let text = html! {
             "This " (noun) " is banned"
@@ -189,6 +200,7 @@ async fn question(console: &Console, submitted: &ChangeForm) -> Result<Question,
     for change in submitted.changes.iter().filter(|change| change.denies()) {
         files += node.count_files(change).await?;
     }
+    // Adds the number of files to a text such as "3 events".
     let with_files = |events: String| match files {
         0 => events,
         _ if events == counted(0, "event") => counted(files, "file"),
@@ -278,6 +290,7 @@ fn settings_question(console: &Console, submitted: &ChangeForm, what: &str) -> Q
         (Subject::Relay, "text") if [WRITERS, READERS].contains(&entry) => {
             let verb = if entry == WRITERS { "write" } else { "read" };
             let members = console.settings.members().count() as u64;
+            // For the decision `text`, the field `reason` holds the setting's new value.
             let (whom, text) = match (&*submitted.reason, entry) {
                 (ALLOWED, _) => (
                     "only members",
@@ -325,6 +338,7 @@ async fn effect_of_ban(console: &Console, subject: Subject, entry: &str) -> Resu
 
     let effect = if let (Subject::Address, Ok(network)) = (subject, entry.parse::<IpNet>()) {
         let sender = recent.senders();
+        // All arrivals (recently stored events) from the network get the same key, `()`, so they form a single tally.
         let sent = recent.by(|arrival| {
             sender(arrival)
                 .filter(|own| network.contains(own) || own.contains(&network))

@@ -1,4 +1,5 @@
-//! Shows each event in the form that suits its kind, such as a profile, a note or a reaction (RELAY-61).
+//! Shows each event in the operators' web console, in the form that suits its kind, such as a profile, a note or a
+//! reaction (RELAY-61). `foreign` marks text that somebody else wrote, and `People` has the names of keys.
 
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use maud::{Markup, html};
@@ -65,6 +66,7 @@ fn words(text: &str) -> impl Iterator<Item = (&str, Option<(PublicKey, usize)>)>
                 .split(|letter: char| !letter.is_ascii_alphanumeric())
                 .next()?;
             Some((
+                // `author` also parses hexadecimal keys, but a mention is an `npub` or an `nprofile`.
                 author(name).ok().filter(|_| name.starts_with('n'))?,
                 "nostr:".len() + name.len(),
             ))
@@ -73,7 +75,8 @@ fn words(text: &str) -> impl Iterator<Item = (&str, Option<(PublicKey, usize)>)>
     })
 }
 
-/// The keys whose names are needed to show these events.
+/// The keys whose names are needed to show these events: the authors, the people whom they react to, report or repost,
+/// and the first five that each other event mentions.
 pub(crate) fn people_in<'e>(events: impl IntoIterator<Item = &'e Event>) -> Vec<PublicKey> {
     let mut keys = Vec::new();
     for event in events {
@@ -114,6 +117,9 @@ fn text(people: &People, content: &str, most: usize) -> Markup {
 }
 
 /// Shows what an event says, with at most `most` characters of its text.
+///
+/// For a kind without a form of its own, that is the title and one text. A short excerpt prefers the `summary` tag.
+/// Otherwise the text is the content, or the `alt` tag if the content is empty.
 pub(super) fn content(people: &People, event: &Event, most: usize) -> Markup {
     let link = |id: EventId| html! { a href={ "/admin/event/" (id) } { "an event" } };
     let target = || {

@@ -1,4 +1,8 @@
 //! The lists and forms that the pages of the console share.
+//!
+//! The forms post to `/admin/change` (`actions.rs`). Each names a *subject* (such as authors or words), one or more
+//! *entries* of it (such as a key), and a *decision* (such as `allow`, `deny`, or `clear` to take a decision back). The
+//! field `ask` requests a confirmation page. `foreign` marks text that somebody else wrote.
 
 use axum::response::{IntoResponse, Response};
 use hyper::{
@@ -61,6 +65,7 @@ pub(crate) fn selection(rows: Vec<Row>, choices: &Markup, none: &str) -> Markup 
         return list(rows.into_iter().map(|row| row.body), none);
     }
 
+    // Each row is also sent as `listed`, so that "Select all" works without a script.
     let item = |row: Row| {
         html! {
             div.pick {

@@ -1,4 +1,8 @@
 //! An operator's request, and the frame around each page of the console (RELAY-61).
+//!
+//! The *console* is the web interface at `/admin`. Each of its handlers takes a `Console`, whose extraction checks that
+//! an operator is signed in. After an *action* (the changes of one form), the browser is redirected to the page that it
+//! came from, and the frame shows a notice about that action.
 
 use std::sync::Arc;
 
@@ -134,11 +138,13 @@ impl Console {
             .map_or(Uri::from_static("/admin"), Uri::from)
     }
 
+    /// Returns `true` for an admin. Only admins may *inspect*, which means to see the data of others, such as jobs.
     pub(crate) fn is_admin(&self) -> bool {
         self.settings.may(self.by, Action::Inspect).is_ok()
     }
 
-    /// True if the operator may give an entry of this subject such a value.
+    /// Returns `true` if the operator may give an entry of this subject such a value. For example,
+    /// `may(Subject::Author, "", Value::Denied)` asks whether the operator may ban authors in general.
     pub(crate) fn may(&self, subject: Subject, entry: &str, value: fn(String) -> Value) -> bool {
         let change = Change::new(subject, entry, Some(value(String::new())));
         self.settings.check_permission(self.by, &change).is_ok()
@@ -152,8 +158,11 @@ impl Console {
             Ok(action) => history::notice(self, action).await?,
             Err(_) => html! {},
         };
+        // If this page answers a form, the script puts the form's own page into the browser's history instead, so that
+        // going back does not send the form again.
         let sent_from = (self.method == Method::POST).then(|| self.back(b""));
 
+        // The tab "Files" appears only if uploads are enabled. That feature is the site's `interceptor`.
         let page = html! {
             header.top {
                 a.skip href="#main" { "Skip to the content" }

@@ -77,7 +77,8 @@ fn people_in(record: &HistoryEntry) -> impl Iterator<Item = PublicKey> {
         .chain(record.by.key())
 }
 
-/// Describes each action. `in_full` adds its single changes, examples of its hidden events, and how long they can be restored.
+/// Describes each action. `in_full` adds its single changes, examples of its hidden events, and how long they can be
+/// restored.
 async fn describe(
     console: &Console,
     actions: &[&[&HistoryEntry]],
@@ -92,7 +93,8 @@ async fn describe(
     };
     let timeline = Timeline::read(&console.site.node).await?;
 
-    // This returns when the hidden events of a change are deleted, if the quarantine still has them.
+    // Returns when the hidden events of a change will be deleted, if the quarantine still has them. Only the time for
+    // which the relay has run counts towards that, and `timeline` measures it.
     let deleted_at = |record: &HistoryEntry| match settings.hold(record.number) {
         Hold::Since(since)
             if cases
@@ -136,10 +138,12 @@ async fn describe(
     let people = queries.people(keys).await?;
 
     let item = |(action, examples): (&&[&HistoryEntry], Vec<Event>)| {
+        // The action's cases that can still be restored, each with the time of its deletion.
         let held: Vec<_> = action
             .iter()
             .filter_map(|record| Some((record.number, deleted_at(record)?)))
             .collect();
+        // True for a ban in force that has hidden events. If no case is held, those events are deleted.
         let is_lost = |record: &&HistoryEntry| {
             settings.stored.bans.contains_key(&record.number) && record.events > Some(0)
         };
@@ -180,18 +184,21 @@ async fn describe(
 /// The button for those changes of an action that the operator can undo.
 fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
     let settings = &console.settings;
+    // The operator needs the right to make the change that reverses this one.
     let may = |record: &HistoryEntry| {
         settings
             .check_permission(console.by, &record.undoing()[0])
             .is_ok()
     };
+    // The changes that the button undoes.
     let open: Vec<_> = action
         .iter()
         .copied()
         .filter(|record| settings.stored.history.undoable(record.number).is_ok() && may(record))
         .collect();
 
-    // The next page tells the operator how many changes the undo has left in place.
+    // The *spared* changes are still in effect, but the button does not undo them. The next page tells the operator
+    // their number.
     let is_in = |list: &[&HistoryEntry], record: &HistoryEntry| {
         list.binary_search_by_key(&record.number, |own| own.number)
             .is_ok()

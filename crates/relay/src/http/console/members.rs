@@ -1,4 +1,7 @@
-//! The page with the relay's members (RELAY-65).
+//! The page of the operators' web console that lists the relay's members (RELAY-65).
+//!
+//! A *member* is an author whom an operator, the configuration or an invite has allowed. `Console` is the request of a
+//! signed-in operator, and `settings.stored` has the decisions that operators have made at run time.
 
 use esker_nostr::PublicKey;
 use maud::{Markup, html};
@@ -23,7 +26,8 @@ pub(super) async fn page(console: Console) -> Page {
     let settings = &console.settings;
     let mut all: Vec<_> = settings.members().collect();
 
-    // Operators come first, then those who have joined last.
+    // Operators come first, then those who have joined last. The number of the latest change about a key stands for the
+    // time at which it joined.
     let joined: std::collections::HashMap<_, _> = settings
         .stored
         .history
@@ -45,6 +49,8 @@ pub(super) async fn page(console: Console) -> Page {
 
     let row = |key: &PublicKey| {
         let entry = key.to_string();
+        // A member that the configuration names cannot be removed on this page. Its row gets an empty entry, which
+        // disables its check box.
         let stays = settings.stays_member(*key);
         let body = html! {
             div.row { (people.link(*key)) span { (badges(&console, *key)) } }

@@ -1,4 +1,9 @@
-//! The first page: the relay's figures, and what stands out among the latest arrivals (RELAY-62).
+//! The first page of the operators' web console: the relay's figures, and what stands out among the latest arrivals
+//! (RELAY-62).
+//!
+//! An *arrival* is a recently stored event, whatever date it claims. It is known by its *offset* in the store's change
+//! log. A *finding* is the result of one health check. A `Tally` counts the arrivals that share an author, a text or an
+//! IP address.
 
 use esker_events_api::Stats;
 use esker_nostr::Event;
@@ -102,6 +107,7 @@ pub(super) async fn page(console: Console) -> Page {
 
     // Group the period's arrivals into four lists: new keys, repeated texts, active authors and busy addresses.
     let recent = period.recent(&console);
+    // `unknown` counts the authors who have not been checked for earlier events yet.
     let (new_keys, unknown) = arrivals::new_keys(&console, &recent);
     let mut authors = recent.by(|arrival| Some(arrival.author));
     let mut newest: Vec<_> = authors
@@ -111,6 +117,7 @@ pub(super) async fn page(console: Console) -> Page {
         .collect();
     newest.sort_unstable_by(|a, b| b.cmp(a));
 
+    // `text` is a fingerprint of the content, which is equal for nearly identical texts.
     let mut texts = recent.by(|arrival| arrival.text);
     texts.retain(|(_, tally)| tally.events >= REPEATS);
 

@@ -1,4 +1,6 @@
-//! The page with the open reports, by what they are about (RELAY-63).
+//! The page of the operators' web console with the open reports (NIP-56), grouped by their *target*, the event or
+//! person that they are about (RELAY-63). A report is *open* until an operator dismisses it or decides about its
+//! target. A *room* is a NIP-29 group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +22,7 @@ use crate::{
     settings::{Subject, Target, Value},
 };
 
-/// The reason with which a report is allowed when an operator dismisses it.
+/// A dismissal is stored as a decision that allows the report's own event, with this text as its reason.
 pub(crate) const DISMISSED: &str = "dismissed report";
 
 /// The reported events and people on a page.
@@ -32,7 +34,9 @@ const OPEN: usize = 3;
 /// The reports of a target that are listed at all.
 const LISTED: usize = 25;
 
-/// The notice for an admin without a key, if private rooms have open reports. Other operators learn nothing about those rooms (RELAY-171).
+/// Returns a notice if private rooms have open reports that the operator cannot read. It is only for an admin who has
+/// signed in without a key, through the link from `esker admin`. Other operators learn nothing about those rooms
+/// (RELAY-171).
 pub(crate) async fn private_reports(console: &Console) -> Result<Option<Markup>, Failed> {
     if console.by.key().is_some() {
         return Ok(None);
@@ -96,6 +100,7 @@ fn card(console: &Console, people: &People, reported: &Reported, event: Option<&
             }
         }
     };
+    // One form can make at most `TOGETHER` changes. The field `confirmed` skips the confirmation page.
     let dismissal = html! {
         @for report in reported.reports.iter().take(TOGETHER) { (hidden("entry", &report.id.to_string())) }
         (hidden("reason", DISMISSED)) (hidden("confirmed", "yes"))

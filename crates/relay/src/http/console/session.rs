@@ -105,6 +105,7 @@ async fn signer(
     // The operator may have signed out, lost a role or replaced the secret on another node a moment ago.
     node.read_changes().await?;
 
+    // `version` identifies the latest rotation of the key. `read_changes` has just brought it up to date.
     let version = node.settings().stored.sessions_rotated_at;
     let mut known = session_key.lock().await;
     if let Some((_, signer)) = known.as_ref().filter(|(loaded, _)| *loaded == version) {
@@ -148,6 +149,7 @@ async fn check_token(site: &Site, token: &str, purpose: &str) -> Result<Option<(
         .and_then(|tag| tag.value());
     let operator = named.map(|named| Operator::from(named.to_owned()));
     let id = event.id().to_string();
+    // `Action::Look` is the basic right that every operator has.
     let is_valid =
         |operator: &Operator| !node.has_used(&id) && node.settings().may(*operator, Action::Look).is_ok();
     Ok(operator.filter(is_valid).map(|operator| (operator, id)))

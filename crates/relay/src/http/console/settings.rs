@@ -1,4 +1,10 @@
 //! The page with the settings in force, each with its origin (RELAY-64). Operators see the forms that they may use.
+//!
+//! This page belongs to the operators' web console. A setting comes from the configuration (`settings.rules`), unless
+//! an operator has overridden it at run time (`settings.stored`). Its *origin* says which of the two applies.
+//!
+//! An override names a *subject* and an *entry* of it, such as `Subject::Relay` and `name`. A form with the decision
+//! `text` sends the new value in its field `reason`. The decision `clear` removes the override.
 
 mod lists;
 pub(super) mod origin;
@@ -109,7 +115,10 @@ fn text(
 fn access_row(console: &Console, people: &People, entry: &str, is_limited: bool) -> Markup {
     let rules = &console.settings.rules;
     let members = counted(console.settings.members().count() as u64, "member");
+    // A list of allowed authors in the configuration limits writing, even if `policy.writers` does not.
     let has_list = !rules.lists.only_allowed && !rules.lists.authors.allowed.is_empty();
+    // `key` is the key of the configuration that decides. `is_configured` is true if it admits only members, and
+    // `is_limited` is true if the setting in force does.
     let (verb, key, is_configured) = match entry {
         WRITERS if has_list => ("write", "policy.allowed_authors", true),
         WRITERS => ("write", "policy.writers", rules.lists.only_allowed),
@@ -160,6 +169,7 @@ fn operators(console: &Console, people: &People) -> Markup {
         )
     });
     let roles = settings.stored.roles().map(|(id, text)| {
+        // The built-in roles are not stored, and cannot be deleted.
         let is_own = settings.stored.get(Subject::Role, id).is_some();
         row(
             html! { b { (foreign(id)) } },
@@ -192,7 +202,7 @@ fn operators(console: &Console, people: &People) -> Markup {
     }
 }
 
-/// Every key of the configuration.
+/// The card with every key of the configuration. A key without an origin has its default, and is listed separately.
 fn configuration(values: &[Configured]) -> Markup {
     let rows = |is_chosen: bool| {
         let rows = values

@@ -1,5 +1,7 @@
 //! The work behind the relay: mirrors, hooks, services and slow queries, and the pages of `esker dashboard` for the jobs, streams, locks
 //! and schedules in its store (RELAY-66). Only admins see what may contain the data of others (RELAY-32).
+//!
+//! This page belongs to the operators' web console. The dashboard's errors are pairs of an HTTP status and a text.
 
 use axum::body::Bytes;
 use esker_coord_api::internal::inspect_without_streams;
@@ -87,6 +89,7 @@ async fn services(console: &Console, inspection: &Inspection) -> Result<Markup, 
     let mut statuses = console.site.services.statuses(node, leader(inspection)).await?;
     let controls = node.coordination.controls().await?;
 
+    // A *panel* draws the card of one feature, such as hooks. It takes the statuses that it shows out of `statuses`.
     let panels = console.site.surface.panels.iter();
     let cards: Vec<_> = panels
         .map(|panel| panel.card(&mut statuses, inspection, &controls))
@@ -111,8 +114,10 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
     act(&console, &form, console.query()).await
 }
 
-/// `POST /admin/jobs`: retries or deletes dead jobs. Without an id, that means all of the queue.
+/// `POST /admin/jobs`: retries or deletes dead jobs, which have failed for good. Without the field `job`, it applies to
+/// all dead jobs of the queue.
 pub(super) async fn change_dead_jobs(console: Console, form: Bytes) -> Page {
+    // Translate the form into the dashboard's. Each pair is the dashboard's name for a field, and this form's name.
     let fields = [("name", "queue"), ("job", "job"), ("action", "action")]
         .map(|(name, own)| (name, field(&form, own)));
     let fields = fields.iter().filter(|(_, value)| !value.is_empty());

@@ -1,4 +1,7 @@
 //! The *arrivals*, which are the events that were stored recently, counted by author, by text and by address (RELAY-62).
+//!
+//! Each node remembers up to `REMEMBERED` arrivals in memory. An arrival's *offset* is its position in the store's
+//! change log, which begins at 1.
 
 use std::{
     cmp::Reverse,
@@ -18,6 +21,7 @@ use crate::{
 /// The arrivals of a period that every reader sees, the newest first.
 pub(crate) struct RecentArrivals<'n> {
     node: &'n Node,
+    /// The time at which the period begins.
     since: i64,
     pub(crate) arrivals: Vec<Arrival>,
     /// The time of the oldest arrival, if the node has forgotten earlier ones of the period.
@@ -37,7 +41,9 @@ impl<'n> RecentArrivals<'n> {
         let mut arrivals = node.arrivals.all();
         let since = node.clock.now().saturating_sub(seconds);
 
-        // Removals shorten the list, so only the span of its offsets shows whether the node has forgotten arrivals.
+        // The node has probably forgotten arrivals of the period if its oldest one lies within the period, is not the
+        // log's first event, and the list is long. Removals shorten the list, so its length is judged by the span of
+        // its offsets, with a generous margin.
         let ends = arrivals.first().zip(arrivals.last());
         let is_cut = |(newest, oldest): &(&Arrival, &Arrival)| {
             oldest.at > since
@@ -82,6 +88,8 @@ impl<'n> RecentArrivals<'n> {
     /// The keys whose first event has arrived in the period, and the number of authors who are not looked up yet.
     pub(crate) fn new_keys(&self) -> (HashSet<PublicKey>, usize) {
         let authors: HashSet<_> = self.arrivals.iter().map(|arrival| arrival.author).collect();
+        // `first_seen` has each author who was looked up: with the time of their first event, or with `None` if the
+        // store had earlier events of theirs.
         let first_seen = self.node.arrivals.first_seen.lock();
         let unknown = authors.iter().filter(|key| !first_seen.contains_key(key)).count();
         let is_new = |key: &PublicKey| {

@@ -1,4 +1,8 @@
 //! The reports of clients (NIP-56), by what they are about (RELAY-63).
+//!
+//! A report's *target* is an event or a person. A report is *open* until an operator dismisses it, bans the person, or
+//! decides about the event. A *room* is a NIP-29 group, and an event's *audience* is the room to which it belongs.
+//! `ConsoleQueries` reads the store as one operator sees it, and its `visibility` decides which rooms those are.
 
 use std::{
     cmp::Reverse,
@@ -18,7 +22,7 @@ use crate::{kinds::REPORT, settings::Target, text::excerpt};
 /// The number of newest reports that are read.
 pub(crate) const REPORTS: u64 = 1000;
 
-/// The most events or people that count of one report.
+/// The most targets that are taken from one report.
 const TARGETS: usize = 5;
 
 /// An event or a person, with the reports about it, the newest first.
@@ -65,6 +69,7 @@ impl ConsoleQueries<'_> {
         let store = &*self.relay.node.store;
         let mut unseen = HashMap::new();
         let mut pager = Pager::new(Query::new([Filter::default().kinds([REPORT]).limit(REPORTS)]));
+        // This reach excludes the events outside rooms (`false`), and includes those of every room.
         let read = |query| audience::page(store, query, [Reach::new(false, Among::Everything)].into());
         while let Some(page) = pager.read(read).await? {
             self.visibility.catch_up(page.as_of).await?;
@@ -118,6 +123,7 @@ impl ConsoleQueries<'_> {
                 .filter(|(target, _)| is_open(*target) && is_open(Target::Event(id)))
             {
                 let reports = by_target.entry(target).or_default();
+                // A report that names the same target twice counts once.
                 if reports.last().is_none_or(|last| last.id != id) {
                     reports.push(Report {
                         id,

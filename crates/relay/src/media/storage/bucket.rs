@@ -1,4 +1,7 @@
 //! Files in a bucket of S3. Each request has a signed URL, which no error shows.
+//!
+//! Each uploaded file is one object, whose key ends in the file's random name. A *spool* is the local file that holds
+//! an upload until it is complete.
 
 mod direct;
 mod download;
@@ -78,6 +81,7 @@ impl Bucket {
         })
     }
 
+    /// Returns the object's key. A name that the relay cannot have generated fails with `NotFound`.
     fn key(&self, name: &str) -> io::Result<String> {
         is_name(name)
             .then(|| format!("{}{name}", self.prefix))
@@ -143,6 +147,7 @@ impl Bucket {
         }
     }
 
+    /// Creates a temporary local file for an upload.
     pub(super) async fn scratch(&self) -> io::Result<Spool> {
         self.spool_folder.scratch().await.map_err(|error| {
             let folder = self.spool_folder.path.display();
@@ -151,7 +156,7 @@ impl Bucket {
         })
     }
 
-    /// Without a spool, it stores an empty object.
+    /// Uploads a spool under a name. Without a spool, it stores an empty object.
     pub(super) async fn store(&self, name: &str, spool: Option<&Spool>) -> io::Result<()> {
         self.send(&self.key(name)?, ObjectRequest::Put(spool)).await?;
         Ok(())
@@ -164,6 +169,7 @@ impl Bucket {
         download::start(self, self.key(name)?, range).await
     }
 
+    /// Returns an object's size. Fails with `NotFound` if the object is missing.
     pub(super) async fn size(&self, name: &str) -> io::Result<u64> {
         let key = self.key(name)?;
         match self.send(&key, ObjectRequest::Head).await {
@@ -173,8 +179,9 @@ impl Bucket {
         }
 
         // A response to HEAD has no error code, so a missing bucket or a wrong secret would look like a missing object.
+        // A GET of one byte returns the code.
         let Err(error) = self.send(&key, ObjectRequest::Get(&(0..1))).await else {
-            // The cause has just been repaired.
+            // The GET has succeeded, so whatever made HEAD fail is over.
             return length(&self.send(&key, ObjectRequest::Head).await?);
         };
         if error.kind() == io::ErrorKind::PermissionDenied && self.denial_means_missing().await? {

@@ -1,4 +1,5 @@
-//! Files in one folder.
+//! Keeps the bytes of uploaded files in one folder, under random names. A `Spool` is an open file that takes an upload
+//! while it arrives.
 
 use std::{
     fs::{self, File},
@@ -13,7 +14,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::{CHUNK, Chunks, Spool, blocking, is_name};
 
-/// The free space that uploads leave, so that they stop long before events do.
+/// The disk space that uploads leave free, so that they are refused long before the event store runs out of space.
 const RESERVE: u64 = 512 << 20;
 
 /// A folder for files, which is created with the first one.
@@ -26,6 +27,7 @@ pub struct Folder {
 }
 
 impl Folder {
+    /// Returns a file's path. A name that the relay cannot have generated fails with `NotFound`.
     fn path_of(&self, name: &str) -> io::Result<PathBuf> {
         is_name(name)
             .then(|| self.path.join(name))

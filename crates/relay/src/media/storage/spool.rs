@@ -14,7 +14,8 @@ use tokio::sync::Semaphore;
 
 use super::{CHUNK, Chunks, Folder, blocking};
 
-/// The bytes after which an upload is flushed. A commit of the store may have to wait for all unflushed bytes on its disk.
+/// The bytes after which an upload is flushed to disk. Flushing often keeps the event store fast, because its commits
+/// may have to wait for all unflushed bytes on the same disk.
 const FLUSHED_AFTER: usize = 512 << 10;
 
 /// The uploads of a process flush one at a time, so that a commit waits for one of them at most.
@@ -47,7 +48,8 @@ impl Spool {
         self.size
     }
 
-    /// Appends a chunk. Fails with `StorageFull` if the disk's free space has fallen to the reserve.
+    /// Appends a chunk. Fails with `StorageFull` if the disk has only the space left that is reserved for the event
+    /// store. That is checked at each flush.
     pub(in crate::media) async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
         let length = chunk.len();
         let file = Arc::clone(&self.file);

@@ -1,6 +1,8 @@
 //! Server-sent events over HTTP: the changes of a store, for clients without a WebSocket.
 //!
-//! The session gets one message, the CHANGES. Its answers become the records of the stream.
+//! `CHANGES` is the relay's request for events in the order in which they were stored, after a given *offset* in the
+//! store's change log. This transport feeds one such request to an ordinary session (a connection's protocol state),
+//! under the subscription id `changes`. It turns the session's answers into the records of the event stream.
 
 use std::{
     convert::Infallible,
@@ -34,7 +36,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 
 /// The settings of a stream.
 pub(crate) struct EventStreamOptions {
-    /// The epoch of the store's offsets.
+    /// The number that identifies the store's change log. An offset is valid only together with it.
     pub(crate) epoch: u64,
     /// Whether live events follow the stored ones.
     pub(crate) is_live: bool,
@@ -85,6 +87,7 @@ impl EventStream {
 /// Stands in for the client, which cannot send anything. It yields the CHANGES message, and then a pong
 /// whenever the sink has written a ping.
 pub(crate) struct StreamSource {
+    /// The `CHANGES` message, until the session has taken it.
     request: Option<Bytes>,
     pings: Arc<Notify>,
     /// Fails when the response has ended.
@@ -111,10 +114,11 @@ impl Source for StreamSource {
 pub(crate) struct StreamSink {
     /// `None` after the end.
     chunks: Option<mpsc::Sender<Bytes>>,
+    /// Resolves `EventStream::begun`. `None` once it has done so.
     begun_sender: Option<oneshot::Sender<Result<(), PrefixedReason>>>,
     pings: Arc<Notify>,
     settings: EventStreamOptions,
-    /// The charge for the chunks in flight.
+    /// Counts the chunks in flight against the connection's memory.
     memory: Charge,
     budget: YieldBudget,
 }
@@ -150,6 +154,7 @@ impl StreamSink {
     fn write_record(&mut self, frame: &Frame, chunk: &mut Vec<u8>) -> bool {
         match frame {
             Frame::Event { head, body, .. } => {
+                // `head` is the message's text before the event: the prefix, the offset and a comma.
                 let offset = head.strip_prefix(EVENT_PREFIX).unwrap_or_default();
                 self.write_id(offset.trim_end_matches(','), chunk);
                 chunk.extend_from_slice(b"data: ");
@@ -164,6 +169,7 @@ impl StreamSink {
                     return false;
                 }
 
+                // `["CHANGES", id, "EOSE", offset]` marks the end of the stored events.
                 if message[2] == "EOSE" {
                     self.write_id(&message[3].to_string(), chunk);
                     chunk.extend_from_slice(b"event: eose\ndata:\n\n");
@@ -193,6 +199,7 @@ impl StreamSink {
         chunk.extend_from_slice(format!("id: {offset}@{:016x}\n", self.settings.epoch).as_bytes());
     }
 
+    /// Hands the buffered records to the response. Fails if the client has left or reads too slowly.
     async fn flush(&mut self, chunk: &mut Vec<u8>) -> io::Result<()> {
         if chunk.is_empty() {
             return Ok(());

@@ -1,4 +1,8 @@
 //! WebSocket over TCP: the I/O around the frame and message code.
+//!
+//! `split` turns an upgraded socket into a source of messages and a sink for frames. Each direction counts its buffers
+//! against the connection's memory (`Charge`). It also counts its work, in bytes, against a `YieldBudget`, and yields
+//! to other tasks whenever that budget is spent.
 
 mod deflate;
 mod frame;
@@ -41,6 +45,7 @@ const WRITE_CHUNK: usize = 64 << 10;
 
 impl From<Violation> for SourceError {
     fn from(violation: Violation) -> Self {
+        // The close codes are those of RFC 6455, 7.4.1.
         let (code, reason) = match violation {
             Violation::Protocol(reason) => (1002, reason),
             Violation::Payload(reason) => (1007, reason),
@@ -99,6 +104,7 @@ pub(crate) fn split(
 /// The reading direction.
 pub(crate) struct WebSocketSource {
     stream: Reader,
+    /// The bytes that were read and not decoded yet.
     input: BytesMut,
     decoder: Decoder,
     /// The time in which a message must be complete.
@@ -153,6 +159,7 @@ impl WebSocketSource {
             timeout_at(begun + self.message_timeout, read)
                 .await
                 .map_err(|_| SourceError::Violation {
+                    // The close code for a policy violation.
                     code: 1008,
                     reason: "timed out waiting for the rest of a message",
                 })?
@@ -179,6 +186,7 @@ impl WebSocketSource {
 /// The writing direction.
 pub(crate) struct WebSocketSink {
     stream: Writer,
+    /// The write buffer, with encoded frames.
     out: Vec<u8>,
     /// The bytes of `out` that the socket has taken. A write that was cancelled continues there.
     sent: usize,
@@ -210,6 +218,7 @@ impl Sink for WebSocketSink {
     }
 
     async fn close(&mut self, code: u16, reason: &str) -> io::Result<()> {
+        // The close code takes two bytes of the payload.
         let reason = &reason[..reason.floor_char_boundary(CONTROL_MAX - 2)];
         self.control(Opcode::Close, &[&code.to_be_bytes(), reason.as_bytes()].concat());
         self.flush().await?;
@@ -218,6 +227,7 @@ impl Sink for WebSocketSink {
 }
 
 impl WebSocketSink {
+    /// Appends a control frame, which is never compressed, to the write buffer.
     fn control(&mut self, opcode: Opcode, payload: &[u8]) {
         write_header(&mut self.out, opcode, false, payload.len());
         self.out.extend_from_slice(payload);
@@ -240,6 +250,8 @@ impl WebSocketSink {
         let sent = self.deflate.as_mut().map_or(Sent::Nothing, |deflate| {
             deflate.deflate(frame, is_private, append)
         });
+
+        // Only a message that was deflated for this client alone costs its full length. Any other is just copied.
         self.budget.spend(if sent == Sent::Own {
             len
         } else {
@@ -255,6 +267,7 @@ impl WebSocketSink {
         }
     }
 
+    /// Writes the whole buffer to the socket. Fails with `TimedOut` if the peer reads too slowly.
     async fn flush(&mut self) -> io::Result<()> {
         self.budget.spend(STEP_WORK);
 
@@ -264,12 +277,16 @@ impl WebSocketSink {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     self.sent += written;
+
+                    // The kernel buffers little, so bytes that the socket takes count as read by the peer.
                     timer.read(written, Instant::now());
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.wait(&timer).await?,
                 Err(error) => return Err(error),
             }
         }
+
+        // TLS may still hold bytes in its own buffer, and waiting for the socket sends them.
         if self.stream.buffer_max() > 0 {
             self.wait(&timer).await?;
         }

@@ -1,4 +1,7 @@
 //! The answers to one connection's events, in the order of the events.
+//!
+//! A connection numbers its events from 0. They may be decided in any order, so an answer (usually an `OK`) waits here
+//! until all earlier events have theirs.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +13,8 @@ use tokio::sync::oneshot;
 /// The answer to one event.
 pub(super) struct PendingOk {
     pub(super) frame: Frame,
-    /// The event's id, if the outgoing buffer keeps the event back until this answer.
+    /// The event's id, if it was announced to the outgoing buffer. The buffer then keeps back the copies for this
+    /// connection's own subscriptions until the answer is sent, so that the `OK` comes first.
     pub(super) announced: Option<EventId>,
 }
 
@@ -22,6 +26,7 @@ pub(super) struct Answers(Mutex<AnswerQueue>);
 struct AnswerQueue {
     /// The number of the event that is answered next.
     next: u64,
+    /// The answers that came early, by the number of their event, each with the memory charged for it.
     waiting: BTreeMap<u64, (PendingOk, Charge)>,
     /// The tasks in [`Answers::reach`], by the number of their event.
     waiters: BTreeMap<u64, oneshot::Sender<()>>,
@@ -52,6 +57,8 @@ impl Answers {
         }
 
         let number = state.next;
+
+        // Dropping the sender wakes the task that waits in `reach` for the next event.
         drop(state.waiters.remove(&number));
         sent
     }

@@ -2,6 +2,9 @@
 //!
 //! Events that wait for the same handler share a write turn. A connection's later events queue behind them
 //! even if no handler wants them, so that its events take effect in order.
+//!
+//! A *handler* is code that decides about events inside a *write turn*: a transaction in which it reads and writes
+//! while other writers wait.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -22,7 +25,8 @@ use crate::{
 /// The most events without a handler that are inserted together.
 const PLAIN_BATCH: usize = 1024;
 
-/// The entrance of the handler queue. The intake bounds what waits in it.
+/// The entrance of the handler queue. The channel needs no bound, because the relay limits the total size of unanswered
+/// events.
 pub(super) struct HandlerQueue {
     pub(super) handlers: Arc<Handlers>,
     sender: UnboundedSender<QueuedEvent>,
@@ -49,6 +53,7 @@ impl HandlerQueue {
     }
 }
 
+/// Commits the queued events, one batch at a time. The oldest event determines each batch's handler.
 async fn run(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<QueuedEvent>) {
     let mut waiting = VecDeque::new();
     loop {
@@ -115,13 +120,17 @@ async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Accepted>) {
 
         let results = match handlers.commit(handler, &events).await {
             Ok(results) => results,
+            // `blamed` finds the event that the store refused, if the error names one.
             Err(error) => match blamed(&error, part.len()) {
-                // The event's outcome may depend on those before it, which were rolled back too.
+                // The event's outcome may depend on those before it, which were rolled back too. So commit those first,
+                // and then try again from this event on.
                 Some(refused) if refused.index > 0 => {
                     parts.push(part.split_off(refused.index));
                     parts.push(part);
                     continue;
                 }
+
+                // The refused event is the first, so its outcome stands. The rest are tried again.
                 Some(refused) => {
                     parts.extend(Some(part.split_off(1)).filter(|rest| !rest.is_empty()));
                     vec![Handled::Inserted(refused.outcome.clone())]

@@ -1,4 +1,7 @@
 //! Tells the author of a held reply that nobody else can read it yet (RELAY-197).
+//!
+//! A reply is *held* if the event that it answers is missing and may belong to a private room (a NIP-29 group). The
+//! store keeps it, but shows it only to its author until that event arrives.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -7,12 +10,16 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use crate::node::Node;
 
+/// The text of a held reply's `OK`.
 pub(super) const MESSAGE: &str = "held: only you can read this reply until the relay has the events that it \
     answers, because they may belong to a private group";
 
 /// Finds the held replies among events that were just inserted. A relay that holds none reads nothing.
 pub(super) async fn find(node: &Node, events: &[Arc<Event>]) -> HashSet<EventId> {
     let has_held_replies = node.extensions.visibility.has_held_replies();
+
+    // The candidates are the events that were marked for holding, and any reply that might answer a held one. Only
+    // reading them back tells which ones the store really holds.
     let ids: Vec<_> = events
         .iter()
         .filter(|event| held::is_held(event) || has_held_replies && audience::is_reply(event))

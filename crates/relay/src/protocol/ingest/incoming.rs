@@ -1,4 +1,9 @@
 //! An incoming event, which gets exactly one answer even if the code that holds it fails.
+//!
+//! Each connection has a `Publisher`, which numbers its events so that they take effect and are answered in order. An
+//! event is *submitted* when it is given to the store, or to the *handler queue* if code has to decide about it inside
+//! the transaction. It is *delayed* while it waits for a policy's asynchronous lookup, or behind an event that does.
+//! The *intake* is the limit on the bytes of all connections' unanswered events.
 
 use std::sync::{
     Arc,
@@ -29,7 +34,7 @@ pub(crate) struct Publisher {
     pending: Semaphore,
     pending_max: u32,
     next_number: AtomicU64,
-    /// The connection's share of the queue.
+    /// How much the connection has used the fair queue in which the events of all connections wait for verification.
     queue_share: Share,
     /// The delayed events that have not been submitted yet.
     delayed: Order,
@@ -59,6 +64,8 @@ impl Publisher {
     /// Numbers an event that the client has sent. Waits while too many of its events have no answer.
     pub(crate) async fn receive(self: &Arc<Self>, raw: &[u8]) -> IncomingEvent {
         let permit = self.pending.acquire().await;
+
+        // `send` gives the permit back once the answer has gone to the outgoing buffer.
         permit.expect("the semaphore is never closed").forget();
 
         IncomingEvent {
@@ -159,6 +166,7 @@ impl IncomingEvent {
         self.publisher.outbound.announce(id);
     }
 
+    /// The publisher's counter that includes this event once it is submitted.
     fn unanswered_count(&self) -> &AtomicU32 {
         if self.is_in_handler_queue {
             &self.publisher.in_handler_queue
@@ -177,7 +185,8 @@ impl IncomingEvent {
         self.publisher.answers.reach(self.number).await;
     }
 
-    /// Returns a function that releases the later events. It is called after this event has moved away.
+    /// Returns a function that lets the connection's later events go on. It does not borrow `self`, so the caller can
+    /// first submit this event, which consumes it.
     pub(super) fn releaser(&self) -> impl FnOnce() + use<> {
         let publisher = Arc::clone(&self.publisher);
         let number = self.number;

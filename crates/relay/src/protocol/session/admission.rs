@@ -1,4 +1,12 @@
 //! The admission of filters, and the end of requests whose client has lost its right to read (RELAY-37).
+//!
+//! To *admit* a request is to check it against the limits, the settings and the read policies, and to narrow its
+//! filters to what the client may read. The settings can change at any time. `review` then ends the open requests, and
+//! counts a *revocation*. A request that was still waiting finds out through `confirm`, which compares that count with
+//! the one at its admission.
+//!
+//! A request *for a signer* only waits for messages of a remote signer or a wallet. It needs no right to read, so it
+//! has a count of its own. A *room* is a NIP-29 group.
 
 use std::{mem::take, panic::AssertUnwindSafe};
 
@@ -17,6 +25,7 @@ const BANNED: &str = "a key of this connection was banned; send the request agai
 /// Proof that a request was admitted. It holds until the session counts another revocation.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Admitted {
+    /// The session's count of revocations at the time of admission.
     revocations: u32,
     pub(super) is_for_signer: bool,
 }
@@ -69,6 +78,7 @@ impl Session {
             .set(bytes);
     }
 
+    /// Runs the checks that all requests share. Only a `REQ` (`is_req`) can count as a request for a signer.
     async fn admit_filters(
         &self,
         filters: &mut Vec<Filter>,
@@ -86,6 +96,7 @@ impl Session {
             settings.may_read(&self.client.keys(), filters)?
         };
 
+        // Remember the keys that this request reads with, so that `review` notices when one of them is banned.
         let admitted = {
             let mut state = self.lock();
             state.readers = state
@@ -123,6 +134,8 @@ impl Session {
             }
         }
 
+        // Adapt each filter to the store's optional indexes, and hide other people's private events. This comes after
+        // the policies, so that none of them can undo it.
         for filter in filters.iter_mut() {
             *filter = settings.fixed.indexes.apply(take(filter));
             access.restrict(filter);
@@ -156,6 +169,7 @@ impl Session {
             return Ok(());
         }
 
+        // Without filters, `may_read` checks only the general right to read. If that remains, a key was banned.
         let allowed = self.relay.node.settings().may_read(&self.client.keys(), &[]);
         Err(allowed
             .err()

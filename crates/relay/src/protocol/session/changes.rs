@@ -1,4 +1,9 @@
 //! CHANGES: a client reads events in their order of arrival, starting after an offset that it has saved (RELAY-15).
+//!
+//! The *change log* lists the store's events in commit order, and an *offset* is a position in it. The *epoch*
+//! identifies the log: a restored store has a new one, so that old offsets are refused. A request reads the log page by
+//! page, and may then go on with *live* events as they are stored. The client saves the offsets that it gets, so a live
+//! event is held back until it is flushed to disk.
 
 use std::sync::{Arc, Weak};
 
@@ -32,8 +37,9 @@ struct StartPosition {
 /// The state of a CHANGES request between two pages.
 pub(super) struct ChangesRead {
     subscription: Arc<Subscription>,
-    /// Resolves when the subscription is in force, if reading has to wait for that.
+    /// Resolves when the subscription begins to get live events, if reading has to wait for that.
     ready: Option<oneshot::Receiver<()>>,
+    /// Tests events against the request's filter.
     matcher: Matcher,
     start: StartPosition,
     /// The reader of the change log. It has no position before the first page.
@@ -51,6 +57,7 @@ struct ChangesPage {
 
 /// The reason why a CHANGES ends.
 enum ChangesError {
+    /// The client's offset does not belong to this store's log.
     OtherEpoch,
     Failed(Error),
 }
@@ -77,6 +84,8 @@ impl Session {
 
         let filters: Filters = filters.into();
         let matcher = Matcher::new(Arc::clone(&filters), self.relay.node.store.has_search());
+
+        // The subscription reports the newest offset that it holds back, and `release_flushed` waits for its flush.
         let (unflushed_sender, unflushed) = watch::channel(0);
         let subscription =
             Subscription::to_changes(id, Arc::clone(&self.outbound)).after_flushes(unflushed_sender);
@@ -117,6 +126,7 @@ impl Session {
 
         match page {
             Ok(page) => {
+                // `stored` sends the events, and returns `false` if the subscription has ended.
                 if !subscription.stored(page.events) {
                     return;
                 }
@@ -181,6 +191,7 @@ impl ChangesRead {
         &self.subscription
     }
 
+    /// Reads the next page of the log, and keeps the events that match and that the client may see.
     async fn next_page(
         &mut self,
         store: &dyn EventStore,
@@ -199,11 +210,13 @@ impl ChangesRead {
 
         let changes = match self.tail.read().await? {
             Tailed::Changes(changes) => changes,
+            // Changes that were read before are lost. The next read continues with those stored since.
             Tailed::WentBack => Vec::new(),
             _ => return Err(ChangesError::OtherEpoch),
         };
         self.memory.set(self.tail.memory());
 
+        // The visibility rules must know of every commit in this page before they judge its events.
         if let Some(offset) = changes.last().and_then(Change::offset) {
             visibility.catch_up(offset).await?;
         }

@@ -8,6 +8,11 @@
 //!    challenge. The `EOSE` is withheld for a while, because most libraries close a query when it arrives.
 //! 2. After an `AUTH`, a successor with the client's key takes over the subscription. It reads only the stored events
 //!    of private kinds, so that no event arrives twice.
+//!
+//! `EOSE` is the message that ends the stored events. Its *hint* tells whether they are complete (`Completeness`,
+//! NIP-67), and whether authenticating would reveal more. *Private* events are those of kinds that only their author
+//! and recipients may read. The *challenge* is the relay's invitation to send an `AUTH` (NIP-42). nostr-sdk and NDK are
+//! client libraries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,17 +30,19 @@ pub(super) struct PrivatePart {
     public: PublicPart,
 }
 
+/// The progress of the private part. The stages follow each other in this order.
 enum PrivateStage {
     /// The client has not authenticated. These are the subscription's filters.
     Anonymous(Filters),
     /// The read policies are checking the filters with the client's key.
     Admitting,
-    /// They have passed, and wait for the end of the public events.
+    /// The filters have passed, and wait for the end of the public events.
     Admitted(Filters),
     /// A successor reads the private events. `needs_key` is true if yet another key would reveal more.
     Reading { needs_key: bool },
 }
 
+/// The progress of the subscription's public events.
 #[derive(Clone, Copy)]
 enum PublicPart {
     /// Its stored events are being read.
@@ -48,9 +55,12 @@ enum PublicPart {
 /// The wait for a client's `AUTH`. A connection has only one, so an anonymous client is delayed only once.
 #[derive(Clone, Copy, Default)]
 pub(super) enum AuthWait {
+    /// No request has needed the wait yet.
     #[default]
     Unused,
+    /// Each `EOSE` that an `AUTH` could affect is withheld until this time.
     Until(Instant),
+    /// The wait has run out, and no further `EOSE` is withheld for it.
     Over,
 }
 
@@ -82,6 +92,7 @@ impl Session {
         };
 
         match (&part.stage, part.public) {
+            // The public events have ended, and the client has no key yet. The `true` below is `needs_key`.
             (PrivateStage::Anonymous(_), _) => {
                 self.client.send_challenge(&self.outbound);
                 if self.waits_for_auth(auth_wait) {
@@ -91,16 +102,21 @@ impl Session {
                     self.send_eose(subscription, true, completeness);
                 }
             }
+
+            // The public events have ended after an `AUTH`, so the private ones come before the `EOSE`.
             (PrivateStage::Admitting | PrivateStage::Admitted(_), _) => {
                 part.public = PublicPart::EoseWithheld(completeness);
                 self.read_private_part(&mut state, subscription.id());
             }
+
+            // The private events have ended, and one `EOSE` closes both parts.
             (&PrivateStage::Reading { needs_key }, PublicPart::EoseWithheld(public)) => {
                 // The two parts stop at different times, so no single `until` continues both.
                 let is_finished = [public, completeness] == [Some(Completeness::Finish); 2];
                 let completeness = is_finished.then_some(Completeness::Finish);
                 self.answer_with_eose(subscription, needs_key, completeness);
             }
+            // The private events have ended, but the `EOSE` went out before the client authenticated.
             (PrivateStage::Reading { .. }, _) => subscription.stored_done_without_eose(),
         }
     }
@@ -127,6 +143,7 @@ impl Session {
         self.send_eose(subscription, needs_key, completeness);
     }
 
+    /// Sends `EOSE`, with its hint if the settings enable hints. Live events follow it.
     fn send_eose(&self, subscription: &Subscription, needs_key: bool, completeness: Option<Completeness>) {
         if !self.relay.node.settings().rules.eose_hints {
             subscription.stored_done(None);
@@ -183,6 +200,8 @@ impl Session {
 
         for (subscription, filters) in anonymous {
             let mut filters = filters.to_vec();
+
+            // `reader` restricts a filter to what the anonymous client could see. Admission sets it anew, with the key.
             for filter in &mut filters {
                 filter.reader = None;
             }
@@ -228,6 +247,7 @@ impl Session {
         let (mut open, ready) = self.register(successor, &filters, filters::bytes(&filters), first, None);
         open.private_part = Some(part);
 
+        // The successor gets the live events of the whole filters, but its query reads only the private kinds.
         let private = filters.iter().map(only_private_kinds).collect();
         state.reads.push_back(PendingRead::Query {
             subscription: Arc::clone(&open.subscription),

@@ -1,4 +1,9 @@
 //! Reads the store for queries, counts and reconciliations, a page at a time so that connections share it fairly.
+//!
+//! Each session has a queue of `PendingRead`s, which `answer_queries` works through. A page needs free space in the
+//! connection's outgoing buffer (`Room`), and a *query permit*, which shares the store's readers among all connections.
+//! `CHANGES` reads events in the order in which they were stored, and a *reconciliation* (NIP-77) finds the events that
+//! only one side has.
 
 use std::{
     convert::Infallible,
@@ -18,7 +23,7 @@ use crate::{
     reason::PrefixedReason,
 };
 
-/// The part of the connection's yield budget that one page uses.
+/// The work that one page counts for, so that the connection yields to other tasks after four pages in a row.
 const PAGE_WORK: usize = YIELD_AFTER / 4;
 
 /// A request that waits for the store.
@@ -29,7 +34,8 @@ pub(super) enum PendingRead {
         subscription: Arc<Subscription>,
         /// The rest of the query.
         query: Selection,
-        /// Resolves when the subscription is in force, if the query has to wait for that.
+        /// Resolves when the subscription begins to get live events. It is set if the query has to wait for that,
+        /// because it replaces another subscription.
         ready: Option<oneshot::Receiver<()>>,
         /// The time that it has taken at the store.
         store_time: Duration,
@@ -50,8 +56,9 @@ pub(super) struct Count {
     pub(super) parts: Vec<CountPart>,
     /// The number of events so far.
     pub(super) counted: i64,
-    /// Their authors, if the filter has registers for them (STORE-C02).
+    /// A `HyperLogLog` sketch of their authors, if NIP-45 defines one for the filter (STORE-C02).
     pub(super) authors: Option<DistinctAuthors>,
+    /// Lets each step check that the client has not lost its right to read meanwhile.
     pub(super) admitted: Admitted,
     /// The memory of the filters.
     pub(super) _memory: Charge,
@@ -74,6 +81,9 @@ impl CountPart {
             query: Query::new(filters).with_limits(limits),
             is_subtracted,
         };
+
+        // This pays only for a single filter that has a reader (whose private events it may return) and no limit, and
+        // that names only kinds and times (`Progress::plain`). `all` is that filter without its reader.
         let (all, reader) = match &filters[..] {
             [
                 filter @ Filter {
@@ -98,6 +108,8 @@ impl CountPart {
         let is_asked = |kind: &u16| all.kinds.as_ref().is_none_or(|kinds| kinds.contains(kind));
         let private = all.clone().kinds(private_kinds.iter().copied().filter(is_asked));
         let mut parts = vec![part(false, vec![all.clone()]), part(true, vec![private.clone()])];
+
+        // The reader sees the private events that it has written or received.
         if !keys.is_empty() {
             let sent = private.clone().authors(keys.iter().copied());
             let addressed = private_kinds
@@ -124,6 +136,7 @@ impl Session {
         loop {
             budget.yield_if_spent().await;
 
+            // An `EOSE` may be withheld while the client has time to authenticate. This loop also ends that wait.
             let (auth_wait_end, read) = {
                 let mut state = self.lock();
                 (self.check_auth_wait(&mut state), state.reads.pop_front())
@@ -223,6 +236,7 @@ impl Session {
 
         match page {
             Ok(events) => {
+                // `stored` sends the events, and returns `false` if the subscription has ended.
                 if !subscription.stored(events) {
                     return;
                 }
@@ -248,6 +262,8 @@ impl Session {
     }
 
     /// Ends a subscription, unless the client has closed or replaced it meanwhile.
+    ///
+    /// Returns `true` if this call has ended it.
     pub(super) fn end_subscription(&self, subscription: &Arc<Subscription>) -> bool {
         let closed = {
             let mut state = self.lock();
@@ -264,6 +280,7 @@ impl Session {
         closed.is_some()
     }
 
+    /// Counts one page of one part, and then either sends the total or queues the rest.
     async fn answer_count(&self, mut count: Count) {
         let Some(part) = count.parts.pop() else { return };
         self.wait_for_capacity().await;
@@ -299,6 +316,7 @@ impl Session {
         }
     }
 
+    /// Answers a `REQ` or `COUNT` with `CLOSED` after an error of the store.
     fn failed(&self, id: &str, error: &Error) {
         self.note_failure(error);
         self.send(&RelayMessage::Closed(

@@ -1,4 +1,11 @@
 //! Reconciliations (NIP-77): a client finds out which events only one side has.
+//!
+//! The client sends `NEG-OPEN` and then `NEG-MSG`s, and the relay answers each. The two sides compare ranges of events
+//! by their *sums*: the number of events together with the sum of their ids. The store keeps sums for ranges of time,
+//! but they omit private events and those of *rooms* (NIP-29 groups). Any other filter needs its events read.
+//!
+//! A `Reconciliation` moves between two places. While a message awaits its answer, it is in the session's queue of
+//! reads. Between messages, it is *parked* in its `OpenReconciliation`.
 
 mod matches;
 
@@ -34,6 +41,7 @@ pub(super) struct Reconciliation {
     id: Box<str>,
     number: u64,
     events: Events,
+    /// The client's message, decoded from hexadecimal. Empty once it is answered.
     message: Vec<u8>,
     filter_bytes: usize,
     /// The memory of the filters, the events and the message.
@@ -157,6 +165,8 @@ impl Session {
     pub(super) fn neg_msg(&self, id: &str, message: &str) {
         let reason = {
             let mut state = self.lock();
+
+            // The outer `Option` tells whether the id is open, and the inner one whether it is parked.
             match state.reconciliations.get_mut(id).map(|open| open.waiting.take()) {
                 None => PrefixedReason::parse("closed: there is no such reconciliation"),
                 Some(None) => PrefixedReason::invalid("wait for the relay to answer the previous message"),
@@ -209,6 +219,7 @@ impl Session {
         &self,
         reconciliation: &mut Reconciliation,
     ) -> Result<Option<Vec<u8>>, ReconciliationError> {
+        // Hex encoding doubles the answer, which must still fit into a page.
         let max = ANSWER_MAX.min(self.page_limits().bytes / 2).max(MESSAGE_MIN);
         let permit = self.relay.query_permits.acquire(&self.query_share).await;
 
@@ -223,6 +234,9 @@ impl Session {
                     message: Some(message.clone()),
                     max,
                 };
+
+                // If some events are hidden from some readers, the room events that this client sees are added to the
+                // sums. `None` means that there are too many, so the reconciliation switches to `Matches`.
                 let answer = if self.relay.node.guards_events() {
                     self.visibility()
                         .store()
@@ -285,6 +299,7 @@ impl Session {
         }
     }
 
+    /// Ends a reconciliation with `NEG-ERR`, unless the client has closed or replaced it meanwhile.
     fn end_reconciliation(&self, reconciliation: &Reconciliation, refusal: &ReconciliationError) {
         let id = &reconciliation.id;
         {

@@ -1,4 +1,8 @@
 //! The removal of expired events (NIP-40).
+//!
+//! The leader *sweeps* the store for them at intervals. If the expiry may be due to a wrong clock, the sweep
+//! moves the event into the *quarantine*, from which it can come back. The events that are moved together form
+//! a *case*.
 
 use std::time::Duration;
 
@@ -11,7 +15,7 @@ use super::{
 };
 use crate::{node::Node, services::Service, settings::Cause};
 
-/// The seconds between two records with the number of events in the sweep's case.
+/// The least seconds between two updates of the event count that operators see for the sweep's case.
 const RECOUNT: i64 = 600;
 
 pub(crate) fn service() -> Service {
@@ -19,6 +23,8 @@ pub(crate) fn service() -> Service {
         let period = Duration::from_secs(node.settings().fixed.limits.expiry_sweep_secs);
         loop {
             node.counters.expired.add(sweep(&node).await?);
+            // While the store is full, quarantined removals are deleted early. Each purge is awaited before the
+            // next is ordered.
             while let Some(purge) = node.reclaim_space().await? {
                 node.carried_out(purge).await;
             }
@@ -34,6 +40,8 @@ pub(crate) fn service() -> Service {
 pub(super) async fn sweep(node: &Node) -> Result<u64, Error> {
     let timeline = Timeline::advance(node).await?;
     let is_doubtful = timeline.has_jumped_within(node.settings().undo_seconds());
+    // The events that have expired by `until` go into the quarantine. `SLACK` is how late a normal sweep may
+    // be.
     let until = if is_doubtful {
         timeline.now
     } else {
@@ -46,9 +54,10 @@ pub(super) async fn sweep(node: &Node) -> Result<u64, Error> {
         while let ids @ [_, ..] = &*quarantine.expired(until, 1000).await? {
             let held = removal.remove(ids).await?;
             if held == 0 {
-                // The authors of these events have vanished, so the events cannot move. Finishing those
-                // removals clears the way.
+                // The authors of these events have asked to vanish (NIP-62), so the events are hidden and wait
+                // for deletion, and cannot move. Deleting them lets the next query find other events.
                 node.store.finish_removals().await?;
+                // If the same event is still first, the loop would make no progress.
                 if quarantine.expired(until, 1).await?.first() == ids.first() {
                     break;
                 }

@@ -8,6 +8,11 @@
 //! - The rules or the clock have changed within `undo_days`.
 //! - The author has other events in the quarantine, and so may have left a group by mistake.
 //! - The size limit was lowered, or shows other signs of a mistake (`size.rs`).
+//!
+//! The *quarantine* holds events for `undo_days`, so that they can come back. The events of one sudden removal
+//! form a *case*, and to *purge* a case is to delete it early. A rule *outdates* an event that is older than
+//! the rule allows. A *cut* is a removal of the oldest events by the size limit. The `Timeline` measures time
+//! only while the relay runs, and `SLACK` is how late a normal run may be.
 
 use std::collections::HashMap;
 
@@ -47,20 +52,24 @@ pub(crate) struct AppliedSettings {
     rules: String,
     /// The time of the first run with these rules. `None` if they seem to have always been in force.
     changed_at: Option<i64>,
+    /// The size limit of that run.
     pub(super) max_bytes: Option<u64>,
     /// How far the size limit has removed events.
     pub(crate) cut: Option<SizeCut>,
+    /// The latest drastic cut, while it is still in doubt.
     drastic_cut: Option<DrasticCut>,
 }
 
-/// The size limit has suddenly removed more than it has left, so it may be a mistake.
+/// A sudden cut that has removed more bytes than it has left, so the size limit may be a mistake. `case` has
+/// its events, and `at` is its time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct DrasticCut {
     case: i64,
     at: i64,
 }
 
-/// The size limit has removed every event that it could up to this offset and before this time.
+/// The extent of a cut. The size limit has removed every event that it could among those that are older than
+/// `created_at`, and were stored up to `offset` in the change log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SizeCut {
     pub(super) created_at: i64,
@@ -68,6 +77,7 @@ pub(crate) struct SizeCut {
 }
 
 impl AppliedSettings {
+    /// The name under which the store keeps this value.
     pub(crate) const BLOB: &str = "relay.retention";
 }
 
@@ -98,6 +108,7 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
     let earlier: Option<AppliedSettings> = node.blob(AppliedSettings::BLOB).await?;
 
     let rules = fingerprint(&settings.rules);
+    // The time since which the rules are in force. A clock that was set back must not leave it in the future.
     let changed_at = match &earlier {
         Some(earlier) if earlier.rules == rules => earlier.changed_at.map(|at| at.min(timeline.now)),
         Some(_) => Some(timeline.now),
@@ -132,6 +143,8 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
 
     // The next run compares its settings with these.
     let case = pruner.caution.as_ref().and_then(|caution| caution.by_size.case);
+    // A cut leaves about as many bytes as the limit, so one that is larger than the limit has removed more than
+    // it has left.
     let is_drastic = drastic_cut.is_none() && Some(pruner.suddenly_cut) > settings.size_limit();
     let at = timeline.now;
     let applied = AppliedSettings {
@@ -190,11 +203,14 @@ pub(super) struct Caution<'r> {
     held_owners: Option<HashMap<PublicKey, bool>>,
     /// The settings of the last run.
     pub(super) earlier: Option<AppliedSettings>,
+    /// Quarantines the sudden removals by the rules.
     by_rule: SuddenRemoval<'r>,
+    /// Quarantines the sudden removals by the size limit.
     by_size: SuddenRemoval<'r>,
 }
 
 impl<'r> Caution<'r> {
+    /// Creates a value that has no reason for doubt yet.
     pub(super) fn of(node: &'r Node) -> Self {
         Self {
             node,
@@ -208,7 +224,8 @@ impl<'r> Caution<'r> {
     }
 }
 
-/// One run. It removes an event only if the rules outdate it under every view of the groups' members.
+/// One run. It removes an event only if the rules outdate it under every *view* of the groups' members:
+/// `settings`, `restorable`, and the node's latest settings if there is a node.
 pub(super) struct Pruner<'r> {
     pub(super) store: &'r dyn EventStore,
     /// The settings with the members that the stored contact lists give.
@@ -216,11 +233,13 @@ pub(super) struct Pruner<'r> {
     /// The settings with the members that undoing a ban would bring back, too.
     pub(super) restorable: Settings,
     pub(super) now: i64,
+    /// True for a dry run, which removes nothing.
     pub(super) only_count: bool,
     /// Without this, no removal is sudden, so every removed event is deleted.
     pub(super) caution: Option<Caution<'r>>,
     /// In a dry run, the bytes that the rules would have freed under the size limit.
     pub(super) freed: u64,
+    /// The extent of this run's cut, if the size limit has removed anything.
     pub(super) cut: Option<SizeCut>,
     /// The bytes that the size limit has removed suddenly.
     pub(super) suddenly_cut: u64,
@@ -233,6 +252,7 @@ impl<'r> Pruner<'r> {
         now: i64,
         only_count: bool,
     ) -> Result<Self, Error> {
+        // Copies the settings, and computes the groups' members from one selection of contact lists.
         let with = async |lists: Lists| {
             let mut settings = of.clone();
             if !of.rules.retention.rules.is_empty() || of.size_limit().is_some() {
@@ -270,6 +290,7 @@ impl<'r> Pruner<'r> {
         pruned.by_size = self.shrink().await?;
 
         if let Some(caution) = &self.caution {
+            // Records the size of each case. With 0, a recent record is no reason to skip that.
             caution.by_rule.finish(0).await?;
             caution.by_size.finish(0).await?;
             pruned
@@ -334,6 +355,7 @@ impl<'r> Pruner<'r> {
             for json in &page.events {
                 let event = Canonical::new(json);
                 if self.outdating_rule(event) == Some(index) {
+                    // An event that is overdue by more than `SLACK` would have been removed by an earlier run.
                     let is_sudden = event.created_at() < until.saturating_sub(SLACK)
                         || self.is_doubtful(event.owner()).await?;
                     ids.push((event.id(), is_sudden));
@@ -359,6 +381,8 @@ impl<'r> Pruner<'r> {
             .groups
             .iter()
             .any(|group| !group.follows_of.is_empty());
+        // While the rules or the clock are unsettled, every author is in doubt. Otherwise, an author is in
+        // doubt only if a group depends on contact lists and the author already has quarantined events.
         match caution.held_owners.as_mut().zip(self.store.quarantine()) {
             Some((held, quarantine)) if has_groups && !caution.is_unsettled => {
                 if let Some(is_held) = held.get(&owner) {
@@ -371,7 +395,8 @@ impl<'r> Pruner<'r> {
         }
     }
 
-    /// Removes events, each with a flag that says whether its removal is sudden.
+    /// Removes events, and returns their number. Each id has a flag that says whether its removal is sudden.
+    /// Sudden removals go into the quarantine if the run has a `caution`, and all other events are deleted.
     pub(super) async fn remove(&mut self, cause: Cause, ids: &[(EventId, bool)]) -> Result<u64, Error> {
         if self.only_count {
             return Ok(ids.len() as u64);

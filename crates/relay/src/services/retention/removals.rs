@@ -2,6 +2,10 @@
 //!
 //! A removal is *sudden* if ageing does not explain it, so a setting or the clock may be wrong. Its events
 //! form a *case* of the quarantine, which operators see as one entry in the list of changes.
+//!
+//! The *quarantine* holds events outside the store for `undo_days`, so that they can come back. A case is
+//! opened by publishing a `Record` in the stream of settings, and has that record's number. To *purge* a case
+//! is to delete its events early.
 
 use esker_events_api::{Error, PageLimits, Quarantine};
 use esker_nostr::{EventId, Filter};
@@ -75,6 +79,8 @@ impl<'n> SuddenRemoval<'n> {
     async fn open(&mut self) -> Result<i64, Error> {
         let settings = self.node.snapshot();
         let now = self.node.clock.now();
+        // Only the ten newest cases are searched, which bounds the work. A case is open until events come back
+        // from it.
         let recent = settings
             .stored
             .removals
@@ -107,8 +113,8 @@ impl<'n> SuddenRemoval<'n> {
         Ok(case)
     }
 
-    /// Records the size of the case, and restarts the time in which it can be undone. Does nothing if that
-    /// was done within `unless_within` seconds.
+    /// Records the size of the case, and restarts the time in which it can be undone. Does nothing if that was
+    /// done within the last `unless_within` seconds, or if this run has moved no events.
     pub(super) async fn finish(&self, unless_within: i64) -> Result<(), Error> {
         let Some((change, quarantine)) = self.case.zip(self.node.store.quarantine()) else {
             return Ok(());
@@ -116,6 +122,7 @@ impl<'n> SuddenRemoval<'n> {
 
         let settings = self.node.snapshot();
         let at = self.node.clock.now();
+        // A case that the list of changes shows without a size gets its record in any event.
         let is_counted = settings
             .stored
             .history
@@ -179,6 +186,7 @@ impl Node {
     }
 }
 
+/// Returns `true` if a case has at least `WORTH_PURGING` bytes. It reads no more pages than it needs to tell.
 async fn is_worth_purging(quarantine: &dyn Quarantine, case: i64) -> Result<bool, Error> {
     let mut after = 0;
     let mut bytes = 0;

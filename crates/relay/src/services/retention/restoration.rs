@@ -2,6 +2,9 @@
 //!
 //! This concerns the events of *sudden removals*, which a wrong retention rule, size limit or clock may have
 //! caused.
+//!
+//! The *quarantine* holds such events outside the store for a limited time. A *case* is the events of one
+//! removal or ban there, and has the number of that change of the settings.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -25,6 +28,7 @@ struct ReturningEvent {
     needs_space: bool,
     created_at: Reverse<i64>,
     id: Reverse<EventId>,
+    /// The bytes that the event adds to the total under the size limit, or 0 if it does not count.
     bytes: u64,
     case: i64,
 }
@@ -56,6 +60,7 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
         return Ok(0);
     }
 
+    // The groups' members are computed anew, since the previous pass may have restored contact lists.
     let mut settings = Settings::clone(&node.settings());
     Lists::Stored
         .resolve(&*node.store, &settings.rules)
@@ -75,6 +80,7 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
 
     // The newest events come back until the size limit is reached.
     if let Some(limit) = settings.size_limit().filter(|_| !returning.is_empty()) {
+        // The last argument is the size up to which an estimate is enough, so 0 asks for the exact size.
         let mut bytes = size::counted_bytes(&*node.store, &settings, 0).await?;
         returning.sort_unstable();
         returning.retain(|event| {
@@ -94,7 +100,7 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
         for slice in ids.chunks(SLICE) {
             events += restore(node, slice).await?;
         }
-        // An empty list announces the end of the restored events.
+        // `Node::restore` announces that restored events are not new. An empty list ends that announcement.
         node.restore(Vec::new()).await.map_err(engine_error)?;
 
         let at = node.clock.now();
@@ -110,7 +116,8 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
     Ok(restored)
 }
 
-/// `None` if the event stays in the quarantine.
+/// Returns an event as a candidate to come back, or `None` if it is still expired or too old for the rules.
+/// Bans are checked later, in `restore`.
 fn decide(settings: &Settings, event: &Event, case: i64, now: i64) -> Option<ReturningEvent> {
     let is_expired = event.expiration().is_some_and(|at| at <= now);
     let is_outdated = matches!(
@@ -142,6 +149,7 @@ async fn restore(node: &Node, ids: &[EventId]) -> Result<u64, Error> {
         };
         for held in quarantine.find(targets).await? {
             if let Some(ban) = held.event().and_then(|event| node.settings().hides(&event)) {
+                // The ban's case gets another event, so the time in which it can be undone starts again.
                 crate::services::moderation::renew(node, ban)
                     .await
                     .map_err(engine_error)?;

@@ -2,6 +2,10 @@
 //!
 //! Queries return the newest events first, so the oldest are read in windows of time, each of which is
 //! sorted. A removal is *sudden*, and goes into the quarantine, unless the store's growth explains it.
+//!
+//! The *quarantine* holds events for a limited time, so that they come back if the limit was a mistake. A *cut*
+//! is what one run removes for the limit. This file is the last step of a `Pruner`, which has already applied
+//! the retention rules.
 
 use esker_events_api::{Error, EventStore, Query, Stats, internal::Pager};
 use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
@@ -12,12 +16,16 @@ use crate::settings::{Cause, Settings};
 /// The most events that are read and sorted at once, unless a single second has more.
 const WINDOW: u64 = 2000;
 
+/// Returns `true` for the kinds that the limit neither counts nor removes: those that keep only their newest
+/// version, and those that the relay always keeps, such as deletion requests.
 fn is_exempt(settings: &Settings, kind: u16) -> bool {
     kind::is_replaceable(kind) || kind::is_addressable(kind) || settings.spares(kind)
 }
 
-/// True if an event counts towards the limit. Strangers with a budget of their own must not push out the
-/// events of members.
+/// Returns `true` if an event counts towards the limit.
+///
+/// If `stranger_daily_bytes` is set, it limits the authors who are not members. Their events then do not count,
+/// so that they cannot push out the events of members.
 pub(super) fn counts(settings: &Settings, event: &impl EventFields) -> bool {
     !is_exempt(settings, event.kind())
         && (settings.rules.stranger_daily_bytes == 0 || settings.is_member(&event.pubkey()))
@@ -29,8 +37,8 @@ fn counted_kinds(settings: &Settings, stats: &Stats) -> Filter {
     Filter::default().kinds(kinds.filter(|kind| !is_exempt(settings, *kind)))
 }
 
-/// Returns the bytes that count towards the limit. A result of up to `enough` may be too high, which saves
-/// reading the events.
+/// Returns the bytes that count towards the limit. If the store's statistics show at most `enough` bytes, it
+/// returns that upper bound without reading any events.
 pub(super) async fn counted_bytes(
     store: &dyn EventStore,
     settings: &Settings,
@@ -75,12 +83,16 @@ impl Pruner<'_> {
             return Ok(0);
         };
 
+        // The end of the change log tells the next run which events this cut has seen.
         let offset = self.store.log().end().await?.offset();
+        // In a dry run, the events that the rules would remove are still stored. `self.freed` is their size.
         let mut bytes = counted_bytes(self.store, &self.settings, limit)
             .await?
             .saturating_sub(self.freed);
         let stats = self.store.stats().await?;
 
+        // `self.caution` has the limit and the cut of the last run. It also says whether the limit is in doubt,
+        // because a recent cut has removed more than it has left.
         let earlier = self.caution.as_ref().and_then(|caution| caution.earlier.clone());
         let is_doubtful = self
             .caution
@@ -97,6 +109,7 @@ impl Pruner<'_> {
             last_cut.is_some_and(|cut| event.created_at < cut.created_at && event.offset <= cut.offset)
         };
 
+        // Each window begins at `from`, and is `seconds` long.
         let mut from = stats.oldest.unwrap_or(0);
         let mut seconds = 3600;
         let mut removed = 0;
@@ -119,7 +132,8 @@ impl Pruner<'_> {
                 if bytes <= limit {
                     break;
                 }
-                // Below the earlier limit, only a lowered limit explains a removal.
+                // Growth explains only the bytes above the earlier limit. Below it, the cause is a lowered
+                // limit.
                 let is_sudden = is_doubtful || bytes <= earlier_limit || was_spared(&event);
                 self.suddenly_cut += if is_sudden { event.bytes } else { 0 };
                 ids.push((event.id, is_sudden));
@@ -148,6 +162,8 @@ impl Pruner<'_> {
 
     /// Returns the events of a window that the limit may remove, the oldest first.
     async fn candidates(&self, window: Filter) -> Result<Vec<RemovalCandidate>, Error> {
+        // `self.restorable` has the groups' members as they would be if bans were undone, and their events are
+        // spared too. A dry run skips the events that it has already counted for a rule.
         let may_go = |event: Canonical<'_>| {
             let is_spared = |settings: &Settings| settings.keeps_forever(event.kind(), event.owner());
             let is_gone = self.only_count && self.outdating_rule(event).is_some();

@@ -2,6 +2,9 @@
 //!
 //! The time in which a removal can be undone counts only while the relay runs. A clock that jumps ahead looks
 //! like a time with the machine off, so such a jump deletes nothing from the quarantine.
+//!
+//! The *quarantine* holds removed events until that time is over. A gap of more than `SLACK` seconds since the
+//! last saved time is a *jump*, and does not count as running.
 
 use std::time::Duration;
 
@@ -23,6 +26,7 @@ const MAX_CLOCK_SKEW: i64 = 60;
 /// The most periods without a running relay that are remembered.
 const MAX_SKIPS: usize = 500;
 
+/// The times at which the relay has run, in Unix seconds. Each period is a pair of its start and its end.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Timeline {
     /// The latest time at which the relay has run.
@@ -38,6 +42,7 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
+    /// The name under which the store keeps the timeline.
     pub(crate) const BLOB: &str = "relay.timeline";
 
     /// Returns the timeline up to the present, and whether the stored one is out of date.
@@ -57,6 +62,7 @@ impl Timeline {
         Ok((timeline, !stored.is_some_and(is_recent)))
     }
 
+    /// Returns the timeline up to the present, without saving it.
     pub(crate) async fn read(node: &Node) -> Result<Self, Error> {
         Ok(Self::load(node).await?.0)
     }
@@ -83,6 +89,9 @@ impl Timeline {
     /// which is not extended to the present.
     #[cfg(feature = "media")]
     pub(crate) fn has_witnessed(&self, time: i64) -> bool {
+        // The timeline is saved only once per `TICK`, so the test allows two ticks on either side. The relay
+        // has run in that window if the timeline ends there, or if running time has passed between the window's
+        // ends.
         let before = time.saturating_sub(2 * TICK);
         let after = time.saturating_add(2 * TICK);
         let has_run = (before..=after).contains(&self.now) || self.elapsed(before) > self.elapsed(after);

@@ -1,6 +1,13 @@
 //! The steps of one order (RFC 8555, section 7.4).
 //!
-//! Each step first stores what is needed to resume it, and the order's status at the authority decides the next step (RELAY-191).
+//! Each step first stores what is needed to resume it, and the order's status at the authority decides the next
+//! step (RELAY-191).
+//!
+//! An *order* asks a certificate authority for one certificate. The relay places it, answers a *challenge* to
+//! prove that it controls the host, sends a signing request, and downloads the certificate.
+//!
+//! `self.entry` is the progress that all nodes share, and `self.save` stores it. `entry.usage` counts requests
+//! against the authority's rate limits. `present` is the certificate that is being replaced, if there is one.
 
 use std::time::Duration;
 
@@ -18,6 +25,7 @@ use crate::tls::{
     state::Challenge,
 };
 
+/// How the relay polls for the next status of an order.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(100));
 
 /// The end of an order.
@@ -44,7 +52,8 @@ impl OrderClient {
                 self.entry.account = None;
                 return Ok(self.close(failure));
             }
-            // One 404 is not enough to give up a certificate that may have been issued.
+            // An order has a key once its signing request may have been sent. One 404 is not enough to give up
+            // such an order, because its certificate may have been issued.
             Err(failure) if failure.cause == FailureCause::NotFound && self.entry.order_key().is_none() => {
                 return Ok(self.close(failure));
             }
@@ -58,6 +67,7 @@ impl OrderClient {
 
         // The authority has rejected the order.
         let mut failure = rejection(&mut order).await?;
+        // This clears the challenge if it had passed, so a challenge that remains is the one that has failed.
         self.entry.note_rejection();
         if self.entry.challenge.is_some() {
             failure.message = format!("{} failed: {failure}", self.challenge_type().1);
@@ -65,6 +75,7 @@ impl OrderClient {
         Ok(self.close(failure))
     }
 
+    /// Drops the stored order, and counts its failure against the rate limits.
     fn close(&mut self, failure: OrderFailure) -> OrderOutcome {
         let now = self.now();
         self.entry.close_order(now);
@@ -91,6 +102,8 @@ impl OrderClient {
         };
 
         let now = self.now();
+        // The request is counted before it is sent, so that a crash cannot hide it. It is refunded if it
+        // certainly had no effect.
         self.entry.usage.spend(&ACCOUNTS, 1, now);
         self.save().await?;
         let created = builder.create(&new, self.authority.directory.clone(), None).await;
@@ -116,7 +129,8 @@ impl OrderClient {
         self.save().await?;
 
         let names = [Identifier::Dns(self.identity.url.host())];
-        // A renewal that names its predecessor counts against no limit. If the authority refuses it, a plain order follows.
+        // A renewal that names its predecessor counts against no limit. If the authority refuses it, a plain
+        // order follows.
         let predecessor = present
             .filter(|_| self.entry.names_predecessor())
             .and_then(|present| CertificateIdentifier::try_from(&present.leaf).ok());
@@ -181,7 +195,8 @@ impl OrderClient {
         }
     }
 
-    /// Gives all nodes the answer, and asks the authority to check it. Returns false if the authority lacks this type of challenge.
+    /// Gives all nodes the answer, and asks the authority to check it. Returns false if the authority lacks
+    /// this type of challenge.
     async fn answer_challenge(&mut self, order: &mut Order) -> Result<bool, OrderFailure> {
         let mut authorizations = order.authorizations();
         let Some(mut authorization) = authorizations.next().await.transpose()? else {
@@ -205,7 +220,8 @@ impl OrderClient {
         Ok(true)
     }
 
-    /// Creates the certificate signing request. An order keeps its first key, because an earlier request may still reach the authority.
+    /// Creates the certificate signing request. An order keeps its first key, because an earlier request may
+    /// still reach the authority.
     fn signing_request(&mut self) -> Result<Vec<u8>, rcgen::Error> {
         if self.entry.order_key().is_none() {
             let now = self.now();
@@ -230,6 +246,7 @@ async fn rejection(order: &mut Order) -> Result<OrderFailure, OrderFailure> {
         .unwrap_or_else(|| OrderFailure::new(FailureCause::Other, "the order has expired or was refused")))
 }
 
+/// Returns the error that the authority reports for the order's challenge, if there is one.
 async fn failed_challenge(order: &mut Order) -> Result<Option<OrderFailure>, OrderFailure> {
     let mut authorizations = order.authorizations();
     let Some(authorization) = authorizations.next().await.transpose()? else {

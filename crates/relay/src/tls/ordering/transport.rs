@@ -1,6 +1,10 @@
 //! Sends instant-acme's requests through the pooled HTTP client.
 //!
-//! Each request is sent once, because its nonce is valid only once (RFC 8555, section 6.5). The caller retries by resuming the order.
+//! Each request is sent once, because its nonce is valid only once (RFC 8555, section 6.5). The caller retries
+//! by resuming the order.
+//!
+//! instant-acme is the library that orders certificates from an *authority*. Every error is returned as an
+//! `OrderFailure` inside its `Error::Other`, from which the caller takes it out again.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -43,6 +47,7 @@ impl instant_acme::HttpClient for Transport {
                 },
                 Err(error) => network_failure(&error),
             };
+            // Only a `POST` can have changed anything at the authority.
             failure.is_outcome_unknown &= is_post;
             Err(Error::Other(Box::new(failure)))
         })
@@ -60,8 +65,8 @@ fn network_failure(error: &HttpError) -> OrderFailure {
     }
 }
 
-/// Turns an error status into a failure, because instant-acme's own errors lack the status and the headers. Returns `None` for
-/// a success, and for a bad nonce, which instant-acme replaces itself.
+/// Turns an error status into a failure, because instant-acme's own errors lack the status and the headers.
+/// Returns `None` for a success, and for a bad nonce, which instant-acme replaces itself.
 fn status_failure(response: &Response<Bytes>) -> Option<OrderFailure> {
     let status = response.status();
     if status.is_success() {
@@ -87,13 +92,16 @@ fn status_failure(response: &Response<Bytes>) -> Option<OrderFailure> {
     };
 
     let now = authority_time(response.headers()).unwrap_or_else(|| Clock::system().now());
+    // The last argument is the upper bound of the result. The caller applies a lower one.
     let seconds = retry_after(response.headers(), now, i32::MAX.into());
     failure.retry_after = seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs()));
+    // A 503 says that the request was not handled. After any other server error, it may have been.
     failure.is_outcome_unknown = status.is_server_error() && status != StatusCode::SERVICE_UNAVAILABLE;
     Some(failure)
 }
 
-/// A date in `Retry-After` is measured against this time, since the relay's clock may be wrong.
+/// Returns the response's `Date` in Unix seconds. A date in `Retry-After` is measured against this time, since
+/// the relay's clock may be wrong.
 fn authority_time(headers: &HeaderMap) -> Option<i64> {
     let date = httpdate::parse_http_date(headers.get(DATE)?.to_str().ok()?).ok()?;
     i64::try_from(date.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok()

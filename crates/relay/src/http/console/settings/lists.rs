@@ -1,4 +1,7 @@
 //! The allowed and banned authors, words, kinds, addresses and events: the operators' decisions, and the lists of the configuration.
+//!
+//! Each list is a card on the settings page of the operators' web console. A *subject* is the type of thing that a list
+//! holds. An operator's decision about an entry overrides the configuration.
 
 use std::collections::HashMap;
 
@@ -114,11 +117,14 @@ impl ListPage {
         (self.about.0.name(), self.about.1)
     }
 
+    /// The keys on this page, whose names must be looked up.
     pub(super) fn people(&self) -> impl Iterator<Item = PublicKey> {
         let entries = self.entries.iter().filter(|_| self.about.0 == Subject::Author);
         entries.filter_map(|entry| author(&entry.name).ok())
     }
 
+    /// Shows an entry with its state and origin. An entry of the configuration is marked as overridden if an operator
+    /// has decided about it. It cannot be selected, because only operators' decisions can be taken back.
     fn row(
         &self,
         console: &Console,
@@ -160,6 +166,7 @@ impl ListPage {
         }
     }
 
+    /// Shows the list, with a form that adds an entry if the operator may do that.
     pub(super) fn card(&self, console: &Console, people: &People) -> Markup {
         let (subject, heading, example) = self.about;
         let may_allow = console.may(subject, "", Value::Allowed);
@@ -174,7 +181,7 @@ impl ListPage {
             section.card id=(subject.name()) {
                 h2 { (heading) }
                 @if may_allow || may_ban {
-                    // It has no default, so pressing Enter too early decides nothing.
+                    // The decision has no default, so pressing Enter too early decides nothing.
                     form.line method="post" action="/admin/change" {
                         (hidden("subject", subject.name())) (hidden("ask", "yes"))
                         (labelled(&format!("New {}", subject.name()), &html! { input name="entry" required placeholder=(example); }))

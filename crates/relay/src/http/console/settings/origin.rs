@@ -1,4 +1,6 @@
-//! The origin of each setting (RELAY-64).
+//! Tells operators in the web console where a setting comes from: an operator's change at run time, a key of the
+//! configuration, or a default (RELAY-64). A change is identified by its *subject* (such as authors) and its *entry*
+//! (such as one key).
 
 use esker_nostr::PublicKey;
 use maud::{Markup, html};
@@ -53,6 +55,7 @@ pub(in crate::http::console) fn with_reason(
 
 /// The place in the configuration that sets a key. Only admins see the names of files.
 pub(super) fn configured(console: &Console, key: &str) -> Markup {
+    // A known key whose `origin` is `None` has its default.
     let found = console
         .settings
         .rules

@@ -1,4 +1,7 @@
 //! Sends an upload to a bucket while it arrives, for a node that has no space for a spool (RELAY-188).
+//!
+//! A *spool* is the local file that normally holds an upload until it is complete. Without one, a background task runs
+//! a single PUT request, and a channel feeds its body.
 
 use std::{io, mem};
 
@@ -13,10 +16,13 @@ use super::{Bucket, ObjectRequest, S3Error};
 /// An upload of known length. It keeps no copy, so it cannot be retried. Dropping it aborts the request.
 pub(in crate::media) struct DirectUpload {
     chunks: mpsc::Sender<Bytes>,
+    /// The one task that runs the request. A `JoinSet` aborts its tasks when it is dropped.
     request: JoinSet<Result<(), S3Error>>,
     length: u64,
+    /// The bytes received so far, of the `length` that the client has declared.
     size: u64,
-    /// Held back until the hash is checked, so that a refused upload never becomes an object.
+    /// Held back until the caller has checked the hash and calls `finish`, so that a refused upload never becomes an
+    /// object.
     last_chunk: Bytes,
 }
 
@@ -58,6 +64,7 @@ impl DirectUpload {
         outcome(&mut self.request).await
     }
 
+    /// Passes a chunk to the request. Fails if the request has ended early, even with success.
     async fn send(&mut self, chunk: Bytes) -> io::Result<()> {
         tokio::select! {
             Ok(()) = self.chunks.send(chunk) => Ok(()),
@@ -66,6 +73,7 @@ impl DirectUpload {
     }
 }
 
+/// Waits for the request to end, and returns its result.
 async fn outcome(request: &mut JoinSet<Result<(), S3Error>>) -> io::Result<()> {
     let joined = request.join_next().await.ok_or(io::ErrorKind::BrokenPipe)?;
     joined?.map_err(io::Error::from)

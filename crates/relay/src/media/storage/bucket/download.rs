@@ -1,4 +1,4 @@
-//! Reads a range of an object, and resumes where a connection fails (RELAY-186).
+//! Reads a range of an object in an S3 bucket. If the connection fails, it requests the rest of the range (RELAY-186).
 
 use std::{io, ops::Range};
 
@@ -9,7 +9,7 @@ use hyper::StatusCode;
 
 use super::{Bucket, Chunks, ObjectRequest, length};
 
-/// Objects never change, so the parts of several responses fit together.
+/// A download in progress. Objects never change, so the parts of several responses fit together.
 struct Download {
     bucket: Bucket,
     key: String,

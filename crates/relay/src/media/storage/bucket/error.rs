@@ -5,6 +5,7 @@ use std::{io, time::Duration};
 use esker_external::internal::{HttpError, ResponseBody, is_transient, requested_pause};
 use hyper::{Response, StatusCode};
 
+/// The most bytes that are read of an error's XML body.
 const MAX_BODY_SIZE: usize = 16 << 10;
 const MAX_CODE_LENGTH: usize = 60;
 

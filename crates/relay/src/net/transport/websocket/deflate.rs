@@ -6,6 +6,10 @@
 //!
 //! The body of a live event is deflated once for all its receivers. The text around the body depends on the
 //! subscription, and goes into stored (uncompressed) blocks.
+//!
+//! A *context* is the history of earlier bytes to which deflate may refer back. A *ticket* is the number with which a
+//! connection finds its context in the pool again. A *live* event is a new one that is pushed to subscribers, as
+//! opposed to a query's result.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -45,6 +49,7 @@ pub(crate) struct Agreement {
 pub(crate) struct DeflatePool {
     /// The smallest message that is deflated, in bytes.
     min_bytes: usize,
+    /// True to compress better, at the cost of more time.
     is_thorough: bool,
     deflaters: Mutex<Deflaters>,
     inflaters: Mutex<Vec<Decompress>>,
@@ -61,6 +66,7 @@ struct SharedBodies {
     bodies: HashMap<(usize, usize), (Bytes, DeflatedBody)>,
     /// The keys of `bodies`, oldest first.
     order: VecDeque<(usize, usize)>,
+    /// The total size of the cached bodies, before deflating.
     bytes: usize,
 }
 
@@ -69,6 +75,7 @@ const STORED_MAX: usize = 65_535;
 
 /// Appends a block that is not compressed. It must begin at a whole byte.
 fn write_stored_block(out: &mut Vec<u8>, bytes: &[u8]) {
+    // The layout is a zero byte (not final, not compressed), the length, its complement, and the data (RFC 1951).
     let length = u16::try_from(bytes.len()).expect("the text beside an event's body is short");
     out.push(0);
     out.extend_from_slice(&length.to_le_bytes());
@@ -80,6 +87,7 @@ fn write_stored_block(out: &mut Vec<u8>, bytes: &[u8]) {
 #[derive(Default)]
 struct Deflaters {
     idle: VecDeque<Deflater>,
+    /// The last ticket that was handed out.
     last_ticket: u64,
 }
 
@@ -123,6 +131,9 @@ impl Deflating {
 
         // A shared body enters the client's window but not our context, so sending one gives up the ticket.
         let ticket = self.ticket.take();
+
+        // A shared body is deflated with the largest window. It suits a client with a smaller window only if no
+        // reference in it can reach further back than that. The third of the frame's parts is the text after the body.
         if let Frame::Event {
             head,
             body,
@@ -243,6 +254,7 @@ impl DeflatePool {
             return None;
         }
 
+        // The cached body keeps its `TAIL`, so that it ends at a whole byte and another block can follow.
         let shared = self.shared(body);
         // The first connection deflates the body, and the others wait for it.
         let body = shared.get_or_init(|| self.deflate(body, |deflated| [deflated, &TAIL].concat().into()));
@@ -280,6 +292,8 @@ impl DeflatePool {
     /// so a deflate bomb ends there.
     pub(super) fn inflate(&self, message: &[u8], max: usize) -> Result<Vec<u8>, Violation> {
         let pooled = self.inflaters.lock().pop();
+
+        // `false` selects raw deflate data, without a zlib header.
         let mut inflater = pooled.unwrap_or_else(|| Decompress::new(false));
         let mut out = Vec::new();
         for part in [message, &TAIL] {
@@ -293,6 +307,7 @@ impl DeflatePool {
     }
 }
 
+/// Inflates all of `input`, and appends the result to `out`. Fails as soon as `out` exceeds `max` bytes.
 fn inflate_part(
     inflater: &mut Decompress,
     mut input: &[u8],
@@ -304,6 +319,8 @@ fn inflate_part(
             return Err(Violation::TooBig);
         }
         if out.len() == out.capacity() {
+            // Start from a guess of four times the input, and then double. One byte beyond `max` is enough to detect an
+            // excess.
             let growth = out.len().max((input.len() * 4).clamp(256, 1 << 16));
             out.reserve_exact(growth.min(max + 1 - out.len()));
         }
@@ -338,6 +355,7 @@ fn inflate_part(
     }
 }
 
+/// Returns a state to its pool, or drops it if the pool is full.
 fn put_back<T>(pool: &Mutex<Vec<T>>, state: T) {
     let mut pool = pool.lock();
     if pool.len() < KEPT {

@@ -71,6 +71,8 @@ impl Header {
             return Ok(None);
         };
 
+        // From its highest bit, the first byte holds FIN, RSV1, RSV2, RSV3 and the opcode. The second holds the mask
+        // flag and a length of seven bits (RFC 6455, 5.2).
         if first & 0x30 != 0 {
             return Err(Violation::Protocol("a reserved bit is set"));
         }
@@ -87,6 +89,7 @@ impl Header {
             ));
         }
 
+        // 126 and 127 mean that the real length follows, in two or eight bytes.
         let (len, rest, extended_len_bytes) = match short_len {
             126 => {
                 let Some((len, rest)) = rest.split_first_chunk() else {
@@ -124,6 +127,7 @@ impl Header {
 
 /// Appends the header of a server's frame: unfragmented and never masked.
 pub(super) fn write_header(out: &mut Vec<u8>, opcode: Opcode, compressed: bool, len: usize) {
+    // 0x80 is FIN, and 0x40 is RSV1. The length takes the shortest of the three forms that `Header::parse` reads.
     out.push(0x80 | if compressed { 0x40 } else { 0 } | opcode.bits());
     if let Some(short) = u8::try_from(len).ok().filter(|short| *short < 126) {
         out.push(short);
@@ -138,6 +142,7 @@ pub(super) fn write_header(out: &mut Vec<u8>, opcode: Opcode, compressed: bool, 
 
 /// Removes a client's mask, in place.
 pub(super) fn unmask(payload: &mut [u8], mask: [u8; 4]) {
+    // XOR eight bytes at a time, with the mask repeated twice.
     let word_mask = u64::from_ne_bytes([
         mask[0], mask[1], mask[2], mask[3], mask[0], mask[1], mask[2], mask[3],
     ]);

@@ -84,6 +84,7 @@ fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
     header_items(headers, name).any(|item| item.eq_ignore_ascii_case(token))
 }
 
+/// Returns the comma-separated items of all headers with this name.
 fn header_items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     headers
         .get_all(name)
@@ -137,6 +138,8 @@ fn accept_deflate(headers: &HeaderMap) -> Option<(Agreement, HeaderValue)> {
         let window_parameter = window_bits
             .map(|bits| format!("; server_max_window_bits={bits}"))
             .unwrap_or_default();
+
+        // The client must always do without a context, so that connections can share their inflaters.
         let answer =
             format!("permessage-deflate{takeover_parameter}; client_no_context_takeover{window_parameter}");
         Some((agreement, answer.try_into().ok()?))

@@ -146,6 +146,7 @@ impl Decoder {
         let mut piece = input.split_to(missing.min(input.len()));
         unmask(&mut piece, header.mask);
 
+        // Only the last fragment tells how long the message is. Before it, only the limit bounds the rest.
         let remaining_max = if header.fin {
             missing
         } else {
@@ -155,6 +156,8 @@ impl Decoder {
 
         if piece.len() < missing {
             header.len -= piece.len() as u64;
+
+            // The mask repeats every four bytes, so align it with the next byte to arrive.
             header.mask.rotate_left(piece.len() % 4);
             self.frame = Some(header);
             None
@@ -165,6 +168,7 @@ impl Decoder {
         }
     }
 
+    /// Turns a whole message's payload into an `Incoming`. Text is inflated and checked, and binary data is dropped.
     fn complete(&self, opcode: Opcode, compressed: bool, payload: Bytes) -> Result<Incoming, Violation> {
         if opcode == Opcode::Binary {
             return Ok(Incoming::Binary);
@@ -214,6 +218,8 @@ fn parse_close(payload: &[u8]) -> Result<Incoming, Violation> {
     };
 
     let code = u16::from_be_bytes(*code);
+
+    // The other codes are reserved, or must never be sent in a frame (RFC 6455, 7.4).
     if !matches!(code, 1000..=1003 | 1007..=1014 | 3000..=4999) {
         return Err(Violation::Protocol("the close code is not allowed"));
     }

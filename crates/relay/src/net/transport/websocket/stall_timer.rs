@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The bytes that the system buffers for a connection, beyond those that are on their way. It takes more when
+/// The most unsent bytes that the kernel buffers for a connection. The socket becomes writable again when
 /// half of them are sent.
 pub(crate) const UNSENT_MAX: u32 = 64 << 10;
 
@@ -12,11 +12,13 @@ pub(crate) const UNSENT_MAX: u32 = 64 << 10;
 /// data of a connection in memory for ever.
 const READ_MIN: usize = UNSENT_MAX as usize / 2;
 
-/// The reading of one peer since data began to wait for it.
+/// Measures how fast one peer reads, from the moment at which data began to wait for it.
 pub(super) struct StallTimer {
+    /// The stall timeout: the time in which the peer must read `READ_MIN` bytes.
     stall: Duration,
-    /// The time at which the bytes below began to count.
+    /// The start of the current period.
     since: Instant,
+    /// The bytes that the peer has read in the current period.
     read: usize,
 }
 

@@ -2,6 +2,10 @@
 //!
 //! Most of a large set is the same on both sides, which the sums alone can show. After a first pass over all events,
 //! older runs therefore keep only their sums. They are read again if a message asks about their events.
+//!
+//! A *reconciliation* (NIP-77) finds the events that only one side has. An `Item` is an event's time and id. A *run* is
+//! about `RUN` consecutive items, and its *sum* is their number together with the sum of their ids. A run is *loaded*
+//! if its items are in memory. The `Set` holds all runs, oldest first, and computes the answers.
 
 use std::{collections::VecDeque, mem::take, ops::RangeInclusive, time::Duration};
 
@@ -15,6 +19,8 @@ use esker_nostr::{
 /// number of events.
 const TIME_PER_EVENT: Duration = Duration::from_micros(200);
 
+/// A state machine that `answer` advances. It reads all matches once, newest first, and builds the set. Then, for each
+/// message, it reads the runs that the set asks for until the set can answer.
 pub(super) struct Matches {
     /// The query for all events, from its beginning.
     query: Query,
@@ -24,11 +30,13 @@ pub(super) struct Matches {
     items: Vec<Item>,
     /// The runs of the first pass, newest first, until they become the set.
     runs: Vec<Run>,
+    /// `None` until the first pass is complete.
     set: Option<Set>,
     /// The ranges of runs that the next answer needs loaded. The first range is being read.
     missing: VecDeque<RangeInclusive<usize>>,
     /// The runs that were read again and are still loaded, in the order of reading.
     reread: VecDeque<usize>,
+    /// The number of events that the first pass has found.
     count: usize,
     /// How many of the newest runs stay loaded. The two sides usually differ there.
     keeps_newest: usize,
@@ -37,8 +45,10 @@ pub(super) struct Matches {
 }
 
 struct Run {
+    /// The run's lower bound, inclusive.
     start: Item,
     sum: Sum,
+    /// `None` if the run keeps only its sum.
     items: Option<Vec<Item>>,
 }
 
@@ -97,6 +107,8 @@ impl Matches {
             let items = take(&mut self.items);
             for run in runs {
                 let (start, end) = set.bounds(run);
+
+                // `items` is newest first. A run that is not loaded covers whole seconds, and excludes its `end`.
                 let from = items.partition_point(|item| item.time >= end.time);
                 let to = items.partition_point(|item| item.time >= start.time);
                 set.replace(run, items[from..to].to_vec());
@@ -113,6 +125,8 @@ impl Matches {
                 }
                 Step::Load(mut runs) => {
                     runs.sort_unstable();
+
+                    // Adjacent runs are read with one query.
                     let neighbours = runs.chunk_by(|a, b| a + 1 == *b);
                     self.missing = neighbours.map(|runs| runs[0]..=runs[runs.len() - 1]).collect();
                 }
@@ -130,12 +144,16 @@ impl Matches {
     async fn read_page(&mut self, store: &dyn EventStore, query: Query) -> Result<(), Error> {
         let page = store.outline(query, Detail::Positions).await?;
         let found = page.offsets.len();
+
+        // Reducing the time spent extends the query's time budget.
         self.next_page = page.next.map(|next| Query {
             spent: next
                 .spent
                 .saturating_sub(TIME_PER_EVENT * u32::try_from(found).unwrap_or(u32::MAX)),
             ..next
         });
+
+        // Pin later reads to the first page's offset, so that they do not find events that were stored since.
         self.query.as_of.get_or_insert(page.as_of);
 
         let is_first_pass = self.set.is_none();
@@ -151,6 +169,7 @@ impl Matches {
             id: position.id,
         });
         for item in items.filter(|item| (Item::START..Item::END).contains(item)) {
+            // A run ends only between two seconds, so that a query by time can read it again.
             if makes_runs
                 && self.items.len() >= RUN
                 && let Some(last) = self.items.last().filter(|last| last.time > item.time)
@@ -162,6 +181,7 @@ impl Matches {
         Ok(())
     }
 
+    /// Turns the collected `items` into runs, the oldest of which begins at `start`.
     fn end_run(&mut self, start: Item) {
         // A crowded second is split into several runs. They stay loaded, as a query cannot select part of a second.
         if self.runs.len() < self.keeps_newest || self.items.len() > 2 * RUN {
@@ -195,6 +215,7 @@ fn loaded_runs(from: Item, mut items: Vec<Item>) -> Vec<Run> {
     .collect()
 }
 
+/// Builds the set from the runs of the first pass, newest first, and from the items left over at its end.
 fn build_set(mut runs: Vec<Run>, oldest: Vec<Item>) -> Set {
     runs.extend(loaded_runs(Item::START, oldest));
     runs.reverse();
