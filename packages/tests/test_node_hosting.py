@@ -156,6 +156,7 @@ def test_work_38_each_control_character_and_direction_mark_is_escaped_in_the_log
     on_sqlite.start("node", WORKER)
     job = on_sqlite.enqueue("forges", {"max_attempts": 1}, text="".join(controls) + "end")
     until(lambda: "end of the stack" in "".join(on_sqlite.read("stderr")))
+    until(lambda: "end of the last cause" in "".join(on_sqlite.read("stderr")))
 
     assert controls.isdisjoint((on_sqlite.folder / "stderr").read_bytes().decode())
     assert controls <= set(job.status().last_error)

@@ -40,7 +40,8 @@ app.task('quotes', ({ text }) => {
   throw Object.assign(new Error(`${text}\n\tsecond line`, { cause: text }), { name: text });
 });
 app.task('forges', ({ text }) => {
-  throw Object.assign(new Error('forged'), { stack: `Error: forged\n    at ${text} of the stack` });
+  const cause = new Error(text, { cause: new Error(`${text} of the last cause`) });
+  throw Object.assign(new Error('forged', { cause }), { stack: `Error: forged\n    at ${text} of the stack` });
 });
 
 const work = () => app.work(JSON.parse(process.argv[2] ?? '{}'));

@@ -24,13 +24,29 @@ const DEPLOYS: [&str; 4] = [
 /// A shop whose order has begun the first step of this code, but has not saved it.
 async fn inside_first_step(code: &'static str) -> Arc<Shop> {
     let shop = Shop::with_broken(&[]).await;
+    run_into_first_step(&shop, code, 0).await;
+    shop
+}
+
+/// Runs the order after this many seconds, and interrupts it in its first step.
+async fn run_into_first_step(shop: &Arc<Shop>, code: &'static str, seconds: i64) {
     let worker = shop.worker().strict_workflow(move |Order, job| async move {
         let before_step = code.split(" sleep").next().unwrap().replace("pay", "");
         interpret(&before_step, &job).await?;
         Err::<(), _>(JobError::snooze(1))
     });
-    shop.run_after(0, &worker).await;
-    shop
+    shop.run_after(seconds, &worker).await;
+}
+
+#[test]
+fn cp_21_a_patch_that_a_job_has_saved_earlier_is_marked_as_retired_too() {
+    run(async {
+        let shop = inside_first_step(DEPLOYS[1]).await;
+        run_into_first_step(&shop, DEPLOYS[2], 1).await;
+
+        assert_eq!(shop.finish(&shop.strict(DEPLOYS[3])).await, None);
+        assert_eq!(shop.calls.take(), ["pay", "ship"]);
+    });
 }
 
 #[test]
