@@ -98,8 +98,9 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
     let events: Vec<_> = (0..args.messages)
         .map(|message| {
             // Each repetition has at least 10 characters. The text is never cut below 10, so that it keeps a number.
-            let text = format!("message {message} ").repeat(args.characters.div_ceil(10));
-            author.sign::<&str>(1, now, &[], &text[..args.characters.clamp(10, text.len())])
+            let length = args.characters.max(10);
+            let text = format!("message {message} ").repeat(length.div_ceil(10));
+            author.sign::<&str>(1, now, &[], &text[..length])
         })
         .collect();
 

@@ -177,8 +177,8 @@ const REFERENCE_HEAD: &str = "\
 # Configuration
 
 Flags override environment variables, which override the configuration file, which overrides the defaults. Esker reads the file
-given with `--config`, or `./esker.toml` if it exists. `--set KEY=VALUE` sets any key on the command line; the key includes
-its section, as in `--set relay.name=Home`.
+given with `--config`, or `./esker.toml` if it exists. `--set KEY=VALUE` sets a key on the command line; the key includes
+its section, as in `--set relay.name=Home`. Repeated tables, such as `[[mirror]]`, can be set only in the file.
 
 `esker config` prints the effective values and where each comes from. An unknown key or an invalid value is an error, reported
 with its line in the file. So are values that contradict each other.

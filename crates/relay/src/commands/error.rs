@@ -55,7 +55,10 @@ pub enum CommandError {
     #[error("that is the store of another relay, so its members cannot be carried over; nothing was changed")]
     GrantsOfOtherRelay,
     /// The key cannot be replaced while a relay runs at this address.
-    #[error("a relay at {0} would go on signing with the old key; stop all its nodes first")]
+    #[error(
+        "a relay at {0} would go on signing with the old key; stop all its nodes first. After a crash or a \
+         restore, wait 15 seconds"
+    )]
     RelayRunning(SocketAddr),
     /// There is no key to replace.
     #[error("the relay has no key yet; it makes one at its first start")]

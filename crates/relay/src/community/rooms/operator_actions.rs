@@ -1,14 +1,17 @@
 //! The actions of the relay's operators in rooms, from the console or a terminal (RELAY-114).
 //!
-//! A *room* is what NIP-29 calls a group. A deleted room keeps its events, hidden, and can be brought back until it
-//! is *purged*. To *free its place* is to stop counting it towards the limit `rooms.max`.
+//! A *room* is what NIP-29 calls a group. `node.part::<Rooms>()` is this process's view of all rooms, and `room.about`
+//! has a room's metadata and its state of deletion. An *invite* is an event with a *code*, which lets its holder join.
+//! A deleted room keeps its events, hidden, and can be brought back until it is *purged*. To *free its place* is to
+//! stop counting it towards the limit `rooms.max`.
 //!
-//! A *turn* (write turn) is a transaction during which all other writers wait. Dropping it rolls it back. A
-//! *record* is a numbered event in which the relay signs a change of its rooms, as a list of edits. A *list* is a
-//! replaceable event in which the relay describes a room to clients, such as its metadata or members. A *notice* is
-//! an event that announces that a key was added to a room (kind 9000) or removed (kind 9001). A `RoomDraft`
-//! collects the edits of one turn: `edit` returns their record, `confirm` returns their notices, and `finish` signs
-//! the lists that are out of date.
+//! Each change is made in a *turn*, a transaction during which all other writers wait. `begin_short` begins one, and
+//! dropping it rolls it back. The relay stores a change as events that it signs itself, and `insert_own` inserts them.
+//! A `RoomDraft` collects the edits of one turn, and makes these events:
+//!
+//! - `edit` returns a *record*, a numbered event with the edits, from which every process builds its view.
+//! - `confirm` returns the *notices*, which announce that a key was added to a room (kind 9000) or removed (kind 9001).
+//! - `finish` signs the outdated *lists*, the replaceable events that describe a room's metadata or members to clients.
 
 use std::sync::Arc;
 
@@ -27,19 +30,19 @@ use crate::{
     node::{ChangeError, Node, insert_own},
 };
 
-const NO_ROOM: &str = "the relay has no such room";
+const NO_ROOM: &str = "the relay has no such room; `esker room list` shows the ids";
 
 fn invalid(reason: impl Into<String>) -> ChangeError {
     ChangeError::Invalid(reason.into())
 }
 
-/// Returns a room with the changes of all nodes, or fails if it does not exist.
+/// Returns a room after reading the records that any of the relay's processes has stored. Fails if it does not exist.
 async fn room(node: &Node, id: &str) -> Result<Arc<Room>, ChangeError> {
     node.part::<Rooms>().read(node).await?;
     node.part::<Rooms>().get(id).ok_or_else(|| invalid(NO_ROOM))
 }
 
-/// Signs an event with the relay's key, and handles it with the rights of the room's admins.
+/// Signs an event for the room `id` with the relay's key, and handles it as if one of the room's admins had sent it.
 async fn act_as_admin(node: &Node, id: &str, kind: u16, mut tags: Tags) -> Result<(), ChangeError> {
     tags.insert(0, tag(["h", id]));
     let event = node
@@ -72,6 +75,7 @@ pub(crate) async fn invites(node: &Node, id: &str) -> Result<Vec<(String, Event)
     let stored = node.store.query([filter].into()).await?;
     let settings = node.settings();
     let events = stored.into_iter().flat_map(Event::from_canonical);
+    // Leave out the invites that have expired, or that a ban hides.
     let in_force = events.filter(|event| handler::is_in_force(&settings, event, node.clock.now()));
     Ok(in_force
         .filter_map(|event| Some((room.code_of(&event)?.clone(), event)))
@@ -81,13 +85,15 @@ pub(crate) async fn invites(node: &Node, id: &str) -> Result<Vec<(String, Event)
 /// Revokes every invite with a code, including one that is hidden by a ban and could come back.
 pub(crate) async fn revoke(node: &Node, id: &str, code: &str) -> Result<(), ChangeError> {
     let room = room(node, id).await?;
-    let invites = room.invites.iter().filter(|(_, own)| *own == code);
+    // `room.invites` maps the id of each invite to its code.
+    let invites = room.invites.iter().filter(|(_, known)| *known == code);
     let tags: Tags = invites.map(|(id, _)| tag(["e", &id.to_string()])).collect();
     if tags.is_empty() {
         return Err(invalid("the room has no such code"));
     }
 
-    // An event that changes a room has a size limit, which a thousand ids would exceed.
+    // An event that changes a room has a size limit, which a thousand ids would exceed. So each deletion names at most
+    // 500.
     for tags in tags.chunks(500) {
         act_as_admin(node, id, DELETE_EVENT, tags.to_vec()).await?;
     }
@@ -105,6 +111,8 @@ pub(crate) async fn delete(node: &Node, id: &str) -> Result<(), ChangeError> {
 
     let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
+    // The room was deleted already, so only its place is left to free. Check again within the turn, because another
+    // writer may have changed the room.
     let mut about = draft.get(id).unwrap_or_default().about.clone();
     if !about.is_deleted {
         return Err(invalid("the room was brought back meanwhile"));
@@ -121,7 +129,7 @@ pub(crate) async fn delete(node: &Node, id: &str) -> Result<(), ChangeError> {
     Ok(turn.commit().await?)
 }
 
-/// Checks that a room can be adopted: no room has this id, but stored events name it.
+/// Checks that `adopt` can make the room `id`: no room has this id, but stored events name it.
 pub(crate) async fn check_orphaned(node: &Node, id: &str) -> Result<(), ChangeError> {
     if !node.settings().rules.has_rooms {
         return Err(invalid("this relay hosts no rooms; set `rooms.enabled = true`"));
@@ -141,7 +149,7 @@ pub(crate) async fn check_orphaned(node: &Node, id: &str) -> Result<(), ChangeEr
     Ok(())
 }
 
-/// Makes a room for stored events that name it. Its admin is its only member.
+/// Adopts *orphaned* events, which name a room that does not exist, by making that room. `admin` is its only member.
 ///
 /// Unless `is_public` is set, the room is private, restricted and closed: only members read and write, and joining
 /// needs a code.
@@ -158,6 +166,7 @@ pub(crate) async fn adopt(
     let flags = [Flag::Private, Flag::Restricted, Flag::Closed]
         .into_iter()
         .filter(|_| !is_public);
+    // The metadata has each flag as a tag with only a name, such as `["private"]`.
     let flags = flags.map(|flag| tag([Flag::NAMES[flag as usize]]));
     let about = Description {
         metadata: [tag(["name", id])].into_iter().chain(flags).collect(),
