@@ -1,8 +1,9 @@
 //! Restores a backup without undoing later bans and deletions (RELAY-104, 105).
 //!
-//! A restore copies the backup to the store's disk, verifies the copy, and *carries over* the decisions that the
-//! previous store has recorded since the backup: it repeats them in the copy. Only then does the copy replace the
-//! store (`staging.rs`).
+//! A restore *stages* the backup: it makes a temporary copy beside the store's file. It verifies that copy, and
+//! *carries over* the *decisions*, such as bans and deletions, that were recorded since the backup: it repeats them in
+//! the copy. Only then does the copy replace the store (`staging.rs`). The store that is replaced is called the
+//! *previous* store, or the *present* store while it is still in place.
 //!
 //! A *store* has two parts: the Nostr events, and *coordination* (job queues, streams and the relay's settings). A *job
 //! database* has only coordination. A `Relay` is a relay that is not running: a tuple of its event store, its
@@ -82,13 +83,14 @@ pub struct SourceStore {
 pub struct RestoreReport {
     /// The number of events in the restored store. `None` for a job database, which has no event tables.
     pub events: Option<u64>,
-    /// The new name of the previous store.
+    /// The path to which the previous store was moved. `None` in a dry run, or if there was no previous store.
     pub aside: Option<PathBuf>,
     /// The previous store's decisions that were repeated in the restored one.
     pub carried: Option<Carried>,
     /// The reason why the previous store's decisions were not all carried over.
     pub unreadable: Option<BackupError>,
-    /// True for a job database that shows no sign of bans or other decisions that the restore could undo.
+    /// True if the backup is a job database, and the previous store shows no sign of decisions that the restore could
+    /// undo.
     pub has_only_jobs: bool,
     /// The problems of the backup.
     pub problems: Vec<String>,
@@ -117,8 +119,9 @@ impl RestoreReport {
         }
     }
 
-    /// Checks the restored store's access rules and its lists of rooms. A failure is only reported, because the store
-    /// is still worth having.
+    /// Makes the restored store ready for clients: it notes the access rules of the backup that the relay may lack, and
+    /// publishes the lists of its rooms (NIP-29 groups) again. A failure is only reported, because the store is still
+    /// worth having.
     pub async fn finish(&mut self, restored: &Relay) {
         match finish_restore(restored).await {
             Ok(missing) => self.missing_access = missing,
@@ -136,10 +139,11 @@ impl Restorer {
             self.ensure_unused()?;
         }
 
+        // This wrapper tells the operator that the failure has left the store unchanged.
         let unchanged = |error| BackupError::Unchanged(Box::new(error));
         let staged = self.stage(backup, options).await.map_err(unchanged)?;
-        // The note is a file beside the store that records the highest values of its counters. With it, the restored
-        // store does not hand out the same offsets again.
+        // The store's *note* is a file beside it that records the highest values of its counters, such as log offsets.
+        // The copy inherits it, so that the restored store does not hand out the same values again.
         staged.inherit_note(&self.file)?;
         let mut report = self.prepare(&staged.file, backup).await.map_err(unchanged)?;
 
@@ -181,6 +185,7 @@ impl Restorer {
         // The source is treated as a backup, so the target records the copy's position and the source is not written. 0
         // stands in for the backup's hash, and `false` leaves out the queues, streams and schedules of apps.
         let mut copy = copy_store(stores(relay), stores(&target.relay), CopySource::Backup(0), false).await?;
+        // Each call copies one page, and returns `true` after the last.
         while !copy.copy_events().await? {}
         copy.copy_state().await?;
         Ok(target)
@@ -224,6 +229,7 @@ impl Restorer {
         rotated?;
 
         let mut report = RestoreReport::default();
+        // True if the previous store has event tables of any version.
         let had_events = matches!(
             open_read_only(&self.file, &self.database, &[EVENTS]),
             Ok(_) | Err(Error::OldTables { .. })
@@ -257,6 +263,7 @@ impl Restorer {
             } else {
                 Transfer::Restore
             };
+            // Fill `folder` with the uploaded files that the restored store lists, from the backup's folder of uploads.
             let files = mirror(&**events, &sources, folder, *user, transfer).await?;
             report.problems.extend(files.problem());
         }
@@ -268,7 +275,8 @@ impl Restorer {
         Ok(report)
     }
 
-    /// Returns `true` if an operator has changed a relay's settings in the present store.
+    /// Returns `true` if an operator has changed a relay's settings in the present store. Each change is an entry of
+    /// `SETTINGS_STREAM`, so reading one entry is enough.
     async fn has_settings(&self) -> Result<bool> {
         let store = coordination(&open_read_only(&self.file, &self.database, &[COORDINATION])?);
         let first = store.stream(SETTINGS_STREAM)?.read_since(0, 1).await;

@@ -65,7 +65,7 @@ const POLL_INTERVAL: Duration = Duration::from_mins(1);
 /// The longest pause after a backup that has failed while it was copied or verified.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 
-/// The free space that a backup must leave, unless half the size of the store is more.
+/// The least free space that a backup must leave. It must also leave half the size of the store.
 const MIN_FREE_BYTES: u64 = 256 << 20;
 
 /// Where and how often a relay backs up its store.
@@ -225,6 +225,7 @@ impl BackupService {
         }
 
         create_private_folder(&self.schedule.folder).map_err(failed)?;
+        // `flush_name` makes the directory entry of a new or renamed file or folder durable.
         flush_name(&self.schedule.folder)?;
         let free = disk(&self.schedule.folder)?.free;
         let size = database.disk_bytes();

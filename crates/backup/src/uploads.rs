@@ -37,8 +37,8 @@ pub fn free_space(path: &Path) -> Option<u64> {
 /// Fills `folder` with the uploaded files that `store` lists, taking them from the folders in `sources`. Without
 /// sources, it only counts the missing files.
 ///
-/// Files are hard-linked where possible. If they must belong to a `user`, the files of other users are copied instead,
-/// because a hard link keeps its owner.
+/// Files are hard-linked where possible. `user` is the id of the system user who must own them, if any. The files of
+/// other users are copied instead, because a hard link keeps its owner.
 #[cfg(feature = "media")]
 pub async fn mirror(
     store: &dyn EventStore,

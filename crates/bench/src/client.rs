@@ -206,7 +206,7 @@ impl Socket {
         }
     }
 
-    /// A text message that has already arrived.
+    /// Returns the next text message if it has already arrived, without reading from the network.
     pub(crate) fn ready(&mut self) -> anyhow::Result<Option<&[u8]>> {
         Ok(match self.parse_frames()? {
             Some(MessageLocation::Whole(from, to)) => Some(&self.incoming[from..to]),
@@ -398,7 +398,7 @@ pub(crate) enum Reply<'a> {
 }
 
 impl<'a> Reply<'a> {
-    /// Reads only the first bytes.
+    /// Classifies a message by its first bytes, without parsing its JSON.
     pub(crate) fn of(message: &'a [u8]) -> Self {
         let text = message.trim_ascii_start();
         if text.starts_with(b"[\"EVENT\"") {

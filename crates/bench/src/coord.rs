@@ -110,7 +110,7 @@ impl Throughput {
 }
 
 /// Runs concurrent callers that repeat `work` until the time is over or `work` returns 0. Each call of `work` returns
-/// the number of jobs or events that it has handled.
+/// the number of jobs or events that it has handled. Its argument is the caller's index.
 pub(crate) async fn repeat<W, F>(callers: usize, time: Duration, work: W) -> anyhow::Result<Throughput>
 where
     W: Fn(usize) -> F + Clone + Send + 'static,

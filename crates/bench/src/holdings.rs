@@ -75,6 +75,7 @@ impl CorpusSummary {
             lines::open(corpus, |raw| raw).with_context(|| format!("cannot read {}", corpus.display()))?;
 
         let mut authors: HashMap<PublicKey, u64> = HashMap::new();
+        // The time and the author of each note and repost.
         let mut posts = Vec::new();
         // For each of the tag names `e`, `p` and `t`, how often each value occurs in notes.
         let mut values: HashMap<char, HashMap<String, u64>> = HashMap::new();

@@ -61,17 +61,18 @@ pub(crate) struct ReplyTotals {
 /// Blocks of lines of the corpus, which the connections share.
 pub(crate) type Lines = Arc<Mutex<mpsc::Receiver<Vec<Bytes>>>>;
 
-/// Runs the command.
+/// Runs the command. `program` is the executable that hosts the benchmark, and supplies its configuration.
 pub(crate) async fn run(program: &dyn Program, args: IngestArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.window > 0,
         "`--connections` and `--window` must be greater than 0"
     );
+    // A generated corpus is in a temporary folder, which is deleted when `_folder` is dropped.
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
     let alone = verification_alone(&corpus)?;
     let (lines, bar) = read(&corpus, program.json())?;
 
-    let (mut tally, time, cpu, resident) = if args.direct {
+    let (mut tally, time, cpu, usage) = if args.direct {
         let began = Instant::now();
         let tally = direct(program, &args, lines).await?;
         (tally, began.elapsed(), None, None)
@@ -107,7 +108,7 @@ pub(crate) async fn run(program: &dyn Program, args: IngestArgs) -> anyhow::Resu
             "max": tally.latencies.percentile(100.0),
         },
         "relay_cpu_us_per_event": cpu.map(|cpu| measure::per(cpu, answered)),
-        "relay_memory": resident,
+        "relay_memory": usage,
     });
 
     let mut rows = table::new(["", "figure"]);
@@ -127,13 +128,13 @@ pub(crate) async fn run(program: &dyn Program, args: IngestArgs) -> anyhow::Resu
             figures["latency_ms"][name].to_string(),
         ]);
     }
-    if let Some(resident) = resident {
+    if let Some(usage) = usage {
         rows.add_row([
             "relay CPU per event, us",
             &figures["relay_cpu_us_per_event"].to_string(),
         ]);
-        rows.add_row(["relay resident".to_owned(), table::bytes(resident.resident)]);
-        rows.add_row(["relay anonymous".to_owned(), table::bytes(resident.anonymous)]);
+        rows.add_row(["relay resident".to_owned(), table::bytes(usage.resident)]);
+        rows.add_row(["relay anonymous".to_owned(), table::bytes(usage.anonymous)]);
     }
     measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }

@@ -108,6 +108,7 @@ impl Bench {
     /// The future is boxed, so that it is compiled in this crate, and not in each caller's.
     fn run_boxed(self, program: &dyn Program) -> LocalBoxFuture<'_, anyhow::Result<()>> {
         Box::pin(async move {
+            // These two watch the relay's memory usage, which needs Linux.
             if matches!(self.command, Command::Hostile(_) | Command::Soak(_)) {
                 system::require_usage()?;
             }

@@ -88,9 +88,10 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
         "more than one `--peer` needs `--fresh`"
     );
 
+    // `_folder` keeps a generated corpus on disk until the end.
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
-    let holdings = CorpusSummary::read(&corpus)?;
-    let (shapes, mut skipped) = select_shapes(&holdings, &args)?;
+    let summary = CorpusSummary::read(&corpus)?;
+    let (shapes, mut skipped) = select_shapes(&summary, &args)?;
 
     let relay = Relay::start(program, &args.target, &[], Some(&corpus)).await?;
     let (figures, refused, rows) = if args.fresh.is_some() {
@@ -114,14 +115,14 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
 
 /// Returns the shapes to measure, and the names of those that are left out.
 fn select_shapes(
-    holdings: &CorpusSummary,
+    summary: &CorpusSummary,
     args: &QueryArgs,
 ) -> anyhow::Result<(Vec<Shape>, Vec<&'static str>)> {
-    let mut shapes = shapes::of(holdings, args.search, args.fresh);
+    let mut shapes = shapes::of(summary, args.search, args.fresh);
 
     // Many other relays do not support reconciliation (NIP-77) or reading the change log, and some never answer such
     // requests.
-    let unusual = shapes::reconciliations(holdings)
+    let unusual = shapes::reconciliations(summary)
         .into_iter()
         .chain([shapes::changes()]);
     let mut skipped = Vec::new();
@@ -175,7 +176,8 @@ async fn measure_repeatedly(
         {
             match result {
                 Ok(figures) => measured.push(figures),
-                // Many relays do not count, and a large store may take too long.
+                // Only a failed `REQ` ends the benchmark. Many relays do not support the other requests, such as
+                // `COUNT`, and a large store may take too long for them.
                 Err(error) if shape.request != Request::Events => {
                     let error = format!("{error:#}");
                     bar.suspend(|| eprintln!("not measured at {url}: {name}: {}", output::printable(&error)));

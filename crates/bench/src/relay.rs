@@ -1,4 +1,7 @@
-//! The measured relay: any URL, or this program on a new store, whose processor time and memory are known.
+//! The relay that a benchmark measures.
+//!
+//! It is either at a URL that the user names, or a child process that runs this program's `serve` command. Processor
+//! time and memory are known only for the child. `Program` gives access to the user's flags and configuration file.
 
 use std::{env, path::PathBuf, process::Stdio, time::Duration};
 
@@ -139,7 +142,7 @@ impl Relay {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    /// The process of a relay that this program started.
+    /// The process id of a relay that this program started.
     pub(crate) fn process(&self) -> Option<u32> {
         self.started.as_ref()?.process.id()
     }

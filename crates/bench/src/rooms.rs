@@ -152,6 +152,7 @@ pub(crate) async fn run(program: &dyn Program, args: RoomsArgs) -> anyhow::Resul
     // Measure the rates. Each kind goes first in every other round.
     let kinds = [kind::TEXT_NOTE, CHAT];
     let each = args.messages / ROUNDS;
+    // The seed is arbitrary but fixed, so every run picks the same rooms and authors.
     let mut random = Random::at(3, 3);
     let mut times = [Duration::ZERO; 2];
     for round in 0..ROUNDS {

@@ -15,10 +15,10 @@ use crate::{
     random::Random,
 };
 
-/// A typical query, with many filters of its kind.
+/// One type of query, such as a feed or a thread, with the requests that a measurement sends for it.
 pub(crate) struct Shape {
     pub(crate) name: &'static str,
-    /// The filters of each request, with commas between them.
+    /// One string for each request: the JSON of its filters, with commas between them.
     pub(crate) filters: Vec<String>,
     pub(crate) request: Request,
 }

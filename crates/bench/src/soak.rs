@@ -124,9 +124,9 @@ impl EventLedger {
     }
 
     /// Counts the arrival of an event at the reader with this index in `received`.
-    fn record(&self, follower: usize, event: &Value) -> anyhow::Result<()> {
+    fn record(&self, reader: usize, event: &Value) -> anyhow::Result<()> {
         let key = event_key(event.to_string().as_bytes()).context("an event without an id")?;
-        *self.received[follower].lock().entry(key).or_default() += 1;
+        *self.received[reader].lock().entry(key).or_default() += 1;
         Ok(())
     }
 }
@@ -138,6 +138,7 @@ pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result
     }
     let time = Duration::try_from_secs_f64(args.minutes * 60.0).context("`--minutes` is too large")?;
 
+    // `stays` starts without a corpus of events (`None`). `beside` starts another relay on the same store.
     let stays = Relay::start(program, &args.target, &[SMALL_CACHES.to_owned()], None).await?;
     let dies = stays.beside(program).await?;
     let urls = [
@@ -180,7 +181,8 @@ pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result
         }
     }
 
-    // Sample one relay each second, and replace the other at each interval.
+    // Sample `stays` each second, and kill and restart `dies` every `args.deaths` seconds. `anonymous` is the resident
+    // memory without mapped files.
     let bar = progress::count(Some(time.as_secs()), program.json());
     let began = Instant::now();
     let mut dies = dies;

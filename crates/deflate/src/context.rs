@@ -1,7 +1,8 @@
-//! Finds the repeats in a message (LZ77): text that occurs earlier in it, or in the messages that its client got before.
+//! Finds the repeats in a message (LZ77): text that occurs earlier in it, or in its client's earlier messages.
 //!
-//! A hash table remembers the last two positions of each five bytes. To save time, a fast search only probes it at the
-//! beginnings of words, and a thorough one anywhere outside hexadecimal digits.
+//! A hash table remembers the last two positions of each sequence of five bytes. A *probe* looks up one place of the
+//! message in that table, and enters it. To save time, a fast search probes only at the beginnings of words, and a
+//! thorough one anywhere outside hexadecimal digits.
 //!
 //! The result is a list of tokens, each some literal bytes and then a repeat, which `block.rs` encodes.
 //!
@@ -20,7 +21,8 @@ use crate::block::{self, REPEAT_MAX, Token};
 /// The largest window that a client can have.
 pub const WINDOW_MAX: usize = 1 << 15;
 
-/// The shortest repeat that is looked for. A shorter one would cost as much as its hexadecimal digits.
+/// The shortest repeat that is looked for. Encoding a shorter one would cost as much as writing that many hexadecimal
+/// digits as literals.
 const REPEAT_MIN: usize = 5;
 
 /// The size of the hash table.
@@ -46,8 +48,8 @@ pub struct Manner {
     pub window: usize,
     /// Take more time for fewer bytes.
     pub is_thorough: bool,
-    /// The client may get what others must not read. Then no text that an author can choose is compared with another event, because
-    /// the size would tell a stranger whether it had guessed right.
+    /// True if the client may get events that others must not read. Text that an author can choose is then not compared
+    /// with another event, because the size would tell a stranger whether a guess was right.
     pub is_private: bool,
 }
 
@@ -75,7 +77,7 @@ pub struct Context {
     parts: VecDeque<(u32, usize)>,
     /// The tokens of the current message.
     tokens: Vec<Token>,
-    /// The end of the last token in `history`.
+    /// The index up to which `tokens` cover the current message.
     parsed: usize,
 }
 
@@ -98,22 +100,24 @@ impl Context {
         self.keep_last(0);
     }
 
-    /// Appends a compressed message to `out`. The message is the concatenation of `parts`. For an event, these are the
-    /// head, such as `["EVENT","sub",`, the event's JSON, and the closing bracket.
-    pub fn deflate(&mut self, parts: [&[u8]; 3], manner: Manner, out: &mut Vec<u8>) {
+    /// Appends a compressed message to `out`. The message is the concatenation of `pieces`. For an event, these are
+    /// the head, such as `["EVENT","sub",`, the event's JSON, and the closing bracket.
+    pub fn deflate(&mut self, pieces: [&[u8]; 3], manner: Manner, out: &mut Vec<u8>) {
         let start = self.history.len();
-        for part in parts {
-            self.history.extend_from_slice(part);
+        for piece in pieces {
+            self.history.extend_from_slice(piece);
         }
         let end = self.history.len();
         self.parsed = start;
 
-        match Layout::of(parts[1], start + parts[0].len()) {
+        match Layout::of(pieces[1], start + pieces[0].len()) {
+            // A private event takes only its fixed parts from earlier messages.
             Some(event) if manner.is_private => {
+                // The indexes at which the values of `pubkey` and `created_at` begin.
                 let key = event.author + BEFORE_AUTHOR.len();
                 let time = event.time + BEFORE_TIME.len();
                 self.repeat_whole(start..event.id, manner);
-                // A stranger cannot choose the author's key either.
+                // Try the author's key together with the field names around it, and otherwise those two names alone.
                 if !self.repeat_whole(event.author..time, manner) {
                     self.repeat_whole(event.author..key, manner);
                     self.repeat_whole(event.time..time, manner);
@@ -122,7 +126,9 @@ impl Context {
                 self.find_repeats(time..event.signature, time, manner);
                 self.repeat_whole(event.signature..event.signature + BEFORE_SIGNATURE.len(), manner);
             }
+            // A public event may repeat all of the history. Its signature is random, so it is not searched.
             Some(event) => self.find_repeats(start..event.signature + BEFORE_SIGNATURE.len(), 0, manner),
+            // Any other message is compared only with itself.
             None => self.find_repeats(start..end, start, manner),
         }
         // The last token has the remaining literals, and no repeat.
@@ -147,12 +153,14 @@ impl Context {
         self.forgotten = self.position(dropped);
         self.history.drain(..dropped);
 
+        // A dropped position is before `forgotten`, so its difference wraps around to a large number.
         let forgotten = self.forgotten;
         let kept = self.history.len();
         self.parts
             .retain(|(position, _)| (position.wrapping_sub(forgotten) as usize) < kept);
     }
 
+    /// Converts an index to a position.
     #[expect(clippy::cast_possible_truncation, reason = "positions wrap around")]
     fn position(&self, index: usize) -> u32 {
         self.forgotten.wrapping_add(index as u32)
@@ -191,8 +199,9 @@ impl Context {
         found.is_some()
     }
 
-    /// Finds the repeats in a range. What they repeat begins at `earliest` or later.
+    /// Adds tokens for the repeats in a range of indexes. Their earlier copies begin at the index `earliest` or later.
     fn find_repeats(&mut self, range: Range<usize>, earliest: usize, manner: Manner) {
+        // Move the history out, so that `probe` can borrow `self` mutably while it reads the text.
         let history = std::mem::take(&mut self.history);
         let text = &history[..range.end];
         // A probe reads eight bytes.
@@ -219,8 +228,8 @@ impl Context {
         self.history = history;
     }
 
-    /// Enters a position into the hash table, and adds a token if it is inside a repeat. The repeat begins at `first` or later,
-    /// and its earlier copy at `earliest` or later.
+    /// Enters the index `at` into the hash table, and adds a token if it is inside a repeat. The repeat begins at
+    /// `first` or later, and its earlier copy at `earliest` or later.
     #[inline]
     fn probe(&mut self, text: &[u8], mut at: usize, [earliest, first]: [usize; 2], window: usize) {
         let here = self.position(at);
@@ -233,7 +242,8 @@ impl Context {
             return;
         }
 
-        // Compare eight bytes with both candidates. Branches here could not be predicted, and would take most of the time.
+        // Compare eight bytes with both candidates. This avoids branches, whose mispredictions would take most of the
+        // time.
         let reach = window.min(at - earliest);
         // Each candidate becomes its number of matching bytes and its distance. One that is out of reach matches 0
         // bytes.
@@ -249,7 +259,7 @@ impl Context {
             return;
         }
 
-        // Extend the repeat forwards, and then backwards.
+        // If all eight bytes match, the repeat may be longer. Measure each such candidate, and take the longest.
         if length == 8 {
             length = 0;
             for (_, back) in [near, far].into_iter().filter(|(common, _)| *common == 8) {
@@ -258,6 +268,8 @@ impl Context {
                     select_unpredictable(common > length, (common, back), (length, distance));
             }
         }
+
+        // Extend the repeat backwards, but not into the previous token, and within the bounds `first` and `earliest`.
         let least = self.parsed.max(first).max(earliest + distance);
         while at > least && length < REPEAT_MAX && text[at - 1] == text[at - 1 - distance] {
             at -= 1;
@@ -267,7 +279,7 @@ impl Context {
     }
 }
 
-/// The positions of an event's fixed parts in the history.
+/// The indexes of an event's fixed parts in the history.
 struct Layout {
     /// The start of the id's digits.
     id: usize,
@@ -278,7 +290,7 @@ struct Layout {
 }
 
 impl Layout {
-    /// `None` unless the JSON is that of an event. It begins at `start`.
+    /// Returns `None` unless `json` is the canonical JSON of an event. `start` is its index in the history.
     fn of(json: &[u8], start: usize) -> Option<Self> {
         // The id and the key have 64 hexadecimal digits. The signature has 128, and is the last field.
         let author = BEFORE_ID.len() + 64;
@@ -286,14 +298,14 @@ impl Layout {
         let signature = json
             .len()
             .checked_sub(BEFORE_SIGNATURE.len() + 128 + "\"}".len())?;
-        let parts = [
+        let markers = [
             (0, BEFORE_ID),
             (author, BEFORE_AUTHOR),
             (time, BEFORE_TIME),
             (signature, BEFORE_SIGNATURE),
         ];
         let is_event = signature >= time + BEFORE_TIME.len()
-            && parts.iter().all(|(at, part)| json[*at..].starts_with(part));
+            && markers.iter().all(|(at, text)| json[*at..].starts_with(text));
         is_event.then_some(Self {
             id: start + BEFORE_ID.len(),
             author: start + author,
@@ -314,6 +326,7 @@ fn word_at(text: &[u8], at: usize) -> u64 {
 /// bits of the product are the hash (Fibonacci hashing).
 fn slot_of(word: u64) -> usize {
     let hash = (word << (64 - 8 * REPEAT_MIN)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    // Scale the top 16 bits down to the range `0..SLOTS`.
     (hash >> 48) as usize / ((1 << 16) / SLOTS)
 }
 
@@ -327,13 +340,15 @@ fn list_matching_pairs(
 ) -> usize {
     let mut count = 0;
     for (index, (&one, &next)) in stretch.iter().zip(&stretch[1..]).enumerate() {
+        // `count` is always below `STRETCH` at this point. The remainder only spares the bounds check.
         found[count % STRETCH] = index as u8;
         count += usize::from(test(one.into(), next.into()));
     }
     count
 }
 
-/// The bytes after which a repeat is looked for: all but letters, digits, and the first of a longer character.
+/// The bytes after which a fast search probes: all but ASCII letters, digits, and the lead bytes of multi-byte UTF-8
+/// characters (`0xC0` and above).
 const ENDS_WORD: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0_u8;
@@ -344,7 +359,7 @@ const ENDS_WORD: [bool; 256] = {
     table
 };
 
-/// A thorough search looks everywhere but between two of these.
+/// The hexadecimal digits. A thorough search probes everywhere except between two of them.
 const IS_HEX: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0_u8;
@@ -355,7 +370,7 @@ const IS_HEX: [bool; 256] = {
     table
 };
 
-/// The number of bytes with which both begin, up to the longest repeat. `later` is the shorter.
+/// The length of the common prefix of two slices, at most `REPEAT_MAX`. `later` must be the shorter slice.
 fn common_length(earlier: &[u8], later: &[u8]) -> usize {
     let later = &later[..later.len().min(REPEAT_MAX)];
     let (words, rest) = later.as_chunks::<8>();

@@ -1,11 +1,17 @@
 //! The parts that all commands on a relay's settings share: opening the store, and reporting a change (RELAY-44).
 //!
-//! A *change* is one numbered edit of the settings by an operator, such as a ban. It is in force once it is stored.
-//! Hiding, restoring or deleting the events that it affects takes longer, and is called *carrying it out*.
+//! A *change* is one numbered edit of the settings by an operator, such as a ban. It is in force once it is stored. Its
+//! *entry* is its target, such as a public key, and its `Subject` is the kind of that target. `Listed` is a change as
+//! the history lists it, with its number and its effect.
 //!
-//! The *entry* of a change is its target, such as a key, and its `Subject` is the kind of that target. A *room* is a
-//! NIP-29 group, whose state is stored as events called *records*. A *job database* is a store that has queues but no
-//! tables for events. The *coordination* store holds the relay's settings, beside queues and locks.
+//! Hiding, restoring or deleting the events that a change affects takes longer, and is called *carrying it out*. One
+//! elected process, the *leader*, does that. If no relay leads, the command becomes the leader itself.
+//!
+//! A store has two components: the events, and the *coordination* store, which holds the relay's settings beside queues
+//! and locks. A *job database* has only the latter. `Access` says whether a command reads, changes or may create the
+//! store, and `Purpose` which components it opens.
+//!
+//! A *room* is a NIP-29 group, whose state is stored as events called *records*.
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
@@ -46,10 +52,11 @@ pub(crate) struct Settings {
 /// True if the configuration or the store has rooms, or the store has a *held* reply: one that is hidden because its
 /// missing parent may belong to a private room.
 pub(crate) async fn has_rooms(config: &Config, events: &dyn EventStore) -> anyhow::Result<bool> {
+    // The count stops at 1, which is enough.
     Ok(config.rooms.enabled || has_records(events).await? || held::count(events, 1).await? > 0)
 }
 
-/// True if the store has the state of rooms.
+/// True if the store has any record of a room.
 pub(crate) async fn has_records(events: &dyn EventStore) -> anyhow::Result<bool> {
     let filter = Filter::default().kinds([ROOM_RECORD]).limit(1);
     if !events.query([filter].into()).await?.is_empty() {
@@ -70,6 +77,7 @@ pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<
         store::open(config, Purpose::Events, access).await?
     };
 
+    // A file that has only events has no settings, so an empty store in memory stands in for them.
     let coordination = match store.coordination() {
         Ok(coordination) => coordination.clone(),
         Err(_) => esker_coord::open("memory:").await?,
@@ -80,7 +88,8 @@ pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<
     Ok((store, relay))
 }
 
-/// An open store with the configured rules.
+/// Bundles the components of an open store with the configured rules, for commands that work on a relay without running
+/// it.
 pub(crate) fn relay(config: &Config, store: &OpenStore) -> anyhow::Result<Relay> {
     Ok(Relay(
         Arc::clone(store.events()),
@@ -103,10 +112,12 @@ pub(crate) async fn access_after(
         .await?
         .is_some();
 
+    // The relay's file exists, so nothing will be created and no trial is needed.
     if !is_jobs_only && file.as_ref().is_some_and(|file| file.exists()) {
         return Ok(Access::Announce);
     }
-    // The relay's store is in another folder, so a second one must not be created here.
+    // The relative path names an existing store when it is resolved from the configuration's folder. The user probably
+    // means that store, so a second one must not be created in the working folder.
     if !is_jobs_only && store::another(config).is_some() {
         return Ok(Access::Change);
     }
@@ -137,7 +148,8 @@ pub(crate) async fn run(
     run_on(context, store, work).await
 }
 
-/// Like [`run`], for work on existing rooms or invites. A job database has none, and looking for them would give it a relay key.
+/// Like [`run`], for work on existing rooms or invites. A job database has none, and looking for them would create a
+/// signing key for the relay in it. So an empty relay in memory answers in its place.
 pub(crate) async fn run_on_community(
     context: &Context,
     access: Access,
@@ -223,8 +235,8 @@ impl Settings {
             .with_context(|| format!("change {last} is in force, but not all of its events are moved yet"))
     }
 
-    /// Counts the uploaded files whose hash is the entry of a change. An author's files are not counted, because
-    /// their number may have changed since.
+    /// Counts the uploaded files that a change names directly. A file is banned like an event, by its hash. For any
+    /// other subject this returns 0, because the number of an author's files may have changed since the ban.
     pub(crate) async fn files_named(&self, change: &Change) -> anyhow::Result<u64> {
         Ok(match change.subject {
             Subject::Event => self.relay.count_files(change).await?,
@@ -266,6 +278,8 @@ pub(crate) fn print_array(objects: impl Iterator<Item = serde_json::Value>) -> a
 
 /// Formats the entry of a change as people write it, such as `npub1…` for an author.
 pub(crate) fn shown(subject: Subject, entry: &str) -> String {
+    // `author` and `event` parse the entry as a public key and as an event id. The entry of a right is `HOLDER RIGHT`,
+    // and that of `Quarantine` is the number of the change that hid the events.
     match (subject, author(entry), event(entry), entry.split_once(' ')) {
         (Subject::Author, Ok(key), ..) => nip19::npub(key),
         (Subject::Event, _, Ok(id), _) => nip19::note(id),
@@ -355,7 +369,8 @@ pub(crate) fn sentence(made: &Listed, files: u64) -> String {
     sentence
 }
 
-/// Describes a change as a JSON object.
+/// Describes a change as a JSON object. `action` is the number of the first change that the operator made in the same
+/// step.
 pub(crate) fn to_json(made: &Listed) -> serde_json::Value {
     json!({
         "change": made.number,

@@ -14,6 +14,7 @@ use crate::{config::Config, store::backup_folder};
 /// Adds the background task that makes backups, if they are enabled. Otherwise it may add a fixed finding to the
 /// relay's health report, which says why there are none. `database` is `None` if the store is not a SQLite file.
 pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>) -> Builder {
+    // `Level::of` builds a finding of that severity. `CHECK` is the name under which the health report lists it.
     let finding = match database {
         Some(database) if config.backup.enabled => {
             let schedule = BackupSchedule {
@@ -40,5 +41,6 @@ pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>
         None => return builder,
     };
 
+    // A probe is a function that supplies one finding of the health report.
     with_probe(builder, move || finding.clone())
 }

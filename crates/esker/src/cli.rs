@@ -203,7 +203,7 @@ impl Cli {
 }
 
 impl Command {
-    /// Commands other than `serve` log warnings only, unless the user sets a level.
+    /// Returns the log filter. Commands other than `serve` log only warnings, unless the user has set a level.
     fn log_levels(&self, config: &Config) -> String {
         let is_chosen = matches!(self, Self::Serve(_)) || config.origins.log_level.is_chosen();
         let levels = if is_chosen {
@@ -212,7 +212,7 @@ impl Command {
             logging::DEFAULT_LEVELS
         };
         match self {
-            // The command's own report says what is lost.
+            // `restore` reports what is lost itself, so the database's warnings about that are turned off.
             Self::Restore(_) => format!("{levels},esker_db_sqlite::history=off"),
             _ => levels.to_owned(),
         }

@@ -6,7 +6,7 @@
 //! - [`Config`] has the same values as typed fields, which the commands use.
 //!
 //! A key is *chosen* if anything but Esker's default sets it. "The service" is the systemd service of the installed
-//! package, whose configuration root's commands use too.
+//! package. A command that the user `root` runs can use the service's configuration too.
 
 mod checks;
 mod conflicts;

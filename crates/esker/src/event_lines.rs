@@ -121,7 +121,7 @@ fn unwritten_matches(
     filters: &[Filter],
     written: Option<Position>,
 ) -> anyhow::Result<Vec<Bytes>> {
-    // The log cannot continue, for example after a restore or a fail-over.
+    // Any other variant means that the log cannot continue, for example after a restore or a fail-over.
     let Tailed::Changes(changes) = page else {
         bail!("the store has gone back meanwhile");
     };

@@ -15,7 +15,7 @@ pub(crate) fn load(main: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
     let mut stores = vec![store::configured(main)?];
     let mut hosts = Vec::new();
     for Host { config: path } in &main.hosts {
-        // The variables belong to the main relay.
+        // Environment variables configure only the main relay.
         let sources = Sources {
             file: Some(PathBuf::from(path)),
             without_variables: true,

@@ -21,7 +21,8 @@ use crate::{
 
 /// The configured storage. `None` if there is no bucket, no `media.folder`, and no SQLite file to put a folder beside.
 ///
-/// `main` is the configuration of the process's main relay, whose outbound proxy a `[[host]]` may inherit.
+/// `main` is the configuration of the process's main relay, whose outbound proxy a `[[host]]` may inherit. A
+/// `[[host]]` is a further relay in the same process.
 fn storage(config: &Config, main: &Config) -> Result<Option<Storage>, Usage> {
     let media = &config.media;
     let Some(url) = &media.s3_url else {
@@ -99,8 +100,8 @@ pub(crate) fn add(builder: Builder, config: &Config, main: &Config) -> Result<Bu
 /// Without `media.enabled`, only their records are checked: the command probably lacks the relay's configuration,
 /// and would report every file as missing.
 ///
-/// With `check.signatures`, each file's content is read, and not only its size. `sets_aside` gives up the files whose
-/// bytes or records are lost.
+/// With `check.signatures`, each file's content is read, and not only its size. `sets_aside` removes a file from the
+/// relay's records if its bytes or its record are lost.
 pub(crate) async fn check(
     config: &Config,
     relay: &Administration,

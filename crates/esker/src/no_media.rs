@@ -1,4 +1,6 @@
-//! Stands in for `media.rs` in a build without the feature `media`.
+//! Stands in for `media.rs` in a build without the feature `media`, which lets users upload files to the relay.
+//!
+//! The functions have the same signatures as those in `media.rs`, so they ignore some of their arguments.
 
 use std::future::ready;
 
@@ -19,7 +21,7 @@ pub(crate) fn add(builder: Builder, config: &Config, _main: &Config) -> Result<B
         .ok_or_else(|| Usage(FEATURE_MISSING.into()))
 }
 
-/// Reports no uploaded files and no problems.
+/// Stands in for the check of the uploaded files. Returns a count of 0 files, and no problems.
 pub(crate) fn check(
     _: &Config,
     _: &Administration,

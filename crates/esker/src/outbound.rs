@@ -8,7 +8,7 @@ use esker_external::internal::Connector;
 
 use crate::config::Config;
 
-/// The variables that give other programs a proxy.
+/// The environment variables that give other programs a proxy. Esker does not use their values.
 const VARIABLES: [&str; 6] = [
     "ALL_PROXY",
     "all_proxy",
@@ -27,8 +27,10 @@ pub(crate) fn connector(config: &Config) -> Connector {
     }
 }
 
-/// The connector for a relay's mirrors and web hooks. A `[[host]]` without a proxy of its own takes that of
-/// the process's main relay, so that it does not reveal the machine's address.
+/// The connector for a relay's mirrors (other relays that it syncs with) and web hooks.
+///
+/// A process runs a `main` relay, and another one for each `[[host]]` table. A relay without a proxy of its own takes
+/// that of the main relay, so that it does not reveal the machine's address.
 pub(crate) fn of_relay(config: &Config, main: &Config) -> Connector {
     let chosen = if config.outbound.proxy.is_none() {
         main

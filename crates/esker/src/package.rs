@@ -38,7 +38,8 @@ pub(crate) fn configuration() -> Option<PathBuf> {
     (is_root() && is_installed() && !Path::new("esker.toml").exists()).then(|| CONFIGURATION.into())
 }
 
-/// True if the package is installed. Under cargo it does not count, so that tests on a relay's machine never reach its store.
+/// True if the package is installed. Under cargo it does not count, so that tests on a relay's machine never reach its
+/// store.
 pub(crate) fn is_installed() -> bool {
     Path::new(CONFIGURATION).exists() && env::var_os("CARGO_MANIFEST_DIR").is_none()
 }
@@ -72,7 +73,8 @@ pub(crate) fn join_service(sources: &mut Sources) -> anyhow::Result<()> {
     // The user's own variables override the service's. After the restart below all are set, so it happens only once.
     variables.retain(|name, _| env::var_os(name).is_none());
     if !variables.is_empty() {
-        // PostgreSQL's parameters come from the environment, which safe Rust cannot change. So the program starts again.
+        // PostgreSQL's parameters come from the environment, which safe Rust cannot change. So the program starts
+        // again.
         let mut again = Command::new(env::current_exe()?);
         let error = exec(again.args(env::args_os().skip(1)).envs(variables));
         return Err(error).with_context(|| format!("cannot apply the variables in {ENVIRONMENT}"));

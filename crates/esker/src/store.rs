@@ -4,10 +4,12 @@
 //! schedules). The relay keeps its settings and its key in the latter. A command states a [`Purpose`], which selects the
 //! components, and an [`Access`], which says whether the store may be changed or created.
 //!
-//! A command adds no tables that its purpose does not need, because the database may be an app's ([`jobs_only`]).
+//! A command adds no tables that its purpose does not need, because the database may be an app's ([`jobs_only`]). Such
+//! a *job database* has only the tables of coordination.
 //!
-//! Such a *job database* has only the tables of coordination. "The service" is the systemd service of the installed
-//! package, which runs as its own user.
+//! "The service" is the systemd service of the installed package, which runs as its own user. `service::step` and
+//! `service::opening` record how far a start has come, for its progress reports. `config.origins` says where a setting
+//! came from, and a setting is *chosen* if it is not left at its default.
 
 pub(crate) mod jobs_only;
 mod memory;
@@ -43,7 +45,7 @@ use crate::{config::Config, exit::Usage, location, package, service, system};
 /// The purpose for which a command opens the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Events, for a command. Queries have no time limit, as Ctrl-C stops them.
+    /// Events alone. Queries have no time limit, as Ctrl-C stops them.
     Events,
     /// Both components, for a relay that serves clients. `events.query_secs` limits each query.
     Serving,
@@ -53,16 +55,16 @@ pub(crate) enum Purpose {
     Coordination,
 }
 
-/// An open store.
+/// An open store, with the components that its purpose needs.
 #[derive(Default)]
 pub(crate) struct OpenStore {
     events: Option<Arc<dyn EventStore>>,
     coordination: Option<Store>,
     /// The SQLite file that holds both components. A store in memory or on PostgreSQL has none.
     database: Option<Database>,
-    /// The events in that file.
+    /// The event store in that file, without the search wrapper. Bulk loads need its concrete type.
     sqlite: Option<SqliteStore>,
-    /// True if a bulk load may let the write-ahead log grow, which it may not if the user has chosen the log's size.
+    /// True if a bulk load may let the write-ahead log grow, because the user has not chosen the log's size.
     may_lengthen_log: bool,
     /// True for a job database, whose `events` are an empty store in memory.
     pub(crate) is_jobs_only: bool,
@@ -235,13 +237,14 @@ pub(crate) async fn open_at(
                 .map(|parent| parent.path().join("search"));
         }
         service::step("verifying the search index");
+        // A relay opens the index at once. Another command opens it with its first search.
         let serves = purpose == Purpose::Serving;
         store.events = Some(internal::with_search(events, folder, budget, serves).await?);
     }
     Ok(store)
 }
 
-/// Opens the tables alone, without the search index.
+/// Opens the components that the purpose needs, without preparing optional indexes or the search index.
 pub(crate) async fn open_engine(
     config: &Config,
     location: &Location,
@@ -271,6 +274,7 @@ pub(crate) async fn open_engine(
                 check_names(database).await?;
             }
 
+            // A relay can read the file into the operating system's cache in the background.
             let preloaded = config.sqlite.preload_mib << 20;
             if exists && purpose == Purpose::Serving && preloaded > 0 {
                 system::preload(path, preloaded)?;
@@ -365,6 +369,7 @@ fn open_file(
     };
 
     let options = options::database(config, purpose);
+    // `read_budget` is the time limit for reads, if the URL sets one.
     let (database, read_budget) = shared::open_file(path, url_options, options, schemas, access)?;
     let mut store = OpenStore {
         database: Some(database.clone()),
@@ -384,6 +389,7 @@ fn open_file(
         store.sqlite = Some(sqlite);
     }
     if purpose != Purpose::Events {
+        // `None` selects the default clock.
         store.coordination = Some(shared::on_file(database, None, read_budget));
     }
     Ok(store)

@@ -1,4 +1,4 @@
-//! Everything that depends on the operating system. `--cfg esker_portable` makes Linux take the paths of macOS.
+//! Everything that depends on the operating system. `--cfg esker_portable` makes Linux use the code for macOS.
 //!
 //! Each function has one version for each platform, and the re-exports below select it: from `linux` or `portable`,
 //! and from `unix` or `windows`.

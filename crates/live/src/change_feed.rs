@@ -28,6 +28,7 @@ pub(crate) struct AttachedDispatcher {
     pub(crate) dispatcher: Dispatcher,
 }
 
+/// The changes that match `filters`, from a series of observations.
 pub(crate) struct ChangeFeed {
     pub(crate) filters: Filters,
     /// Whether the end of each batch of changes is reported too.
@@ -66,6 +67,7 @@ impl ChangeFeed {
         }
     }
 
+    /// Returns `true` if a message is ready to be received.
     pub(crate) fn has_waiting(&self) -> bool {
         self.observation.has_waiting()
     }

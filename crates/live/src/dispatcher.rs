@@ -132,6 +132,7 @@ impl Dispatcher {
 impl Drop for Dispatcher {
     fn drop(&mut self) {
         self.queue.stop();
+        // A thread cannot join itself, so the join is skipped if the dispatcher's own thread drops it.
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != thread::current().id()
         {
@@ -163,7 +164,7 @@ fn run(queue: &Queue, memory: &Arc<Budget>) {
     }
 }
 
-/// The capacity above which the memory of a batch is freed.
+/// The capacity above which the buffer of commands is freed instead of reused.
 const KEPT_CAPACITY: usize = 1024;
 
 /// A filter with more values than this is *wide*, and is costly to index. Apps close most wide subscriptions at
@@ -196,7 +197,8 @@ struct Dispatch<'a> {
     freed_slots: Vec<u32>,
     /// The last offset that was dispatched.
     last: Option<i64>,
-    /// Tracks whether the changes so far were whole commits, which live queries need to know.
+    /// Tracks whether the changes so far were whole commits. Those of other processes arrive as pages of the log, which
+    /// can end inside a commit, and a live query must not show such a partial state.
     batch_end: BatchEnd,
 }
 
@@ -431,7 +433,8 @@ impl<'a> Dispatch<'a> {
         self.unregister_failed();
     }
 
-    /// Tells the observers that want whole batches, and have received a part of this one, that it is complete.
+    /// Ends a *batch*, the changes of one `Command::Commit`. An observer that has asked for the ends of batches, and
+    /// has received a change of this one, is told that it is complete.
     fn end_batch(&mut self, changes: &[Change]) {
         self.batch_end.advance(changes);
         for &slot in &self.observers {
@@ -452,7 +455,8 @@ impl<'a> Dispatch<'a> {
         }
     }
 
-    /// Removes a registration. Its slot is not freed here, because after a failure its owner still holds it.
+    /// Removes a registration, but does not free its slot. After a panic or a lag, the subscriber's `Registration`
+    /// still holds the slot, and ends it later with `Command::Unregister`.
     fn unregister(&mut self, slot: u32) {
         self.deferred.retain(|(other, _)| *other != slot);
         self.index.unregister(slot);

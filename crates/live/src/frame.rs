@@ -15,7 +15,8 @@ pub enum Frame {
         head: Arc<str>,
         /// The event's canonical JSON.
         body: Bytes,
-        /// Set for a live event. Its body is in the memory budget already ([`crate::memory`]).
+        /// Set for a newly arrived event, as opposed to a query's result. Its body is counted in the memory budget
+        /// already ([`crate::memory`]).
         live: bool,
     },
     /// Any other text message.
@@ -41,7 +42,7 @@ impl Frame {
         }
     }
 
-    /// The bytes that other connections may keep as well.
+    /// The number of bytes that other connections may keep as well: the length of a live event's body.
     pub(crate) fn shared(&self) -> usize {
         match self {
             Self::Event { body, live: true, .. } => body.len(),

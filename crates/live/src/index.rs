@@ -1,9 +1,10 @@
 //! The filter index: finds the subscribers that an event could match without asking each (LIVE-01 to 05).
 //!
-//! Each indexed value has a bucket of subscribers. A bucket's `Member` and the subscriber's `Entry` always
-//! hold each other's position, so removing a subscriber needs no search.
+//! Each indexed value has a *bucket* of subscribers. An *entry* is one subscriber's membership of one bucket. The
+//! bucket records it as a `Member`, and the subscriber as an `Entry`. These two always hold each other's position, so
+//! removing a subscriber needs no search.
 //!
-//! A *subscriber* is the caller's key `S` for a set of filters. Inside the index it has a *slot*, which is its
+//! A *subscriber* is the caller's id `S` for a set of filters. Inside the index it has a *slot*, which is its
 //! position in `visits` and `entries`. A *dimension* is the field of an event by which a filter is indexed. Each
 //! lookup has a number, and *stamps* what it visits with that number, so that it reports each subscriber once.
 
@@ -18,8 +19,8 @@ use esker_nostr::{EventFields, Filter, TagCondition};
 /// An inverted index of filters, by the values that an event must have (LIVE-01).
 ///
 /// A filter is entered under its most selective dimension (LIVE-02): ids, else authors, else its first tag
-/// (plain tags before `&x`), else kinds, else a pool that every event visits. A lookup finds a superset of
-/// the matches, and [`Filter::matches`] decides (LIVE-03).
+/// (`#x`, which needs any of its values, before `&x`, which needs all), else kinds, else a bucket that every event
+/// visits. A lookup finds a superset of the matches, and [`Filter::matches`] decides (LIVE-03).
 ///
 /// An index has one owner and no lock, and a lookup allocates nothing. The cost of registering and
 /// unregistering depends on the subscriber's own filters, not on the size of the index or its buckets
@@ -297,8 +298,9 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
         }
     }
 
+    /// Gives a new subscriber a slot, and reuses a free one if possible.
     fn take_slot(&mut self, subscriber: S) -> u32 {
-        // A reused slot keeps its old stamp, since stamps only grow.
+        // A reused slot can keep its old stamp, because every later lookup has a higher number.
         let slot = if let Some(slot) = self.free.pop() {
             self.visits[slot as usize].subscriber = subscriber;
             slot
@@ -331,7 +333,7 @@ impl Bucket {
     }
 }
 
-/// The buckets of a filter: the values of its most selective dimension (LIVE-02).
+/// Appends the keys of a filter's buckets: one for each value of its most selective dimension (LIVE-02).
 fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<(u64, Dimension)>) {
     if filter.matches_nothing() {
         return;
@@ -435,6 +437,7 @@ impl EntryCounts {
         *count = count.wrapping_add_signed(by);
     }
 
+    /// Returns the index of a tag's name in `names`.
     fn name(name: char) -> usize {
         if name.is_ascii() { name as usize } else { 128 }
     }

@@ -1,12 +1,14 @@
 //! Live queries: a sorted result that stays true while events come and go (LIVE-16).
 //!
-//! Changes are applied to a draft, which is published only when it equals a state of the store. That holds
-//! after a whole commit. It may not hold after a page of the change log or a query, because both omit events
-//! that are removed meanwhile. The live query then reads the log to its end, which brings the draft to the
-//! newest commit.
+//! The store records its changes in a log, and an *offset* is a change's position in that log. The *dispatcher* is a
+//! thread that matches new changes against filters. The *feed* brings the matching ones from that thread, in *batches*:
+//! one commit of this process, or one page of the log for the commits of other processes. A batch is any number of
+//! `Message::Change`, followed by a `Message::BatchEnd`.
 //!
-//! The *feed* brings the matching changes from the dispatcher's thread, in *batches*: one commit of this process,
-//! or one page of the log for the commits of other processes. An *offset* is a change's position in that log.
+//! Changes are applied to the *draft*, a working copy of the result. It is *published*, and so becomes visible to the
+//! caller, only when it equals a state of the store. That holds after a whole commit. It may not hold after a page of
+//! the log or a query, because both omit events that are removed meanwhile. The live query then reads the log to its
+//! end, which brings the draft to the newest commit.
 //!
 //! A load first notes the end of the log, then fills the draft with queries (*refills*), and then reads the log
 //! from the noted position. A refill also runs when a removal leaves a filter with fewer events than its limit.
@@ -107,7 +109,8 @@ impl LiveQuery {
         Self::on(store, feed, Clock::system()).await
     }
 
-    /// Loads the first result. The feed has begun before, so no change falls between the two.
+    /// Creates a live query on a feed, and loads its first result. The feed is already running, so no change is lost
+    /// during the load.
     pub(crate) async fn on(
         store: Arc<dyn EventStore>,
         feed: ChangeFeed,
@@ -158,7 +161,8 @@ impl LiveQuery {
         self.draft.remove_expired(now);
     }
 
-    /// Applies the feed's messages until the result changes, and returns the updates. They are empty at the end.
+    /// Applies the feed's messages until the result changes, and returns the updates. The list is empty if the store is
+    /// closed or the dispatcher has stopped.
     pub(crate) fn poll_updates(
         &mut self,
         cx: &mut Context<'_>,
@@ -171,6 +175,7 @@ impl LiveQuery {
             // messages belong to the same result.
             if !self.read.is_empty() || self.draft.has_changed() && !takes_more {
                 match ready!(self.poll_publish(cx)) {
+                    // The published result has stayed the same, so keep waiting.
                     Ok(updates) if updates.is_empty() => {}
                     Err(Error::Closed) => return Poll::Ready(Ok(Vec::new())),
                     result => return Poll::Ready(result),
@@ -179,13 +184,15 @@ impl LiveQuery {
 
             match ready!(self.feed.poll(cx)) {
                 Ok(message) => self.apply_message(message),
+                // The feed's buffer has overflowed, and changes were lost.
                 Err(Ended::Lagged) => self.reload(),
                 Err(Ended::Stopped) => return Poll::Ready(Ok(Vec::new())),
             }
         }
     }
 
-    /// Applies a message of the feed, unless the draft has it from the store or is about to be loaded.
+    /// Applies a message of the feed. It is skipped if the draft is about to be loaded, or if its offset is not beyond
+    /// `position`, which means that a read of the store has covered it.
     fn apply_message(&mut self, message: Message) {
         self.is_inside_batch = matches!(message, Message::Change(_));
         let Some(position) = self.position else { return };
@@ -194,8 +201,8 @@ impl LiveQuery {
             // Ephemeral events have no offset, and are in no result.
             Message::Change(change) if change.offset() > Some(position.offset()) => self.draft.apply(&change),
             Message::BatchEnd(end) if end.offset > position.offset() => {
-                // The batches are known to be whole commits only after `whole_after`. If the draft was behind that
-                // offset, it may lack a part of a commit.
+                // The feed guarantees whole commits only after the offset `whole_after`. If the draft was behind that
+                // offset, it may lack a part of a commit, and must catch up from the log.
                 self.must_read_log |= end.whole_after > position.offset();
                 self.position = Some(position.at(end.offset));
             }
@@ -235,6 +242,7 @@ impl LiveQuery {
         }
     }
 
+    /// Applies the result of the read that `next_read` has started.
     fn apply_read(&mut self, answer: ReadResult) {
         match answer {
             ReadResult::LogEnd(position) => self.position = Some(position),

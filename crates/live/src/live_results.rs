@@ -1,4 +1,5 @@
-//! A live query as a stream of whole results (LIVE-21).
+//! A live query as a stream of whole results (LIVE-21). A *live query* keeps the result of some filters up to date
+//! while the store changes.
 
 use std::{
     fmt, mem,
@@ -63,7 +64,8 @@ impl Stream for LiveResults {
                 _ => {}
             }
 
-            // A result is never shown with an expired event. Removing one may need a refill, so the loop repeats.
+            // A result is never shown with an expired event. After removing one, the query may have to read an older
+            // event to fill its limit, so the loop polls it again.
             let now = this.clock.now();
             let earliest = this
                 .query

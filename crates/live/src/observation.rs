@@ -56,6 +56,7 @@ impl Observation {
         let (sender, receiver) = mpsc::channel(capacity.max(1));
         let lagged = Arc::new(AtomicBool::new(false));
         let target = Target::Observer(ObservationSender::new(sender, Arc::clone(&lagged), delivery));
+        // `None` means that this registration replaces no earlier one.
         let registration = Registration::new(queue.register(filters, target, None), Arc::clone(&queue));
         Self {
             receiver,
@@ -71,6 +72,7 @@ impl Observation {
         self.registration = None;
     }
 
+    /// Returns `true` if a message is ready to be received.
     pub(crate) fn has_waiting(&self) -> bool {
         !self.receiver.is_empty()
     }

@@ -4,7 +4,11 @@
 //! A frame that counts against the limits is in one of three places. It is in the queue, ready to be sent. Or it
 //! carries an event that this client has published, and waits in `Unanswered` for that event's `OK`, its *answer*.
 //! Or it is a live event that a subscription *holds back* until its stored events are sent, and only its space is
-//! reserved in this buffer.
+//! reserved in this buffer. A *live* event is one that was accepted after the subscription began.
+//!
+//! The buffer also reports its memory to the connection's `Account`. All accounts draw on one `Budget`, which limits
+//! the memory of all connections together. The body of a live event is *shared*: all connections that send it refer to
+//! one copy, so the budget counts it once.
 
 use std::{
     borrow::Cow,
@@ -62,30 +66,31 @@ const SLOW_READER: Closing = Closing {
 /// [announced](Self::announce) before it is stored. Its frames wait outside the queue for its
 /// [answer](Self::answer), without holding up other frames (LIVE-18).
 ///
-/// An idle connection has no buffer.
+/// The buffer of an idle connection keeps almost no memory.
 pub struct Outbound {
     limits: OutboundLimits,
     counters: Option<Arc<Counters>>,
     account: Arc<Account>,
     state: Mutex<BufferState>,
-    // Notified when there is a frame, and at the end.
+    /// Notified when the queue gets a frame, and when the buffer is closed.
     ready: Notify,
-    // Notified when the buffer is at most a quarter full, and at the end.
+    /// Notified when the buffer is at most a quarter full, and when it is closed.
     drained: Notify,
-    // Notified when the waiting frames were dropped.
+    /// Notified when the waiting frames were dropped.
     aborted: Notify,
-    // Only one query at a time may fill the free space, or their pages together could overflow it.
+    /// Only one query at a time may fill the free space, or their pages together could overflow it.
     query_permit: Semaphore,
 }
 
 struct BufferState {
-    /// The frames that are ready to be sent. The field `bytes` is the size of their payloads.
+    /// The frames that are ready to be sent.
     queue: VecDeque<Frame>,
+    /// The payload bytes of the frames in `queue` and in `unanswered`.
     bytes: usize,
-    /// The part of `bytes` that other connections may keep as well.
+    /// The part of `bytes` that is shared with other connections.
     shared: usize,
     held: ReservedSpace,
-    /// The client's own events, and the frames that wait for their answers. Those frames count in `bytes`.
+    /// The client's own events, and the frames that wait for their answers.
     /// `None` if no event is announced, so that an idle connection takes less memory.
     unanswered: Option<Box<Unanswered>>,
     /// The buffer's entry in the connection's memory account.
@@ -112,6 +117,7 @@ pub struct Room<'a> {
 impl Outbound {
     /// An empty buffer.
     pub fn new(limits: OutboundLimits) -> Self {
+        // An account without a limit, until `charged_to` replaces it.
         let account = Budget::new(usize::MAX).open();
         Self {
             limits,
@@ -202,6 +208,7 @@ impl Outbound {
 
         let was_empty = state.queue.is_empty();
         state.append(answer);
+        // These frames are already counted in `bytes`.
         state.queue.extend(waited);
         state.charge();
 
@@ -258,7 +265,7 @@ impl Outbound {
         }
     }
 
-    /// Closes the connection after the waiting frames are sent. The first close counts.
+    /// Closes the connection after the waiting frames are sent. If it is closed twice, the first reason applies.
     pub fn close(&self, code: u16, reason: impl Into<Cow<'static, str>>) {
         let mut state = self.lock();
         state.closing.get_or_insert_with(|| Closing {
@@ -268,7 +275,7 @@ impl Outbound {
         self.notify_end(state);
     }
 
-    /// Drops the waiting frames and closes the connection at once, also if it is broken.
+    /// Drops the waiting frames and closes the connection at once. Unlike `close`, this needs no working socket.
     pub fn abort(&self, code: u16, reason: impl Into<Cow<'static, str>>) {
         self.end_at_once(
             self.lock(),
@@ -301,12 +308,12 @@ impl Outbound {
         self.lock().closing.clone()
     }
 
-    /// The number of waiting frames, without events that are held back.
+    /// The number of frames that are ready to be sent. Frames that wait for an `OK` or are held back do not count.
     pub fn len(&self) -> usize {
         self.lock().queue.len()
     }
 
-    /// `true` if no frame waits.
+    /// `true` if no frame is ready to be sent.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -399,6 +406,7 @@ impl Outbound {
         false
     }
 
+    /// Closes the buffer, and drops its frames instead of sending them.
     fn end_at_once(&self, mut state: MutexGuard<'_, BufferState>, closing: Closing) {
         state.closing.get_or_insert(closing);
         state.aborted = true;
@@ -413,6 +421,7 @@ impl Outbound {
         drop(dropped);
     }
 
+    /// Releases the lock, and wakes the writer and the waiting queries, so that they see that the buffer is closed.
     fn notify_end(&self, state: MutexGuard<'_, BufferState>) {
         drop(state);
         self.query_permit.close();
@@ -443,6 +452,7 @@ impl BufferState {
         frames == 0 || (frames < limits.frames && self.bytes + self.held.bytes + bytes <= limits.bytes)
     }
 
+    /// Returns `true` if the buffer is at most a quarter full, so that a query may add a page. See `Outbound::room`.
     fn has_free_space(&self, limits: &OutboundLimits) -> bool {
         self.queue.len() <= limits.frames / 4 && self.bytes <= limits.bytes / 4
     }

@@ -1,8 +1,10 @@
 //! The dispatcher's queue: commits and registrations, in the order in which they happened.
 //!
-//! The dispatcher is the thread that matches committed events against registered filters. It is the only consumer,
-//! and takes all commands at once with `drain`. A registration is known by its *slot*, a small number that is
-//! reused. Its target is a *sink*, which gets accepted events, or an *observation*, which also gets removals.
+//! The dispatcher is the thread that matches committed events against registered filters. It is the only consumer, and
+//! takes all commands at once with `drain`.
+//!
+//! A *registration* is a set of filters, such as a client's subscription. It is known by its *slot*, a small number
+//! that is reused. Its target is a *sink*, which gets accepted events, or an *observation*, which also gets removals.
 
 use std::{
     collections::VecDeque,
@@ -21,11 +23,12 @@ use crate::{Counters, Options, Sink, observer::ObservationSender};
 pub(crate) enum Command {
     /// The changes of one commit.
     Commit(Vec<Change>),
+    /// Starts a registration in `slot`: the events that `matcher` accepts go to `target`.
     Register {
         slot: u32,
         matcher: Matcher,
         target: Target,
-        /// A registration that ends in the same step.
+        /// The slot of a registration that the new one replaces. It ends in the same step.
         replaced: Option<u32>,
     },
     /// Ends the registration in this slot.
@@ -37,8 +40,8 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Returns `true` if somebody waits for the command. A new registration can wait, because it has no
-    /// effect before the next commit, which follows it in the queue.
+    /// Returns `true` if the dispatcher must apply the command without `BATCH_DELAY`. A new registration can wait,
+    /// because it has no effect before the next commit, which follows it in the queue.
     fn is_urgent(&self) -> bool {
         !matches!(self, Self::Register { replaced: None, .. } | Self::Unregister(_))
     }
@@ -82,9 +85,10 @@ struct QueueState {
     /// Set when a queued command is urgent, or when many are queued.
     is_due: bool,
     stopped: bool,
-    // Slots are assigned here, so that a registration knows its own at once. They are free again when the
-    // dispatcher has removed their entries.
+    /// The number of slots that were ever assigned. The queue assigns them, so that `register` can return a slot
+    /// without waiting for the dispatcher.
     slots: u32,
+    /// The slots that can be reused, because the dispatcher has removed their registrations.
     free: Vec<u32>,
 }
 
@@ -161,6 +165,7 @@ impl Queue {
         self.append(self.lock(), Command::Unregister(slot));
     }
 
+    /// Notes that an observation has ended. After the last one, removals are no longer queued.
     pub(crate) fn observation_ended(&self) {
         self.observations.fetch_sub(1, Ordering::SeqCst);
     }
@@ -184,8 +189,10 @@ impl Queue {
         drop(left);
     }
 
-    /// Waits for commands and takes all of them. `false` when the queue is stopped and empty. The slots in
-    /// `freed_slots` become free.
+    /// Waits for commands, and moves all of them to `into`, which must be empty. Returns `false` when the queue is
+    /// stopped and empty.
+    ///
+    /// The dispatcher passes in `freed_slots` the slots whose registrations it has removed since its last call.
     pub(crate) fn drain(&self, into: &mut VecDeque<Command>, freed_slots: &mut Vec<u32>) -> bool {
         let mut state = self.lock();
         state.free.append(freed_slots);
@@ -208,6 +215,7 @@ impl Queue {
         !into.is_empty()
     }
 
+    /// Queues a command, releases the lock, and wakes the dispatcher if necessary.
     fn append(&self, mut state: MutexGuard<'_, QueueState>, command: Command) {
         if state.stopped {
             // The command is dropped after the lock is released, because a sink's destructor may call back.
@@ -235,7 +243,7 @@ impl Queue {
 
 const NOT_POISONED: &str = "nothing panics while it holds this lock";
 
-/// The approximate memory that a change keeps, in bytes.
+/// The approximate memory that a change keeps, in bytes: its JSON, and a fixed allowance for the rest.
 fn weight(change: &Change) -> usize {
     const FIXED: usize = 256;
     FIXED + change.json_bytes()

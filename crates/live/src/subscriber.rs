@@ -44,6 +44,7 @@ impl Stream for Subscriber {
         loop {
             match ready!(self.feed.poll(cx)) {
                 Ok(Message::Change(change)) => return Poll::Ready(Some(Ok(change))),
+                // A subscriber gets single changes, so it ignores where a batch of them ends.
                 Ok(Message::BatchEnd(_)) => {}
                 Err(Ended::Lagged) => return Poll::Ready(Some(Err(Lagged))),
                 Err(Ended::Stopped) => return Poll::Ready(None),

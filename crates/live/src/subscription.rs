@@ -5,6 +5,11 @@
 //! log, and an ephemeral event has none. A *flush* makes commits durable on disk.
 //!
 //! A client can reuse the id of an open subscription. The new subscription is then the *successor* of the old one.
+//!
+//! A *frame* is one message to the client. An event's frame has a *head*, such as `["EVENT","id",`, and a *body*, the
+//! event's JSON. `Outbound` is the connection's bounded buffer of frames. A live event that is held back stays in the
+//! subscription, but reserves its space with `Outbound::hold`. Later `push_held` fills that space, or `release` frees
+//! it.
 
 use std::{
     cmp::Reverse,
@@ -47,18 +52,18 @@ pub struct Subscription {
 
 struct SubscriptionState {
     phase: Phase,
-    /// Set while a successor waits to take over. Until then, this one sends live events, but no stored ones.
+    /// True while a successor waits to take over. Meanwhile this subscription sends live events, but no stored ones.
     replaced: bool,
     /// The subscription that this one replaces once it is in force.
     replaces: Option<Arc<Subscription>>,
-    /// The function to call when this is in force.
+    /// The function to call when this subscription is in force.
     then: Option<InForceCallback>,
     /// The offsets of sent stored events that may still be dispatched.
     sent: BinaryHeap<Reverse<i64>>,
     /// Set for a subscription to changes, once it has read the log up to this offset. Live events up to it are
     /// duplicates, so `sent` is not needed.
     complete_to: Option<i64>,
-    /// The last offset that was dispatched before the subscription was in force; `None` until then.
+    /// The last offset that was dispatched before the subscription came into force. `None` while that is unknown.
     last: Option<i64>,
     /// Live events up to this offset may be sent. It is `i64::MAX` if they need not wait for a flush.
     flushed_to: i64,
@@ -141,9 +146,9 @@ impl Subscription {
         &self.outbound
     }
 
-    /// Makes this the successor of another subscription with the same id.
+    /// Makes this the successor of `first`, an earlier subscription with the same id.
     ///
-    /// The stored part of the first ends now, without an `EOSE`. Its live events go on until everything that
+    /// The stored part of `first` ends now, without an `EOSE`. Its live events go on until everything that
     /// was committed before the successor's registration is dispatched. Then it ends, and the successor is
     /// [in force](Self::when_in_force) and may begin its query. Cancelling the successor cancels both.
     #[must_use]
@@ -162,7 +167,7 @@ impl Subscription {
     }
 
     /// Returns when no frame of an earlier subscription with the same id can follow (LIVE-18). The query may
-    /// begin then.
+    /// begin then. Such a frame can be late if it carries the client's own event, and waits for that event's `OK`.
     pub async fn earlier_sent(&self) {
         self.outbound.all_answered(&self.head).await;
     }
@@ -189,8 +194,8 @@ impl Subscription {
         pushed
     }
 
-    /// Ends the stored part: sends `EOSE` with its hint, then the live events that were held back. Later ones
-    /// are sent as they come.
+    /// Ends the stored part: sends `EOSE` with the hint `completeness`, then the live events that were held back. Later
+    /// ones are sent as they come. Returns `false` if the subscription has ended or was replaced.
     pub fn stored_done(&self, completeness: Option<Completeness>) -> bool {
         self.done(&RelayMessage::Eose(&self.id, completeness), None)
     }
@@ -242,12 +247,14 @@ impl Subscription {
 
     /// Sends the held events up to `flushed_to`, except those that the query has already sent.
     fn send_held(&self, state: &mut SubscriptionState) {
+        // Take the events up to `flushed_to` out of `state.held`. The later ones stay there.
         let flushed = state
             .held
             .partition_point(|held| held.offset <= Some(state.flushed_to));
         let later = state.held.split_off(flushed);
         let held = std::mem::replace(&mut state.held, later);
 
+        // Free the space that the duplicates have reserved, and send the other events.
         let (duplicates, held): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|held| state.was_sent(held.offset));
         let (frames, bytes) = measure(duplicates.into_iter().map(|held| held.frame));
@@ -309,10 +316,13 @@ impl SubscriptionState {
     /// forgets the smaller ones.
     fn was_sent(&mut self, offset: Option<i64>) -> bool {
         let Some(offset) = offset else { return false };
+
+        // `complete_to` decides if it is set. Otherwise an empty `sent` means that there are no duplicates.
         if self.sent.is_empty() || self.complete_to.is_some() {
             return self.complete_to.is_some_and(|end| offset <= end);
         }
 
+        // Pop all offsets up to this one. If `sent` has this offset, it is popped last.
         let mut found = false;
         while self.sent.peek().is_some_and(|smallest| smallest.0 <= offset) {
             found = self.sent.pop() == Some(Reverse(offset));
@@ -324,11 +334,13 @@ impl SubscriptionState {
     }
 }
 
+// The dispatcher calls these methods: `in_force` when it has handled the registration, and `deliver` for each event.
 impl Sink for Subscription {
     fn in_force(&self, last: Option<i64>) {
         let (replaces, then) = {
             let mut state = self.lock();
             state.last = last;
+            // The events up to `last` will not be delivered to this subscription, so they cannot become duplicates.
             if let Some(last) = last {
                 state.sent.retain(|sent| sent.0 > last);
                 state.sent.shrink_to_fit();

@@ -113,7 +113,7 @@ fn hex_at<const N: usize>(json: &[u8], range: std::ops::Range<usize>) -> [u8; N]
     json.get(range).and_then(hex::decode).unwrap_or([0; N])
 }
 
-/// A string as it stands between its quotes, unescaped.
+/// Unescapes the text between the quotes of a JSON string.
 pub(crate) fn decode(raw: &[u8]) -> Option<Cow<'_, str>> {
     let raw = std::str::from_utf8(raw).ok()?;
     if memchr::memchr(b'\\', raw.as_bytes()).is_none() {

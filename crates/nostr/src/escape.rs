@@ -1,4 +1,6 @@
 //! JSON string escapes, read and written as in NIP-01 and `JSON.stringify`.
+//!
+//! That *canonical spelling* escapes only quotes, backslashes and control characters.
 
 /// A part of a string between its quotes.
 pub(crate) enum Piece<'a> {

@@ -1,8 +1,11 @@
 //! Filters (NIP-01, plus `&x` as proposed in nostr-protocol/nips#2252) and the single matcher for them (STORE-F13).
 //!
-//! A condition `#x` needs a tag named `x` with any one of its values, and `&x` needs such a tag for each value. A
-//! tag name that is not one ASCII letter is *long*. The module `long_tags` encodes a condition on it with the name
-//! `TagCondition::LONG`, and with the real name in front of each value, which `plain` removes again.
+//! A condition `#x` needs a tag named `x` with any one of its values, and `&x` needs such a tag for each value.
+//!
+//! A tag name that is not one ASCII letter is *long*. Since `TagCondition::name` is a single `char`, a condition on a
+//! long name has the placeholder `TagCondition::LONG` there, and the real name in front of each value. The module
+//! `long_tags` has that encoding: `long_name` returns the real name, `plain` returns a value without it, and
+//! `TagCondition::any_tag` passes an event's tags to a test in the encoded form.
 
 use std::{fmt, sync::Arc};
 
@@ -250,7 +253,7 @@ impl Filter {
     /// Returns `true` if the event matches every condition except `limit` and `search`. This is the only matcher
     /// (STORE-F13).
     pub fn matches<E: EventFields>(&self, event: &E) -> bool {
-        // Numbers are compared first, because most candidates of a live event fail there.
+        // Numbers are compared first, because they rule out most of the filters that a new event is tested on.
         !self.unindexed_tag
             && self.kinds.as_ref().is_none_or(|kinds| kinds.has(&event.kind()))
             && self.since.is_none_or(|since| event.created_at() >= since)

@@ -117,7 +117,7 @@ pub enum RelayMessage<'a> {
         id: EventId,
         /// True if the relay has the event.
         accepted: bool,
-        /// A prefix followed by text, or empty.
+        /// A machine-readable prefix such as `blocked:`, followed by text. It may be empty.
         message: &'a str,
     },
     /// `["EOSE", <id>]`, with a hint that says whether all stored events were sent, if that is known (NIP-67).
@@ -126,7 +126,7 @@ pub enum RelayMessage<'a> {
     Closed(&'a str, &'a str),
     /// `["NOTICE", <text>]`.
     Notice(&'a str),
-    /// `["COUNT", <id>, {"count": n}]`, with the distinct-author registers if the filter supports them.
+    /// `["COUNT", <id>, {"count": n}]`, with a `HyperLogLog` sketch of the authors if the filter supports one.
     Count(&'a str, u64, Option<&'a DistinctAuthors>),
     /// `["CHANGES", <id>, "EOSE", <offset>]`: all stored events up to this offset were sent.
     ChangesEnd(&'a str, i64),

@@ -343,7 +343,8 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Reads a string of exactly `length` bytes. The caller must check that they need no escapes.
+    /// Reads a string of exactly `length` bytes, such as an id in hexadecimal, without looking at them. The caller must
+    /// check that they have no quote, backslash or control character.
     pub(crate) fn fixed_string(&mut self, length: usize) -> Option<&'a [u8]> {
         self.take(b'"', "a string").ok()?;
         let bytes = self

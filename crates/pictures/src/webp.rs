@@ -68,6 +68,7 @@ fn copy_extended(mut rest: &[u8], output: &mut Vec<u8>) -> Option<()> {
             CHUNK_ALPH | CHUNK_ICCP | CHUNK_VP8 | CHUNK_VP8L => write_chunk(output, kind, contents),
             CHUNK_ANIM => write_chunk(output, kind, contents.get(..ANIM_BYTES)?),
             CHUNK_ANMF => copy_frame(contents, output)?,
+            // Of the EXIF data, only the orientation is kept, because a viewer needs it to show the picture upright.
             CHUNK_EXIF if !has_exif => {
                 has_exif = true;
                 if let Some(block) = exif::orientation_only(contents) {

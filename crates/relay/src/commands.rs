@@ -1,8 +1,11 @@
 //! The settings of a relay as the commands of the program `esker` see and change them, whether or not a relay runs.
 //!
-//! A relay has two stores: one for events, and a coordination `Store` that holds its settings. A *change* is one
-//! numbered edit of the settings, which overrides the configuration. It sets an *entry*, such as a public key,
-//! under a *subject*, such as the authors. Commands act as `Operator::Local`.
+//! A relay has two stores: one for events, and a coordination `Store` that holds its settings. A `Node` is the state of
+//! one relay process on those stores. A command builds a node of its own, and acts as `Operator::Local`.
+//!
+//! A *change* is one numbered edit of the settings, which overrides the configuration. It sets one *entry*, such as a
+//! public key, of one *subject*, such as the authors. For example, it allows or bans that entry. An *action* is the
+//! changes that an operator has made in one step. The *history* lists the recent changes, and drops old ones.
 //!
 //! A change commits at once, but its effect on stored events follows later. A ban moves events into the
 //! *quarantine*, where they are hidden until they are restored, or *purged* (deleted for good). The *leader*, one
@@ -51,9 +54,9 @@ pub struct Administration {
 pub struct Listed {
     /// Its number, which is the same in every copy of the store.
     pub number: i64,
-    /// Identifies its *action*: the changes that an operator has made in one step. This is the number of the first.
+    /// Identifies its action, by the number of that action's first change.
     pub action: i64,
-    /// The end of the membership that it has given, in unix seconds.
+    /// If it has allowed an author for a limited time, the end of that membership, in unix seconds.
     pub until: Option<i64>,
     /// What was changed.
     pub change: Change,
@@ -67,7 +70,7 @@ pub struct Listed {
     pub effect: Option<Effect>,
     /// The number of events that it has hidden, restored or deleted. `None` until that work is done.
     pub events: Option<u64>,
-    /// True while its events wait for free space in the store.
+    /// True while the work on its events is postponed until the store has free space.
     pub is_deferred: bool,
     /// True if it can be undone.
     pub is_undoable: bool,
@@ -86,7 +89,8 @@ fn node(events: Arc<dyn EventStore>, coordination: Store, rules: Rules) -> Arc<N
 }
 
 /// Begins to copy a relay into another store. `source` and `target` are each an event store and a coordination
-/// store. With `takes_apps`, the queues, streams and schedules of applications are copied too.
+/// store. `kind` says whether the source is a relay's store, a store with only jobs, or a backup. With `takes_apps`,
+/// the queues, streams and schedules of applications are copied too.
 pub async fn copy_store(
     source: (Arc<dyn EventStore>, Store),
     target: (Arc<dyn EventStore>, Store),
@@ -99,7 +103,7 @@ pub async fn copy_store(
 }
 
 impl Administration {
-    /// Reads the settings. `rules` is the configuration, which names the operators and has lists of its own.
+    /// Reads the settings. `rules` is the configuration, which names the operators and may allow or ban entries too.
     pub async fn open(
         events: Arc<dyn EventStore>,
         coordination: Store,
@@ -107,6 +111,7 @@ impl Administration {
     ) -> Result<Self, ChangeError> {
         let node = node(events, coordination, rules);
         node.read_changes().await?;
+        // `None`: a command listens on no address.
         let leadership = Leadership::new(node.coordination.clone(), None);
         Ok(Self { node, leadership })
     }
@@ -114,6 +119,7 @@ impl Administration {
     /// Checks a change without making it, and returns the number of events that it would hide, or purge.
     pub async fn preview(&self, change: Change) -> Result<u64, ChangeError> {
         let change = self.node.check(Operator::Local, change).await?;
+        // A `Target` is an author or an event. Only a change that denies (bans) its target hides events.
         match Target::of(&change).filter(|_| change.denies()) {
             // A ban. Without a limit (`None`), the count is always known.
             Some(target) => Ok(moderation::count(&self.node, &[target], None)
@@ -137,8 +143,8 @@ impl Administration {
         self.node.change(Operator::Local, change).await
     }
 
-    /// Removes an entry's allowance, or its ban if `allowed` is false. Returns the number of that change, or `None`
-    /// if there was nothing to remove.
+    /// Takes an entry off the allowed entries, or off the banned ones if `allowed` is false. Returns the number of that
+    /// change, or `None` if there was nothing to remove.
     pub async fn lift(&self, entry: Change, allowed: bool) -> Result<Option<i64>, ChangeError> {
         self.node.lift(Operator::Local, entry, allowed).await
     }
@@ -153,7 +159,7 @@ impl Administration {
         self.node.undo(Operator::Local, numbers).await
     }
 
-    /// The numbers of an action's changes whose entries do not have their earlier settings back.
+    /// The numbers of an action's changes that are still in effect, because their entries differ from before.
     pub fn not_undone(&self, action: i64) -> Vec<i64> {
         let settings = self.node.snapshot();
         settings
@@ -192,6 +198,7 @@ impl Administration {
         self.leadership.resign().await;
     }
 
+    /// Describes a change of the history, with its present status.
     fn listed(&self, made: &HistoryEntry) -> Listed {
         let stored = &self.node.settings().stored;
         Listed {
@@ -216,7 +223,7 @@ impl Administration {
         latest.map(|made| self.listed(made)).collect()
     }
 
-    /// The change with a number, if it is still listed.
+    /// The change with a number, if the history still has it.
     pub fn change_at(&self, number: i64) -> Option<Listed> {
         Some(self.listed(self.node.snapshot().stored.history.get(number)?))
     }
@@ -232,7 +239,7 @@ impl Administration {
             .collect()
     }
 
-    /// The listed changes of an entry, the newest first.
+    /// An entry's changes in the history, the newest first.
     pub fn changes_of(&self, subject: Subject, entry: &str) -> Vec<Listed> {
         let history = &self.node.snapshot().stored.history;
         let changes =
@@ -267,7 +274,7 @@ impl Administration {
         Ok(problems)
     }
 
-    /// Checks and counts the uploaded files. Without a storage, it checks only their records.
+    /// Checks and counts the uploaded files. Without the `storage` of their contents, it checks only their records.
     #[cfg(feature = "media")]
     pub async fn check_files(
         &self,
@@ -277,12 +284,12 @@ impl Administration {
         Ok(crate::media::check(&self.node, storage, how).await?)
     }
 
-    /// True if a stream, queue, lock, secret or blob belongs to the relay's own state.
+    /// True if a stream, queue, lock, secret or blob of the coordination store belongs to the relay, and not to an app.
     pub fn owns(&self, item: Item<'_>) -> bool {
         self.node.owns(item)
     }
 
-    /// The operators' decisions about a subject, in order.
+    /// The entries that changes have set for a subject, in order, each with its value.
     pub fn entries(&self, subject: Subject) -> Vec<(String, Value)> {
         let settings = self.node.settings();
         let entries = settings.stored.entries(subject);
@@ -291,17 +298,18 @@ impl Administration {
             .collect()
     }
 
-    /// The roles with their descriptions, the built-in ones included.
+    /// The ids of the operators' roles with their descriptions, the built-in ones included.
     pub fn roles(&self) -> Vec<(String, String)> {
         let settings = self.node.settings();
         let roles = settings.stored.roles();
         roles.map(|(id, text)| (id.to_owned(), text.to_owned())).collect()
     }
 
-    /// True if this id is known as that of an event: one that is stored, in the quarantine, or banned or allowed. The hash
-    /// of an uploaded file counts too.
+    /// True if this is the id of an event that is stored, in the quarantine, banned or allowed. The hash of an uploaded
+    /// file counts too.
     pub async fn knows_event(&self, id: EventId) -> Result<bool, ChangeError> {
         let is_decided = self.node.settings().stored.allows(Target::Event(id)).is_some();
+        // This change is not made. It only names the id for the count.
         let files = self
             .count_files(&Change::new(Subject::Event, id.to_string(), None))
             .await?;

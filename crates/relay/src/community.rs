@@ -28,13 +28,17 @@ pub(crate) fn services(node: &Arc<Node>) -> Vec<Service> {
     rooms::service::services(node)
         .into_iter()
         .chain([
+            // Replaces provisional lists of members and rooms by versions with a later date, which clients accept.
             provisional_lists::service(),
+            // Releases the replies that are held back for a missing parent, once a public parent arrives.
             rooms::held::service(),
+            // Finds the events that are hidden because their `h` tag names no room of this relay.
             rooms::orphans::service(node),
         ])
         .collect()
 }
 
+/// Returns the handlers for the events of members and of rooms.
 pub(crate) fn handlers() -> Vec<Arc<dyn Handler>> {
     vec![
         Arc::new(members::handler::MemberHandler::new()),
@@ -42,6 +46,8 @@ pub(crate) fn handlers() -> Vec<Arc<dyn Handler>> {
     ]
 }
 
+/// Returns the policies of rooms. One checks the events that `previous` tags name. The other applies a room's rules
+/// to the replies, reactions, zaps and reports that name one of its events.
 pub(crate) fn policies(node: &Arc<Node>) -> Vec<Arc<dyn Policy>> {
     vec![
         Arc::new(rooms::references::TimelineReferences::new(node)),
@@ -49,6 +55,7 @@ pub(crate) fn policies(node: &Arc<Node>) -> Vec<Arc<dyn Policy>> {
     ]
 }
 
+/// Returns the web pages for joining the relay, and for managing invites and rooms.
 pub(crate) fn routes() -> Router<Arc<Site>> {
     use members::{invites_page, join_page};
     Router::new()

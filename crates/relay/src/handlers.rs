@@ -1,9 +1,12 @@
 //! Handlers: code that decides about events inside a write turn (RELAY-51).
 //!
 //! A *write turn* is a transaction in which a caller reads, decides and writes, while all other writers wait. A
-//! *policy*, by contrast, accepts or refuses an event before any transaction. A *mirror* copies events from another
-//! relay. A *hook* runs a program for stored events, and that program may print new events. A *room* is what NIP-29
-//! calls a group. A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
+//! *policy*, by contrast, accepts or refuses an event before any transaction. A `Node` is one of the relay processes
+//! that share a store.
+//!
+//! Events come from clients, from *mirrors*, which copy them from another relay, and from *hooks*, whose programs run
+//! for stored events and may print new ones. A *room* is what NIP-29 calls a group, and `extensions.visibility` has the
+//! rules of rooms. A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
 //!
 //! Within `Handlers`, a handler is identified by its index in the list.
 
@@ -31,8 +34,10 @@ const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// The reason for refusing a mirrored event that a handler wants.
 pub(crate) const CLIENTS_ONLY: &str = "this relay takes such events only from its own clients";
 
-/// Any error of a handler. It rolls the turn back, and the events are answered with `error:`. After a [`Refused`], only the
-/// event that it names gets its outcome, and the others are handled again.
+/// Any error of a handler. It rolls the turn back, and the events are answered with `error:`.
+///
+/// The error [`Refused`] is an exception, because it blames one event of the batch. That event is answered with the
+/// outcome in the error, and the other events are handled again.
 pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Decides about events inside a write turn. The decision sees every earlier commit of every node, and commits together with the
@@ -72,7 +77,7 @@ pub trait Handler: Send + Sync {
 pub struct Incoming {
     /// The event.
     pub event: Arc<Event>,
-    /// The client that sent it. `None` for the answer of a hook.
+    /// The client that sent it. `None` for an event that a hook has printed.
     pub client: Option<Arc<Client>>,
 }
 
@@ -109,9 +114,8 @@ impl Handlers {
         })
     }
 
-    /// Begins a turn for one handler, or with `None` for any of them. If an application's handler may run, the turn
-    /// gets the limits of an application's turn (RELAY-214), and otherwise the shorter ones of the relay's own
-    /// code.
+    /// Begins a turn for one handler, or with `None` for any of them. If a handler that an application has added may
+    /// run, the turn gets longer time limits than the relay's own code does (RELAY-214).
     pub(crate) async fn begin(&self, handler: Option<usize>) -> Result<Turn<'_>, TurnError> {
         let is_built_in = match handler {
             Some(handler) => handler < self.built_in,
@@ -124,7 +128,8 @@ impl Handlers {
         }
     }
 
-    /// The write policy that keeps mirrors from bypassing the handlers.
+    /// The write policy that keeps mirrors from bypassing the handlers. Mirrored events reach no handler, so the policy
+    /// refuses those that a handler wants, unless they are withdrawals or the rules of rooms admit them.
     pub(crate) fn policy(self: &Arc<Self>) -> Arc<dyn Policy> {
         let handlers = Arc::clone(self);
         let from_clients = policy::from_fn(Stage::BeforeSignature, move |offered| {
@@ -134,8 +139,8 @@ impl Handlers {
             }
 
             let node = &handlers.node;
-            // The rules of rooms can decide about a mirrored event without a turn. They return `None` for any other
-            // event, which is refused.
+            // The rules of rooms can decide about a mirrored event without a turn. `admits` returns `None` if the event
+            // does not concern rooms. Another handler then wants it, so it is refused.
             let admitted = node.extensions.visibility.admits(node, offered.event);
             let admitted = admitted.unwrap_or_else(|| Err(PrefixedReason::blocked(CLIENTS_ONLY)));
             Answer::of(Refusal::Policy, admitted)
@@ -150,17 +155,19 @@ impl Handlers {
             .position(|handler| handler.wants(&self.node, event))
     }
 
+    /// The most events that this handler takes at once.
     pub(crate) fn batch(&self, handler: usize) -> usize {
         self.list[handler].batch().max(1)
     }
 
-    /// Lets a handler decide about events in a turn of their own.
+    /// Begins a turn, lets a handler decide about the events, and commits. Returns the answers in order.
     pub(crate) async fn commit(
         &self,
         handler: usize,
         events: &[Incoming],
     ) -> Result<Vec<Handled>, HandlerError> {
-        // Refresh `Node::was_full` now. Inside the turn, asking the store could wait for that same turn.
+        // Ask now whether the disk is full. The node caches the answer, and handlers read it with `Node::was_full`.
+        // Inside the turn, asking the store could wait for that same turn.
         self.node.is_full().await;
 
         let mut turn = self.begin(Some(handler)).await?;
@@ -192,7 +199,8 @@ impl Handlers {
         Ok(answers)
     }
 
-    /// Inserts events in the caller's turn, each through the handler that wants it. Returns the answers in order.
+    /// Inserts the events that a hook has printed, each through the handler that wants it. The caller owns the turn and
+    /// commits it. Returns the answers in order.
     pub(crate) async fn insert(
         &self,
         turn: &mut Turn<'_>,
@@ -202,7 +210,8 @@ impl Handlers {
         let node = &*self.node;
         let mut answers = Vec::new();
 
-        // First refuse the replies that the room of their parent does not accept.
+        // A reply that names no room belongs to the room of its parent, the event that it replies to. First refuse the
+        // replies that this room does not accept. `admits_answer` accepts every other event.
         let mut is_admitted = vec![true; events.len()];
         for (index, event) in events.iter().enumerate() {
             let admitted = node
@@ -224,8 +233,8 @@ impl Handlers {
                 .filter(|index| is_admitted[*index] && handler_of[*index] == handler)
                 .collect();
             for batch in indexes.chunks(handler.map_or(usize::MAX, |handler| self.batch(handler))) {
-                // Mark the replies that the store must hide while their parent is missing, because it may be
-                // private.
+                // The missing parent of a reply may be in a private room. `mark_reply` asks the store to hide such a
+                // reply while its parent is missing, and leaves other events unchanged.
                 let marked_events = batch
                     .iter()
                     .map(|index| node.mark_reply(Arc::clone(&events[*index])));

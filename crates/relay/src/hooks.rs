@@ -7,7 +7,8 @@
 //!
 //! The *change log* has the stored events in commit order. A *room* is what NIP-29 calls a group. A *guard*
 //! (`Visibility`) is the test that hides a room's events from a reader. An event's *audience* is the room under
-//! which the store files it: the room in its `h` tag, or else the room of the event that it answers.
+//! which the store files it: the room in its `h` tag, or else the room of the event that it replies to. A *node* is
+//! one process of the relay, and a *service* is one of its background tasks.
 
 mod chains;
 mod filters;
@@ -44,8 +45,8 @@ const CLAIM_SECS: i64 = 15;
 /// lost.
 const FIRST_JOB_PAUSE: Duration = Duration::from_mins(1);
 
-/// Turns each stored event that matches a filter into a job. Add it with [`Builder::hook`](crate::Builder::hook). It needs both
-/// stores on one database handle.
+/// Turns each stored event that matches a filter into a job. Add it with [`Builder::hook`](crate::Builder::hook). The
+/// event store and the job store must share one open database, so that one transaction can write to both.
 ///
 /// A new hook begins with the events that arrive after its first start, and continues under its name after a restart. It gets
 /// private kinds, and the events of private rooms, only if its filter names them, or if its key is a member of the room.
@@ -174,7 +175,8 @@ impl Hook {
         matches!(self.target, HookTarget::Program(_))
     }
 
-    /// Returns the guard that decides which events of rooms the hook gets with a filter.
+    /// Returns the guard that decides which events of rooms the hook gets. The hook reads as its own key, if it has
+    /// one, and may also read the rooms that `filter` names. `for_new_events` leaves bans out of the guard.
     fn visibility(&self, node: &Arc<Node>, filter: &Filter) -> Visibility {
         node.visibility(self.keys.get().map(Keys::public).into_iter().collect())
             .for_new_events()
@@ -307,7 +309,9 @@ async fn work(hook: Arc<Hook>, all: Hooks, handlers: Arc<Handlers>) -> Result<()
 async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, ServiceError> {
     let visibility = hook.visibility(node, &hook.filter);
 
-    // A job's payload lacks the audience that a reply in a room was stored with, so look it up again.
+    // A job's payload lacks the audience that a reply in a room was stored with, and the guard needs it. So find the
+    // room of the reply's parent (`Answered`), and rebuild the stored form. `None` and `false` are for a reply that
+    // was stored before it got its audience or its parent. `guards_events` is true if any event may be hidden.
     let mut stored = event.json().clone();
     if let Some(audiences) = node.store.audiences()
         && node.guards_events()
@@ -321,8 +325,8 @@ async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, S
         return Ok(true);
     }
 
-    // The guard also hides events while this node's rooms lag behind the store. Catch up inside a write turn, which keeps
-    // further changes out, and check again.
+    // The guard also hides events while this node's view of the rooms lags behind the store. Catch up and check again.
+    // `_turn` is a transaction that blocks all other writers, so the view cannot fall behind meanwhile.
     let _turn = node.begin_short().await?;
     visibility
         .catch_up(node.store.log().end().await?.offset())

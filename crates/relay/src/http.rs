@@ -74,6 +74,7 @@ pub(crate) async fn serve(
 ) {
     // The account counts this connection's memory. It is revoked to close the connection when memory is short.
     let account = Arc::clone(permit.account());
+    // The timer tracks when the exchange last made progress, so that a stalled connection can be closed.
     let progress = Arc::new(ProgressTimer::new());
     // `Socket` is an `Either`, whose right side is a TLS stream.
     let is_encrypted = matches!(stream, Socket::Right(_));

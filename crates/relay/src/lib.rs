@@ -4,22 +4,23 @@
 //!
 //! Each module uses only those above it in this list. Rule ids (`RELAY-…`) name the contract in `docs/contracts/relay.md`.
 //!
-//! - `settings` is one snapshot of the configuration and the operators' changes, with the four decisions made from it.
-//!   They are in `writing.rs`, `reading.rs`, `retention.rs` and `rights.rs`.
-//! - `node` follows the store, swaps in each next snapshot, and remembers the latest arrivals. `extensions.rs` has the traits
-//!   through which all of the above know the features.
+//! - `settings` is an immutable snapshot of the configuration and of the changes that operators make at run time. It
+//!   decides who may write, who may read, which events are kept, and what an operator may do.
+//! - `node` is one process of the relay. It watches the store for changed settings, swaps in each new snapshot, and
+//!   remembers the latest events. Its `extensions.rs` has the traits through which the core calls optional features.
 //! - [`policy`] has the rules for writing and reading, which ask the settings.
-//! - `handlers` decide about events inside a write turn.
+//! - `handlers` decide about events inside a *write turn*, a transaction during which all other writers wait.
 //! - `net` accepts and limits connections. It has the WebSocket codec and server-sent events.
 //! - `protocol` answers the messages of each connection. Committed events reach subscribers through [`esker_live`].
 //!   `session/` has the messages of one client, and `ingest/` leads from an incoming event to its `OK`.
 //!   `fair_queue.rs` and `query_permits.rs` share the relay among busy clients.
 //! - `services` run in the background: moderation, retention and others.
-//! - `state` has the core's parts of the relay's state, and the work on all parts: a copy, a restore, a merge and a new key.
+//! - `state` manages what the relay stores besides events. It copies a relay to another store, restores a backup,
+//!   merges two stores, and replaces the relay's key.
 //! - `http` has the routes, the information document and the console.
 //! - `community`, `hooks`, `mirrors`, `tls` and `media` are the optional features, each with its state, decisions, services and pages.
-//! - `features` lists them and all parts of the state.
-//! - `server` puts them together.
+//! - `features` plugs those features into a node, and lists every kind of stored state.
+//! - `server` assembles all of these modules into a running relay.
 
 mod client;
 mod commands;

@@ -43,8 +43,8 @@ pub struct Limits {
     pub counts: usize,
     /// Maximum number of open reconciliations per connection (NIP-77). Default 300.
     pub reconciliations: usize,
-    /// Maximum number of events that a connection's reconciliations cover in total, each with up to 40 bytes of memory. Only
-    /// reconciliations with conditions other than `since` and `until` count. Default 1,000,000.
+    /// Maximum number of events that a connection's reconciliations cover in total. Each event takes up to 40 bytes of
+    /// memory. Only reconciliations with conditions other than `since` and `until` count. Default 1,000,000.
     pub reconciliation_events: usize,
     /// Maximum number of filters in a REQ or COUNT. Default 100.
     pub filters: usize,

@@ -12,7 +12,13 @@
 //! Blossom is the HTTP protocol with which Nostr clients upload and fetch files by their SHA-256. A *token* is a signed
 //! event that authorises such a request. A *reservation* is the share of the quotas that a running upload holds.
 //!
-//! This file has the state that the modules share, and the files' line of the health report.
+//! The *storage* is a local folder or an S3 bucket. To *spool* an upload is to write its body to a temporary file. A
+//! *node* is one of the relay processes that share a store.
+//!
+//! This file has the state that the modules share, and the files' line of the health report. That line names the
+//! storage's latest failure until it is over, for at most `FAILURE_SHOWN`. A failure to read is over when the files are
+//! readable again. Any other failure is over when an upload succeeds, or usually when a *probe* does: a test by
+//! `maintenance.rs` that writes an empty file.
 
 mod cache;
 mod catalog;
@@ -62,6 +68,7 @@ use crate::{
 /// The name of the line in the health report.
 const CHECK: &str = "files";
 
+/// The advice for a storage folder that fails.
 const FOLDER_REMEDY: &str = "run `esker check`. The folder must belong to the relay's user; \
     under systemd, one outside /var/lib/esker must also be in the unit's `ReadWritePaths`";
 
@@ -102,12 +109,14 @@ pub(crate) struct Media {
     failure: Mutex<Option<StorageFailure>>,
     /// The hashes of the files that could not be read.
     unreadable: Mutex<BTreeSet<String>>,
-    /// The names of the uploads that run on this node.
+    /// The names of the reservations whose uploads run on this node. They get heartbeats.
     running_reservations: Mutex<BTreeSet<String>>,
-    /// The names of uploads that ended without releasing their reservations.
+    /// The names of the reservations that their uploads could not release, for example after a panic. A background task
+    /// releases them.
     dropped_reservations: Mutex<BTreeSet<String>>,
     /// The pictures that wait for the removal of their metadata.
     cleaning: CleaningQueue,
+    /// The numbers of refused requests.
     refusals: RefusalCounts,
 }
 
@@ -118,15 +127,19 @@ const BUCKET_REMEDY: &str = "unless the error names another cause, check that th
 #[derive(Clone)]
 struct StorageFailure {
     at: Instant,
+    /// True if a file could not be read. No successful write ends such a failure.
     is_of_reading: bool,
+    /// True if a file could not be written. If probes succeed before and after such a failure, the storage may refuse
+    /// only files with content, so `maintenance.rs` sets `needs_upload`.
     is_of_writing: bool,
-    /// True if only a real upload can show that the failure is over. A probe writes an empty file, which works even on a full disk.
+    /// True if only a real upload can show that the failure is over, because a probe works even on a full disk.
     needs_upload: bool,
+    /// The message for the log and the health report.
     text: String,
 }
 
 impl StorageFailure {
-    /// Returns `true` if writing an empty file would show that the failure is over.
+    /// Returns `true` if a successful probe would show that the failure is over.
     fn is_outage(&self) -> bool {
         !self.is_of_reading && !self.needs_upload
     }
@@ -178,7 +191,8 @@ impl Media {
         self.failure.lock().take_if(|failure| !failure.is_of_reading);
     }
 
-    /// The finding for a disk that is nearly full.
+    /// The finding for a local disk that is nearly full. `usage` describes the size and number of the files. A bucket
+    /// needs that disk only for spooling, so its finding is only a warning.
     fn lack_of_space(&self, usage: &str) -> Finding {
         match &self.storage {
             Storage::Folder(_) => Level::Problem

@@ -4,9 +4,10 @@
 //! direction: downloads pass the relay's own policies, and uploads include only what the other relay may
 //! read.
 //!
-//! The *leader* is the one node (process) of the relay that runs such background work. A *pass* is one traversal of all
-//! events that match a mirror's filter. An event is *declined* if this relay's own rules keep it from being
-//! transferred. A *room* is a NIP-29 group, and only its members may read a private one.
+//! A *service* is a background task of the relay, and the *leader* is the one node (process) that runs the mirrors'
+//! services. A *pass* is one traversal of all events that match a mirror's filter. An event is *declined* if this
+//! relay's own rules keep it from being transferred. A *room* is a NIP-29 group, and only its members may read a
+//! private one. A *plugin* is an external program that accepts or refuses events.
 
 mod panel;
 
@@ -95,7 +96,8 @@ impl Mirror {
         }
     }
 
-    /// Sends events although only members may read this relay. Private rooms still stay here.
+    /// Treats the other relay as a member, so that it gets events although only members may read this relay. The events
+    /// of private rooms are still not sent.
     pub fn for_member(self) -> Self {
         Self {
             is_member: true,
@@ -142,8 +144,11 @@ impl MirrorHandle {
     }
 }
 
-/// Creates the services of these mirrors. Call this before anything else observes the store, so that the mirrors
-/// record an ephemeral event as seen before any other observer passes it on.
+/// Creates the services of these mirrors, and the panel that reports on them.
+///
+/// No store keeps ephemeral events, so two relays that mirror each other would send them back and forth forever, unless
+/// the mirrors remember them. Call this before anything else observes the store, so that the mirrors record an
+/// ephemeral event as seen before any other observer passes it on.
 pub(crate) fn services(
     node: &Arc<Node>,
     policies: &Arc<Policies>,
@@ -181,10 +186,11 @@ pub(crate) fn services(
     (services, MirrorPanel(handles))
 }
 
-/// The sync positions of mirrors and of `esker sync`. They refer to offsets of their own store, so they are
-/// not copied, and a copy of the store makes a new pass instead.
+/// The saved progress of mirrors and of `esker sync`, as a `Part`: one kind of the relay's stored state, which says how
+/// that state is copied to another store.
 ///
-/// As a `Part`, one kind of the relay's stored state, it claims the named values that hold these positions.
+/// The positions are stored as named blobs. They refer to offsets in their own store's change log, so they have no
+/// copier, and a mirror on the copy makes a new pass instead.
 pub(crate) struct SyncPositions;
 
 impl Part for SyncPositions {
@@ -267,10 +273,12 @@ impl MirrorTask {
     /// Returns when this relay gains a private room after the mirror has declined events as private. They may belong to
     /// that room, so a new pass is due.
     async fn wait_for_private_room(&self, node: &Node) {
+        // The visibility rule decides who may see which events, and `changes` signals that it may have changed.
         let rule = &node.extensions.visibility;
         let mut changes = rule.changes();
         let initial_count = rule.private_room_count();
-        // `wait_for` could deadlock: it locks the channel and then the rooms, and a sender does the reverse.
+        // `watch::Receiver::wait_for` could deadlock here: it would lock the channel and then the rooms, and a sender
+        // takes those locks in the opposite order.
         while changes.changed().await.is_ok() {
             if rule.private_room_count() > initial_count
                 && self.status.borrow().declined.contains_key(DECLINED_AS_PRIVATE)
@@ -303,8 +311,9 @@ impl MirrorTask {
             let rule = &node.extensions.visibility;
             let mut changes = rule.changes();
 
-            // True if the store may have events that not everybody sees. `public_view` then hides them.
-            let guards = rule.is_active(&node.settings());
+            // The visibility rule is active if the store may have events that not everybody sees. `public_view` then
+            // hides those from the mirror.
+            let hides_events = rule.is_active(&node.settings());
             let (store, filter) = node.public_view(filter.clone());
             let is_closed = self.mirror.is_closed(&node.settings());
             if is_closed {
@@ -316,6 +325,9 @@ impl MirrorTask {
             let privacy = |settings: &Settings| (settings.rules.has_rooms, settings.limits_readers());
             let initial_privacy = privacy(&node.settings());
 
+            // `without` leaves out the private kinds, unless the filter names kinds. `holding_replies` hides a
+            // downloaded reply while its missing parent may belong to a private room. The other relay's information
+            // document (NIP-11) tells whether that relay has rooms.
             let mut mirror = Synchronisation::with(url, store, *direction)
                 .connecting_with(dialer(self.connector.clone(), url.clone()))
                 .without(node.settings().fixed.private_kinds.clone())
@@ -332,7 +344,7 @@ impl MirrorTask {
 
             let is_outdated = |settings: &Settings| {
                 settings.longest_retention() != longest
-                    || rule.is_active(settings) != guards
+                    || rule.is_active(settings) != hides_events
                     || self.mirror.is_closed(settings) != is_closed
             };
 
@@ -342,7 +354,8 @@ impl MirrorTask {
                 _ = node.wait_for(is_outdated) => {}
                 _ = node.wait_for(|settings| privacy(settings) != initial_privacy) => {}
                 () = self.wait_for_private_room(&node) => {}
-                _ = changes.wait_for(|()| rule.is_active(&node.settings())), if !guards => {}
+                // The rule can also become active without a change of the settings.
+                _ = changes.wait_for(|()| rule.is_active(&node.settings())), if !hides_events => {}
             }
         }
     }
@@ -362,6 +375,7 @@ fn download_screen(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirror
         let shared = Arc::clone(&shared);
         Box::pin(async move {
             let (node, policies, plugin, source) = &*shared;
+            // `None` says that no client has sent the event. The plugin is asked only if the policies accept.
             let verdict = match (policies.decide(None, &event).await, plugin) {
                 (Verdict::Accept, Some(plugin)) => plugin.ask(&event, source).await,
                 (verdict, _) => verdict,

@@ -3,10 +3,13 @@
 //! Several processes can serve one relay from a shared store. Each is a *node*, and has an immutable snapshot of the
 //! settings. It builds the next snapshot aside and swaps it in whole, so a decision never sees half of a change.
 //!
-//! A snapshot combines the configuration, the changes that operators make at run time, and the members of groups. The
-//! rest of the relay's stored state is divided into *parts*, each of which knows how to load, check and copy itself.
-//! The *quarantine* holds removed events, such as those of a ban, until they are restored or deleted. A *write turn* is
-//! a transaction in which the caller reads, decides and writes while other writers wait.
+//! A snapshot combines the configuration (`Rules`), the changes that operators make at run time (`Stored`), and the
+//! members of groups. A *group* is a set of authors, whose members may come from contact lists.
+//!
+//! The relay's stored state is divided into *parts*, such as the settings and the rooms (NIP-29 groups). Each part
+//! knows how to load, check and copy itself. The *quarantine* holds removed events, such as those of a ban, until they
+//! are restored or deleted. A *write turn* is a transaction in which the caller reads, decides and writes while other
+//! writers wait.
 
 mod arrivals;
 mod changes;
@@ -63,9 +66,11 @@ pub const SETTINGS_STREAM: &str = "relay.settings";
 /// One running node of a relay, as its [services](crate::Service) and [routes](crate::Builder::routes) see it.
 pub struct Node {
     pub(crate) store: Arc<dyn EventStore>,
+    /// The store for jobs, streams, locks, schedules and secrets.
     pub(crate) coordination: Store,
     pub(crate) clock: Clock,
     pub(crate) counters: Arc<Counters>,
+    /// The parts of the state, and the hooks by which rooms hide events and the relay publishes its members.
     pub(crate) extensions: Extensions,
     /// The latest stored events, in which the console looks for spam.
     pub(crate) arrivals: Arc<Arrivals>,
@@ -97,7 +102,8 @@ impl Node {
         mut settings: Settings,
         extensions: Extensions,
     ) -> Arc<Self> {
-        // Start without operators' changes. The annex is the invites' own state within the settings.
+        // Start without operators' changes. The *annex* is the state that the membership feature keeps within the
+        // settings, such as its invites.
         settings.stored = Arc::new(Stored::new(extensions.membership.annex()));
         Arc::new(Self {
             store,
@@ -118,7 +124,7 @@ impl Node {
         })
     }
 
-    /// Returns the event store. Subscribers receive an event that is inserted here, which passes no write policy.
+    /// Returns the event store. An event that is inserted into it reaches subscribers, and bypasses the write policy.
     pub fn store(&self) -> &Arc<dyn EventStore> {
         &self.store
     }
@@ -133,7 +139,9 @@ impl Node {
         Ok(self.own_signer().await?)
     }
 
-    /// Begins a write turn: events, own state and jobs commit together (STORE-T01). It passes no write policy and no handler.
+    /// Begins a write turn, in which events, the caller's own state and jobs commit together (STORE-T01). Its events
+    /// bypass the write policy and the relay's handlers.
+    ///
     /// Both stores must be on one database handle, as `esker_events::open_with_coordination` opens them.
     pub async fn begin(&self) -> Result<Turn<'_>, TurnError> {
         // Load the key first. Creating it is a separate write, which would have to wait for the turn.
@@ -141,8 +149,8 @@ impl Node {
         Turn::begin(&*self.store, &self.coordination).await
     }
 
-    /// As [`begin`](Self::begin), for the relay's own code. If this node goes silent during the turn, the other nodes
-    /// can soon write again (DB-39).
+    /// As [`begin`](Self::begin), for the relay's own code. If this node stops responding during the turn, the other
+    /// nodes can soon write again (DB-39).
     pub(crate) async fn begin_short(&self) -> Result<Turn<'_>, TurnError> {
         self.own_signer().await?;
         esker_events_turn::internal::begin_short(&*self.store, &self.coordination).await
@@ -152,6 +160,7 @@ impl Node {
     pub(crate) async fn own_signer(&self) -> Result<&Signer, esker_coord_api::Error> {
         let load = async || {
             let signer = Signer::load(&self.coordination, RELAY_KEY, self.clock.clone()).await?;
+            // Put the public key into the settings. That is a change only if they had none.
             self.swap(|settings| settings.own_key.replace(signer.public_key()).is_none());
             Ok(signer)
         };
@@ -172,8 +181,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns when this node applies every change of the settings and the rooms, and every contact list, that any node has stored so
-    /// far. A running node does this by itself within moments.
+    /// Catches up with everything that any node has stored so far: changes of the settings and the rooms, and contact
+    /// lists. A running node does this by itself within moments.
     pub async fn refresh(&self) -> Result<(), Error> {
         for part in &self.extensions.parts {
             part.load(self).await?;
@@ -200,7 +209,7 @@ impl Node {
         self.store.log().save_state(name.to_owned(), Some(blob)).await
     }
 
-    /// True if the store has no space for new events.
+    /// Returns `true` if the store has no space for new events, and remembers the answer for `was_full`.
     pub(crate) async fn is_full(&self) -> bool {
         let is_full = matches!(
             self.store.check_writable().await,
@@ -216,8 +225,8 @@ impl Node {
         self.was_full.load(Relaxed)
     }
 
-    /// Moves events from the quarantine back into the store, and returns how many the store took. After the last events, call
-    /// it once more with an empty list.
+    /// Moves events from the quarantine back into the store, and returns how many the store took. It calls
+    /// `announce`, so the last call must have an empty list.
     pub(crate) async fn restore(&self, ids: Vec<EventId>) -> Result<u64, Error> {
         let _restoring = self.restoring.lock().await;
         self.announce(&ids).await?;
@@ -227,8 +236,8 @@ impl Node {
         }
     }
 
-    /// Tells the parts of the state that these events are about to be stored again, and are not new. After the last events,
-    /// call it once more with an empty list.
+    /// Tells the parts of the state that these events are about to be stored again, and are not new. A last call
+    /// with an empty list tells them that no more events follow.
     pub(crate) async fn announce(&self, ids: &[EventId]) -> Result<(), esker_events_api::Error> {
         for part in &self.extensions.parts {
             part.restoring(self, ids)
@@ -238,7 +247,8 @@ impl Node {
         Ok(())
     }
 
-    /// The damaged events that this node's store has skipped: the offset and the first bytes of each.
+    /// The damaged events that this node's store has skipped: for each, its position in the store's change log and
+    /// its first bytes.
     pub(crate) async fn damaged(&self) -> Result<Vec<(i64, Bytes)>, esker_events_api::Error> {
         match self.store.quarantine() {
             Some(quarantine) => quarantine.damaged().await,
@@ -296,7 +306,8 @@ impl Node {
         rules
     }
 
-    /// Changes the configuration at once. A group with new contact lists gets their members later.
+    /// Changes the configuration at once, without reading contact lists. A group that depends on other contact lists
+    /// than before gets those members later.
     pub(crate) fn reconfigure_now(&self, edit: impl FnOnce(&mut Rules)) {
         self.swap(|settings| {
             settings.configure(Self::edited(settings, edit));

@@ -99,8 +99,8 @@ pub enum Answer {
     /// An immediate decision. It needs neither an allocation nor a task.
     Decided(Verdict),
     /// A lookup that resolves to the decision. It delays only later events from the same connection.
-    /// Meanwhile, the event counts against `pending_events` and `intake_bytes`, so the lookup needs its own
-    /// timeout.
+    /// Meanwhile, the event counts against the relay's limits on events that await their `OK` (`pending_events` and
+    /// `intake_bytes`), so the lookup needs its own timeout.
     Pending(BoxFuture<'static, Verdict>),
 }
 
@@ -276,7 +276,7 @@ impl Policies {
                 continue;
             }
 
-            // A panic must not reach the thread, which has events of other clients in hand.
+            // A panic must not unwind the verification thread, which is also checking the events of other clients.
             let answer = catch_unwind(AssertUnwindSafe(|| policy.check(offered))).unwrap_or_else(|_| {
                 tracing::error!(?policy, "a policy panicked");
                 let reason =

@@ -1,4 +1,8 @@
 //! The Nostr protocol: the messages of each connection, and the state that all connections share.
+//!
+//! This file has the shared state, `Relay`. The module `connection` runs one WebSocket connection, and `session`
+//! handles its messages. Incoming events go through `ingest` into the event store, and the dispatcher delivers each
+//! committed event to the open subscriptions.
 
 mod authentication;
 pub(crate) mod connection;
@@ -39,6 +43,7 @@ pub(crate) enum Phase {
 
 /// What the connections of one relay share.
 pub(crate) struct Relay {
+    /// This running instance of the relay, with its event store, settings and counters.
     pub(crate) node: Arc<Node>,
     pub(crate) limits: Limits,
     /// Delivers new events to the subscriptions that match them.
@@ -49,8 +54,11 @@ pub(crate) struct Relay {
     pub(crate) policies: Arc<Policies>,
     /// Shares the store's readers fairly among the connections.
     pub(crate) query_permits: Arc<QueryPermits>,
+    /// The rules that accept, narrow or refuse the filters of each read request.
     read_policies: Vec<Arc<dyn ReadPolicy>>,
+    /// Collects the slow queries for a summary.
     pub(crate) slow_queries: SlowQueries,
+    /// The current phase, which tasks await with `reached`.
     pub(crate) phase: watch::Sender<Phase>,
     /// Notified to close all connections when the store cannot be reached.
     cut_off: Notify,
@@ -59,8 +67,11 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Starts the dispatcher and the verifying threads. They use the store on the current runtime. The
-    /// relays of one process share `memory`.
+    /// Starts the dispatcher, and the threads of `Ingest`, which verify incoming events. They use the store on the
+    /// current runtime.
+    ///
+    /// `handlers` also supplies the node. `memory` is the budget for all connections, which the relays of one process
+    /// share.
     pub(crate) fn start(
         handlers: &Arc<Handlers>,
         policies: Arc<Policies>,
@@ -82,7 +93,8 @@ impl Relay {
             #[cfg(feature = "media")]
             policies: Arc::clone(&policies),
             ingest: Ingest::start(&limits, policies, handlers)?,
-            // With two permits for each reader, a reader finds its next query as soon as it is free.
+            // `readers` is the number of queries that the store runs at once. With two permits for each reader, a
+            // reader finds its next query as soon as it is free.
             query_permits: QueryPermits::new(2 * node.store.readers()),
             node,
             limits,

@@ -92,7 +92,8 @@ impl PrefixedReason {
         Self::blocked(format!("this relay does not accept events that contain `{word}`"))
     }
 
-    /// Asks a client without keys to authenticate, and tells any other that its keys do not suffice (NIP-42).
+    /// Asks an anonymous client to authenticate, and tells any other that its keys do not suffice (NIP-42). `keys` are
+    /// those with which the client has authenticated.
     pub(crate) fn unauthorized(keys: &[PublicKey], detail: impl Display) -> Self {
         if !keys.is_empty() {
             return Self::restricted(detail);
@@ -114,6 +115,8 @@ impl PrefixedReason {
 fn is_from_database(error: &(dyn Error + 'static)) -> bool {
     let is_from_engine =
         |error: &StoreError| matches!(error, StoreError::Engine(cause) if !is_public(&cause.to_string()));
+    // A `TurnError` comes from a transaction that spans the event store and the job queue, and may wrap an error of
+    // either.
     if let Some(error) = error.downcast_ref::<TurnError>() {
         return match error {
             TurnError::Events(error) => is_from_engine(error),

@@ -1,8 +1,11 @@
 //! The server: one port with one or more relays, from their start to the end of their drain.
 //!
-//! A `Site` is one relay with its HTTP routes and background services. To *drain* is to shut down gracefully:
-//! connections answer what they have read, and then close. If several processes serve one relay, the *leader* is the
-//! one that does the background work which must run only once.
+//! A `Site` is one relay with its HTTP routes and background services. Its `node` has the stores and the settings, and
+//! its `relay` serves the WebSocket protocol. The *settings* combine the configured `Rules` with the changes that
+//! operators have stored, such as bans.
+//!
+//! To *drain* is to shut down gracefully: connections answer what they have read, and then close. If several processes
+//! serve one relay, the *leader* is the one that does the background work which must run only once.
 
 mod builder;
 
@@ -48,6 +51,7 @@ pub struct Server {
     sites: Vec<Arc<Site>>,
     listener: TcpListener,
     address: SocketAddr,
+    /// The listeners for TLS, if `with_tls` has added them.
     #[cfg(feature = "serve-tls")]
     tls: Option<crate::tls::Ports>,
     /// The memory that all connections may hold.
@@ -61,7 +65,10 @@ pub struct Server {
 pub struct Reloader(Arc<Node>);
 
 impl Reloader {
-    /// Applies the new configuration at once. A group keeps its members unless its `follows_of` or `steps` have changed.
+    /// Applies the new configuration at once.
+    ///
+    /// A group of authors can take its members from follow lists, with `follows_of` and `steps`. It keeps these members
+    /// unless one of the two has changed. In that case, the relay finds the new members later.
     pub fn reload(&self, reloaded: Reloaded) {
         self.0.reconfigure_now(|rules| {
             // This destructuring assignment overwrites four fields of `rules`.
@@ -161,9 +168,12 @@ impl Server {
         Box::pin(self.run_and_drain(shutdown))
     }
 
+    /// The body of `run`.
     async fn run_and_drain(self, shutdown: BoxFuture<'_, ()>) {
         let first = &self.sites[0].relay;
         let limit = ConnectionLimit::new(&first.limits, Arc::clone(&self.memory), self.counters());
+
+        // Only `shutdown` ever completes. That cancels the other two futures, but not the connections' tasks.
         tokio::select! {
             () = self.serve(&limit) => {}
             () = enforce_memory_budget(&self.memory) => {}
@@ -178,6 +188,7 @@ impl Server {
         #[cfg(feature = "serve-tls")]
         drop(self.tls);
 
+        // Tell the connections to drain, and wait until all have closed.
         for site in &self.sites {
             site.relay.phase.send_replace(Phase::Draining);
         }
@@ -188,6 +199,7 @@ impl Server {
             tracing::warn!("some connections did not close in time and were dropped");
         }
 
+        // End the remaining connections and the relays' threads.
         for site in &self.sites {
             site.relay.end();
         }
@@ -208,11 +220,13 @@ impl Server {
             .sites
             .iter()
             .map(|site| site.services.run(&site.node).instrument(span(site)));
+        // Each relay checks periodically that it can reach its store.
         let watches = self
             .sites
             .iter()
             .map(|site| store_watch::run(&site.relay, self.store_check_interval).instrument(span(site)));
 
+        // `Hosts` selects the relay for each request by its host name. `Socket::Left` is a socket without TLS.
         let first = &self.sites[0];
         let hosts = Arc::new(Hosts::new(&self.sites));
         let accepting = accept(
@@ -267,6 +281,8 @@ async fn load(site: &Site) {
         tracing::warn!(%error, "cannot load the relay's settings; clients have to wait");
         sleep(START_PAUSE).await;
     }
+
+    // The *epoch* identifies the store's change log. Read it now, so that the relay can report it during an outage too.
     http::pages::load_epoch(site).await;
 }
 

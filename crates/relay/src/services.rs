@@ -239,6 +239,8 @@ impl Services {
             tasks
         };
 
+        // The services of every node start at once. The leader's run whenever this node leads, and meanwhile
+        // `share_statuses` keeps saving their statuses for the other nodes.
         let _tasks = start(false);
         let lead = async || {
             let _tasks = start(true);

@@ -85,8 +85,8 @@ pub(crate) struct Settings {
     pub(crate) rules: Arc<Rules>,
     /// The operators' changes, which override the configuration.
     pub(crate) stored: Arc<Stored>,
-    /// The members that groups have through contact lists, in the order of the groups. `None` until they are
-    /// known.
+    /// For each configured group of authors, the members that it has through follow lists (NIP-02). An entry is `None`
+    /// until those members are known.
     followed: Vec<Option<Arc<Followed>>>,
     /// For each retention rule, whether earlier rules cover all of its events.
     shadowed: Arc<[bool]>,
@@ -112,6 +112,7 @@ impl Settings {
     /// The description of the relay, with the operators' changes.
     pub(crate) fn info(&self) -> Info {
         let mut info = self.rules.info.clone();
+        // These fields are in the order of their names in `change::TEXTS`.
         let texts = [&mut info.name, &mut info.description, &mut info.icon];
         for (name, text) in change::TEXTS.into_iter().zip(texts) {
             if let Some(changed) = self.stored.get(Subject::Relay, name) {

@@ -4,13 +4,17 @@
 //! has the parts of the core, and the features have their own. These files work through all parts:
 //!
 //! - `copy.rs` copies a relay into another store.
-//! - `restore.rs` carries later decisions over into a restored backup, and merges another copy.
-//! - `vanish.rs` lets the parts forget a key that has asked to vanish.
+//! - `restore.rs` repeats in a restored backup the bans and removals that were made after it. It also adds the
+//!   missing events from another copy of the store, which is called a merge.
+//! - `vanish.rs` lets the parts forget a user who has asked to have all their events deleted (NIP-62).
 //! - `rotation.rs` replaces the relay's key.
 //!
 //! A part is stored in named *items*, such as secrets, locks and *blobs*, which are small values in the event
 //! store. `owns` says which items are the part's. Its `Copier` runs before each page of events that a copy
-//! transfers, and again after the last one.
+//! transfers, and again after the last one. The copier gets a `Transfer`, which has the `source` and the `target`.
+//!
+//! Several processes may serve one store. The *leader* is the one that holds a lock, and it runs the background tasks
+//! (*services*) that only one process may run.
 
 mod access;
 mod copy;
@@ -57,8 +61,8 @@ pub(crate) fn services() -> [Service; 3] {
     [vanish::service(), migration, access::service()]
 }
 
-/// The relay's secret keys. The key of the console's sessions is not copied, so operators sign in again after
-/// a move.
+/// The relay's secret keys: the one that signs its events, and the one for the sessions of the web console. The
+/// session key is not copied, so operators sign in again after a move to another store.
 pub(crate) struct Keys;
 
 impl Part for Keys {
@@ -71,6 +75,7 @@ impl Part for Keys {
     }
 }
 
+/// Copies the relay's signing key, unless the destination has a different one.
 struct KeyCopier {
     /// True after the first call, because `before_events` runs before every page.
     is_done: bool,
@@ -98,7 +103,8 @@ impl Copier for KeyCopier {
     }
 }
 
-/// The leader's lock and the statuses that it shares. Both end with the leader, so neither is copied.
+/// The leader's lock, and the statuses of its services that it shares with the other processes. Both are valid only
+/// while that leader runs, so neither is copied.
 pub(crate) struct LeaderState;
 
 impl Part for LeaderState {
@@ -111,8 +117,11 @@ impl Part for LeaderState {
     }
 }
 
-/// The state that tells a sudden removal of events from their ageing: when the relay has run, and with which
-/// settings.
+/// The history that retention, the removal of old events, depends on: when the relay has run (`Timeline`), and with
+/// which settings (`AppliedSettings`).
+///
+/// Retention uses it to notice a removal that normal ageing does not explain. A setting or the clock may then be wrong,
+/// so those events are kept restorable.
 pub(crate) struct RetentionState;
 
 impl Part for RetentionState {
@@ -130,8 +139,8 @@ impl Copier for RetentionState {
         Box::pin(async move {
             transfer.copy_blob(Timeline::BLOB).await?;
 
-            // `cut` says up to which offset of the change log the size limit has removed events. The same
-            // events have other offsets in the copy.
+            // `cut.offset` is the position in the change log up to which the store's size limit has removed events.
+            // The same events have other positions in the copy, so it must be translated.
             if let Some(mut applied) = transfer
                 .source
                 .blob::<AppliedSettings>(AppliedSettings::BLOB)

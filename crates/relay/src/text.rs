@@ -13,6 +13,7 @@ pub(crate) fn shorten(text: &str) -> &str {
 
 /// The first `most` characters of a text, with an ellipsis if it has more.
 pub(crate) fn excerpt(text: &str, most: usize) -> String {
+    // Keeps `most` characters at the start, and none at the end.
     elide(text, most, most, 0)
 }
 

@@ -6,9 +6,14 @@
 //!   and decides when.
 //! - `rate_limits.rs` counts what the authority limits, and `failure.rs` explains why an order has failed.
 //!
-//! With ACME, the relay *orders* a certificate, and proves that it controls its host by answering a
-//! *challenge*. Of the nodes that share a store, only the *leader* orders. It saves the challenge and the
-//! certificate in a `CertificateEntry`, from which every node reads them.
+//! With ACME, the relay *orders* a certificate, and proves that it controls its host by answering a *challenge*. A
+//! *node* is one process of the relay. Of the nodes that share a store, only the *leader* orders. It saves the
+//! challenge and the certificate in a `CertificateEntry`, from which every node reads them.
+//!
+//! This file has `Identity`, which holds a node's current certificate and replaces it when a new one appears. A
+//! *service* is a background task of the relay. A *fault* of a certificate is a reason why clients would refuse it: it
+//! names another host, is not valid yet, or has expired. A *remedy* is the advice that the health report gives the
+//! operator.
 
 mod certificate;
 mod failure;
@@ -47,9 +52,11 @@ use crate::{
 /// The name of the health check, and of the service that reloads the certificate.
 const CHECK: &str = "certificate";
 
+/// The end of the error message for a file that the relay lacks the permission to read.
 const ACCESS_REMEDY: &str =
     "; let a group read it, and add the relay to that group (under systemd, with `SupplementaryGroups`)";
 
+/// The general remedy if the certificate comes from files.
 const FILES_REMEDY: &str = "put valid, readable files at `tls.certificate_file` and `tls.key_file`; the relay reads them within a minute";
 
 /// The most seconds between two checks for a new certificate.
@@ -121,10 +128,11 @@ impl Identity {
         &self.url
     }
 
-    /// The services that its relay must run.
+    /// Returns the services that the relay must run. One runs on every node, and loads new certificates. With an
+    /// authority, a second one runs on the leader, and orders them.
     pub fn services(self: &Arc<Self>) -> Vec<Service> {
-        // One handle for each closure: the first load before the relay serves, the periodic reload, and the
-        // status.
+        // One `Arc` for each closure: `first` for the initial load before the node serves clients (`prepared`),
+        // `following` for the periodic check, and `shown` for the text that the console shows (`status`).
         let [first, following, shown] = [(); 3].map(|()| Arc::clone(self));
         let follow = Service::on_every_node(CHECK, move |node| Arc::clone(&following).follow(node))
             .prepared(move |node| {
@@ -163,6 +171,7 @@ impl Identity {
             return;
         };
         match CertificateEntry::request_retry(node, &self.key(authority)).await {
+            // No order is outstanding. Otherwise, the number is the seconds until the next attempt.
             Ok(None) => {}
             Ok(Some(0)) => tracing::info!("retrying the order of a certificate now"),
             Ok(Some(wait)) => tracing::info!(
@@ -181,7 +190,7 @@ impl Identity {
             .unwrap_or_default()
             .map(|error| Diagnosis { error, remedy: None });
 
-        // Each failure is logged only once.
+        // Log a failure only if it differs from the previous one.
         let before = std::mem::replace(&mut *self.failure.lock(), failure.clone());
         if let Some(Diagnosis { error, .. }) = failure.filter(|failure| before.as_ref() != Some(failure)) {
             tracing::error!(
@@ -217,8 +226,8 @@ impl Identity {
         })
     }
 
-    /// Serves this certificate from now on. It fails if clients would refuse the new certificate while they
-    /// accept the present one. Open connections are not affected.
+    /// Serves the certificate and the private key in `pem` from now on. It fails if the new certificate has a fault and
+    /// the present one has none. Open connections are not affected.
     fn install(&self, pem: &str) -> Result<(), String> {
         let current = self.current.load_full();
         let host = self.url.host();
@@ -239,6 +248,7 @@ impl Identity {
         Ok(())
     }
 
+    /// Returns the node's time in unix seconds, or the system's time until the node is set.
     fn now(&self) -> i64 {
         let clock = self.node.get().map(|node| node.clock.clone());
         clock.unwrap_or_else(Clock::system).now()
@@ -261,6 +271,8 @@ impl Identity {
     fn diagnose(&self, entry: &CertificateEntry, authority: &Authority) -> Option<Diagnosis> {
         let error = entry.error.as_ref()?;
         let now = self.now();
+        // The leader retries by itself at `due_at`, which includes a back-off. The operator can skip that back-off, but
+        // only from `allowed_at` on.
         let next = duration((entry.due_at() - now).max(0));
         let remedy = entry.cause.remedy(&self.url.host(), authority.has_http_port);
         let retry = match entry.allowed_at() - now {
@@ -291,8 +303,8 @@ impl Identity {
         }
     }
 
-    /// The key of its entry in the shared state. It names the authority, so one authority's certificate is
-    /// never served for another.
+    /// Returns the name under which the `CertificateEntry` is stored. It includes the authority, so one authority's
+    /// certificate is never served for another.
     fn key(&self, authority: &Authority) -> String {
         format!("{} {}", authority.directory, self.url.host())
     }
@@ -308,7 +320,8 @@ impl Identity {
             .challenge
     }
 
-    /// Its line of the health report.
+    /// Returns the certificate's line of the health report, with a remedy if it needs attention, and a metric for its
+    /// expiry.
     pub fn check(&self) -> Finding {
         let current = self.current.load_full();
         let failure = self.failure.lock().clone();
@@ -348,8 +361,8 @@ impl Identity {
     }
 }
 
-/// Rates a valid certificate. Its renewal is overdue in the last sixth of its life, but not earlier than two
-/// weeks before its end.
+/// Returns the health level and the description of a valid certificate. The level is a warning if the last attempt to
+/// renew it `has_failed`, or if the renewal is overdue: less than a sixth of its life and less than two weeks remain.
 fn rate_expiry(not_before: i64, not_after: i64, now: i64, has_failed: bool) -> (Level, String) {
     let left = not_after - now;
     let is_overdue = left < ((not_after - not_before) / 6).min(14 * 86_400);

@@ -120,6 +120,7 @@ pub enum Output {
     Unfinished(Box<Output>, WholeFile),
 }
 
+/// The size of the write buffer: 256 KiB.
 const BUFFER: usize = 1 << 18;
 
 fn buffered<W: Write>(writer: W) -> BufWriter<W> {
@@ -149,7 +150,7 @@ impl Output {
         ))
     }
 
-    /// True if dropping it discards the lines.
+    /// Returns `true` if dropping this output discards all its lines. A pipe or a device gets them as they are written.
     pub fn is_atomic(&self) -> bool {
         matches!(self, Self::Unfinished(_, file) if file.is_atomic())
     }

@@ -25,7 +25,8 @@ use crate::{
 /// The shortest pause between two rounds of `watch`.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pause between two rounds is this many times as long as the check of the uploaded files took.
+/// The pause between two rounds is this many times as long as the check of the uploaded files took, so that the check
+/// takes about 5% of the time.
 const REST_FACTOR: u32 = 20;
 
 /// Returns the background task that runs `watch` in every relay process.
@@ -35,15 +36,17 @@ pub(super) fn service(backups: Arc<BackupService>) -> Service {
     })
 }
 
-/// Returns the newest finished backup of this store.
+/// Returns the newest finished backup of this store. The list has the newest first, and may include backups of other
+/// stores.
 fn newest(backups: &BackupService) -> Option<BackupFile> {
     backups.list().ok()?.into_iter().find(|backup| backup.is_own)
 }
 
 /// Checks regularly whether the store still has the faults of its newest backup.
 async fn watch(backups: Arc<BackupService>, store: Arc<dyn EventStore>) -> Result<(), ServiceError> {
-    // The alarm is cleared only if the store was damaged. Otherwise the backup's disk is at fault, which no repair of
-    // the store can change.
+    // True while the store is assumed to be damaged. Only a change from damaged to sound clears the alarm. If a backup
+    // becomes damaged while the store is sound, the backup's disk is at fault, which no repair of the store can change.
+    // At the start, a damaged backup (file suffix `DAMAGED`) counts as evidence that the store was damaged.
     let mut was_damaged = newest(&backups).is_some_and(|backup| backup.suffix == DAMAGED);
     // The number of the damaged backup for which the store was last read in full.
     let mut scanned_for = None;
@@ -72,7 +75,7 @@ async fn watch(backups: Arc<BackupService>, store: Arc<dyn EventStore>) -> Resul
     }
 }
 
-/// Returns `true` if the store has met damaged events. `quarantine` is its optional interface that lists them.
+/// Returns `true` if the store knows of damaged events. A store lists them through its optional `quarantine` interface.
 async fn has_damage(store: &dyn EventStore) -> Result<bool> {
     match store.quarantine() {
         Some(quarantine) => Ok(!quarantine.damaged().await?.is_empty()),
@@ -80,7 +83,8 @@ async fn has_damage(store: &dyn EventStore) -> Result<bool> {
     }
 }
 
-/// Gives a backup the files that it lacks, as soon as the store lacks none.
+/// Adds the missing uploaded files to a backup and clears that alarm, once the store's own folder of uploads
+/// (`schedule.media`) is complete.
 async fn complete_files(backups: &BackupService, backup: &BackupFile, store: &dyn EventStore) -> Result<()> {
     // Without sources, `mirror` copies nothing, and only counts the files that are missing from the store's folder.
     if backups.lacks_files.load(Relaxed)

@@ -44,7 +44,8 @@ struct Screen<'s> {
 }
 
 impl User {
-    /// Makes a random user of the corpus, who follows 50 to 800 authors, preferably busy ones.
+    /// Makes a random user, who follows 50 to 800 authors, preferably busy ones. `holdings` summarizes the corpus, the
+    /// events that the relay was loaded with.
     pub(super) fn new(holdings: &CorpusSummary, random: &mut Random) -> Self {
         let own = [holdings.authors[random.below(holdings.authors.len())].to_string()];
         let follows = random.range(50, 801);
@@ -79,6 +80,8 @@ impl User {
         screen.subscribe(self.feed.as_bytes());
         screen.read(|event| feed.add(event)).await?;
 
+        // The profiles and relay lists of the feed's authors, and the replies, reposts, reactions and zaps of its
+        // notes.
         if !feed.notes.is_empty() {
             screen.subscribe(&filter(r#"{"kinds":[0,10002],"authors":["#, feed.authors));
             screen.subscribe(&filter(

@@ -80,7 +80,7 @@ impl Attack {
             Self::Count => messages([r#"["COUNT","a",{}]"#, r#"["COUNT","b",{},{"kinds":[1]}]"#]),
             Self::Malformed => {
                 let mut bytes = messages([r#"["EVENT",{"id":"#; 100]);
-                // An opcode that the protocol reserves.
+                // A final frame (0x80) with opcode 3, which the WebSocket protocol reserves.
                 write_frame(&mut bytes, 0x83, &[]);
                 bytes
             }
@@ -242,6 +242,7 @@ fn messages<T: AsRef<[u8]>>(texts: impl IntoIterator<Item = T>) -> Vec<u8> {
 /// Compresses a message as RFC 7692 says.
 fn deflate(message: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(message.len());
+    // `false` omits the zlib header.
     Compress::new(Compression::best(), false)
         .compress_vec(message, &mut bytes, FlushCompress::Sync)
         .expect("the output has space");

@@ -18,6 +18,7 @@ use crate::{
 };
 
 /// Measures each shape on each relay. Returns the figures, the names of the shapes that a relay refused, and the table.
+/// With `is_browser`, the connections offer compression.
 pub(super) async fn compare(
     urls: &[&String],
     shapes: &[Shape],
@@ -38,7 +39,7 @@ pub(super) async fn compare(
     for shape in shapes {
         let mut tallies = match ask_round_robin(urls, shape, is_browser).await {
             Ok(tallies) => tallies,
-            // Many relays support only subscriptions.
+            // Many relays support only `REQ`, so a failed shape of another request type, such as `COUNT`, is skipped.
             Err(error) if shape.request != Request::Events => {
                 eprintln!("{}", output::printable(&format!("{error:#}")));
                 skipped.push(shape.name);

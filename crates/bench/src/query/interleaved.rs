@@ -26,7 +26,7 @@ use crate::{
 /// The number of rounds into which each measurement is split.
 const ROUNDS: u32 = 8;
 
-/// Measures each relay, until its first error.
+/// Measures each relay, until its first error. `time` is the duration of each of the two timed phases, per relay.
 pub(super) async fn measure(
     urls: &[&String],
     shape: &Arc<Shape>,
@@ -150,6 +150,7 @@ impl RelayMeasurement {
             let next = Arc::clone(&self.next);
             tasks.spawn(async move {
                 let mut tally = QueryTotals::default();
+                // Each connection sends at least one query, even if the time is already up.
                 while tally.queries == 0 || began.elapsed() < time {
                     let filter = &shape.filters[next.fetch_add(1, Ordering::Relaxed) % shape.filters.len()];
                     tally.ask(&mut socket, &shape, filter).await?;

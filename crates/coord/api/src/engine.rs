@@ -4,14 +4,18 @@
 //! rules in `docs/contracts/coordination.md`.
 //!
 //! A *stream* is an append-only log, in which each event has an *offset*. A *consumer* is a named reader that saves its
-//! offset. A *wake* is a hint on a channel to read again, which may be lost or repeated.
+//! offset. A *wake* is a hint on a channel to read again, which may be lost or repeated. A `Budget` limits the items
+//! and bytes of one response, so a short response does not mean that nothing is left.
 //!
-//! A *claim* is a worker's exclusive hold on a job until a deadline. It is *valid* until it ends or expires. A *dead*
-//! job has failed for good or expired, and a *redrive* makes it pending again. A *step* is a named part of a job whose
-//! result is saved. A queue's *journal* is a stream of its jobs' changes.
+//! A *claim* is a worker's exclusive hold on a job until a deadline. It is *valid* until it ends or expires, and its
+//! *token* is a number that tells it from the job's other claims. A *dead* job has failed for good or expired, and a
+//! *redrive* makes it pending again. Any other unfinished job is *live*. A *step* is a named part of a job whose result
+//! is saved. A queue's *journal* is a stream of its jobs' changes.
 //!
 //! A *fence* is a lock's fencing token, which increases with each new holder. A *boundary* is a time at which a
 //! schedule is due. Times and durations of type `i64` are in seconds.
+//!
+//! A *database handle* is an open database, which an engine can share with other components, such as the event store.
 
 mod derived_calls;
 pub(crate) mod fallback;
@@ -114,8 +118,10 @@ pub trait Engine: Any + Send + Sync {
     /// (CQ-03, CQ-06).
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>>;
 
-    /// Ends a valid claim: the job is pending again and can be claimed after `delay` seconds. If no attempt is left,
-    /// it is dead, with this error or [`MAX_ATTEMPTS`](crate::queues::last_error::MAX_ATTEMPTS) (CQ-03).
+    /// Ends a valid claim: the job is pending again and can be claimed after `delay` seconds. If no attempt is left, it
+    /// is dead, with this error or [`MAX_ATTEMPTS`](crate::queues::last_error::MAX_ATTEMPTS) (CQ-03).
+    ///
+    /// Returns whether the claim was valid, as `fail`, `release`, `heartbeat` and `snooze` do.
     fn retry(
         &self,
         queue: Name,
@@ -133,8 +139,8 @@ pub trait Engine: Any + Send + Sync {
     /// Moves the deadline of a valid claim to `extend` seconds from now (CQ-03).
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>>;
 
-    /// Deletes a job that is not dead, claimed or not (CQ-06). Wakes [`channels::taken`](crate::wakes::channels::taken) if a worker
-    /// has claimed it.
+    /// Deletes a live job, claimed or not, and returns whether there was one (CQ-06). If a worker has claimed it, wakes
+    /// [`channels::taken`](crate::wakes::channels::taken), which makes workers check whether they have lost a job.
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
 
     /// Looks up a live or dead job in the queue (CQ-05).
@@ -152,8 +158,8 @@ pub trait Engine: Any + Send + Sync {
     /// [`Budget`](crate::Budget). Only an empty result marks the end.
     fn job_changes(&self, queue: Name, job: i64, after: i64) -> BoxFuture<'_, Result<Vec<StreamEvent>>>;
 
-    /// Appends a report to the journal, if the job is journaled, and keeps it as the job's progress (CJ-26). `report` is
-    /// JSON. Returns whether the claim is valid.
+    /// Stores `report`, which is JSON, as the job's progress, and appends it to the journal if the job is journaled
+    /// (CJ-26). Returns whether the claim is valid.
     fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>>;
 
     /// Returns when the next job can be claimed: now if one is already claimable, or `None` if there is nothing to
@@ -205,7 +211,8 @@ pub trait Engine: Any + Send + Sync {
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>>;
 
     /// Continues a transaction that another component, such as the event store, has begun on this engine's database
-    /// handle. Returns `None` if `held` belongs to another handle.
+    /// handle. `held` is the handle's own transaction, with its type erased. Returns `None` if it belongs to another
+    /// handle.
     fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
         let _ = held;
         None
@@ -216,7 +223,8 @@ pub trait Engine: Any + Send + Sync {
         Err(Error::not_joined(self.kind(), transaction.database()))
     }
 
-    /// Returns the secret with this name. If there is none, it stores `new` and returns that (CX-11).
+    /// Returns the secret with this name. If there is none, it stores `new` and returns that, so all processes agree on
+    /// one value, such as a signing key (CX-11).
     fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
         let _ = (name, new);
         let reason = format!("the engine `{}` cannot keep secrets", self.kind());
@@ -273,7 +281,7 @@ pub trait Engine: Any + Send + Sync {
         lacking("list jobs")
     }
 
-    /// Acts on the step of a job (CP-01 to CP-06).
+    /// Performs one action on a step of a job, such as saving its result (CP-01 to CP-06).
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         let _ = call;
         lacking("keep steps")
@@ -368,7 +376,8 @@ pub trait EngineEffects: Send {
 
 /// An engine's transaction. Dropping it rolls it back (CT-03).
 pub trait EngineTransaction: EngineEffects + Any {
-    /// The transaction of the database handle, in which other components write too.
+    /// Returns the database handle's own transaction, with its type erased, so that other components can write in it
+    /// too. Returns `None` if the engine has no such transaction.
     fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
         None
     }
@@ -455,7 +464,7 @@ pub enum Firing {
     Fired {
         /// The number of jobs.
         jobs: u64,
-        /// The earliest next boundary of all schedules, without the unknown ones.
+        /// The earliest next boundary of all schedules, except those in `unknown`.
         next: Option<NextTime>,
         /// Schedules that are due but did not fire, because this host cannot parse their specifications. For
         /// example, it may not know their time zones (CJ-13).

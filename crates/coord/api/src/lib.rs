@@ -1,6 +1,7 @@
 //! Internal to Esker. Applications use `esker-coord`.
 //!
-//! The coordination contract: durable streams, queues, locks, wakes and schedules on any engine.
+//! The coordination contract: durable streams, queues, locks, wakes and schedules on any engine. A *wake* is a hint
+//! that something has committed, and an *engine* is the implementation for one database, such as SQLite or PostgreSQL.
 //!
 //! A [`Store`] offers all of them, and a [`Transaction`] commits their changes together with the caller's own writes.
 //! This crate decides names, options, back-off and the times of schedules in plain functions. An [`Engine`] only
@@ -12,10 +13,12 @@
 //! # Code map
 //!
 //! Each subject of the contract has a folder, and the engines use the same names: `wakes`, `streams`, `queues`,
-//! `locks`, `schedules`, `worker`, `workflows`, `transactions` and `admin`. The file of the same name maps it.
+//! `locks`, `schedules`, `worker`, `workflows`, `transactions` and `admin`. The file of the same name, such as
+//! `queues.rs`, describes the folder's modules.
 //!
-//! `engine.rs` has the released trait of engines. A subject's own `engine.rs` has its internal calls, which
-//! `engine/full.rs` combines, and `engine/fallback.rs` adapts an application's own engine to them.
+//! `engine.rs` has the public trait `Engine`. A subject's own `engine.rs` has a trait with further, internal methods.
+//! `engine/full.rs` combines those traits into `FullEngine`, and `engine/fallback.rs` adapts an application's own
+//! `Engine` to it.
 
 mod admin;
 mod budget;
@@ -201,8 +204,9 @@ pub mod internal {
         store.0.outline(true).await
     }
 
-    /// Returns a handle whose workers do not run a job alone after a crash (CJ-21). This is for workers that start a
-    /// process for each job, where a crash cannot harm other jobs.
+    /// Turns off isolation for this handle of a queue. With isolation, a job that may have crashed its worker's process
+    /// next runs alone (CJ-21). Workers that start a process for each job do not need that, because a crash cannot harm
+    /// other jobs.
     pub fn without_isolation(mut queue: crate::Queue) -> crate::Queue {
         queue.isolates = false;
         queue

@@ -1,5 +1,7 @@
 //! Queues and outboxes: jobs, their options and their claims (CQ-*, CO-*).
 //!
+//! A *claim* is a worker's exclusive hold on a job, for a limited time.
+//!
 //! - `queue.rs`, `outbox.rs` and `task.rs`: the handles. `new_job.rs` and `job.rs`: a job before and after its enqueue.
 //! - `extras.rs`: the options of a job that share one column.
 //! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.

@@ -1,7 +1,8 @@
 //! The store, from which an application gets everything else.
 //!
 //! A `Store` validates arguments and passes each call to its *engine*, which implements it on one kind of database.
-//! Field 0 is that engine. Field 1 tracks the locks that are being released in the background, which `close` waits for.
+//! The first field of `Store` is that engine. The second tracks the locks that are being released in the background,
+//! which `close` waits for.
 
 use std::{any::Any, sync::Arc, time::Duration};
 
@@ -84,7 +85,8 @@ impl Store {
         Ok(Transaction::new(self.0.begin().await?))
     }
 
-    /// See [`Engine::continue_held`].
+    /// Continues a transaction that another component, such as the event store, has begun on the same database handle.
+    /// Returns `None` if `held` belongs to another handle. See [`Engine::continue_held`].
     #[doc(hidden)]
     pub fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Transaction> {
         self.0.continue_held(held).map(Transaction::new)

@@ -206,6 +206,7 @@ impl Store {
     ) -> Result<WorkReport> {
         let mut served = Vec::new();
         for name in queues {
+            // Unlike `queue`, `inspected_queue` also accepts the name of an outbox's queue.
             served.push((self.inspected_queue(name.as_ref())?, options.prefetch));
         }
 
@@ -324,6 +325,7 @@ impl Queue {
         observers: &Observers,
     ) -> Result<Option<JobHandle>> {
         let worker = LocalName::new(worker)?;
+        // Ask the engine for one job. The token identifies the claim, and `Admission::All` excludes no job.
         let exchange = Exchange::claim(self.name.clone(), worker.clone(), new_token(), 1, Admission::All);
         let asked = Instant::now();
         let mut reply = self

@@ -6,7 +6,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::program::with_own_name;
 
-/// Replaces clap's guess, which goes by spelling, if the unknown word is a usual mistake.
+/// Adds a hint to the error if the unknown word is a usual mistake. The hint replaces clap's own suggestion, which goes
+/// by spelling. `has_relay` is true in the full program, `esker`, and false in one without the relay.
 pub(crate) fn add(error: &mut clap::Error, has_relay: bool) {
     let unknown = match error.kind() {
         ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),

@@ -22,6 +22,7 @@ use crate::{
 pub struct Interrupt {
     /// The first signal, once it has arrived.
     received: watch::Receiver<Option<Signal>>,
+    /// Set by `ignore_ctrl_c`, and read by the task that listens for signals.
     ignores_ctrl_c: Arc<AtomicBool>,
 }
 
@@ -102,8 +103,8 @@ impl Interrupt {
     }
 }
 
-/// Cancels `stop` at SIGHUP, except under `nohup`. A worker's programs have their own process groups, so they do not
-/// get that signal when the terminal closes, and the worker must stop them.
+/// Cancels `stop` at SIGHUP, except under `nohup`. The child processes that run a worker's jobs have their own process
+/// groups, so they do not get that signal when the terminal closes, and the worker must stop them.
 pub(crate) fn stop_at_hangup(stop: CancellationToken) -> io::Result<()> {
     if !Hangups::are_ignored() {
         let mut hangups = Hangups::listen()?;

@@ -42,8 +42,10 @@ use esker_support::{format, output, table};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The variable with a lock's fence, which `lock run` sets for its command. It is not a configuration key.
+/// The environment variable in which `lock run` gives its command the lock's fencing token: a number that increases
+/// whenever a free or expired lock is acquired. Despite its prefix, the variable is not a configuration key.
 pub const FENCE_VARIABLE: &str = "ESKER_FENCE";
 
-/// The variables that `queue work` sets for its program: the job's id, attempt and token. They are not keys either.
+/// The environment variables that `queue work` sets for the program that runs a job: the job's id, the number of the
+/// attempt, and the token that identifies the worker's claim on the job. They are not configuration keys either.
 pub const JOB_VARIABLES: [&str; 3] = ["ESKER_JOB_ID", "ESKER_ATTEMPT", "ESKER_TOKEN"];

@@ -6,7 +6,8 @@ use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::
 
 use crate::{exit::Usage, secrets::Stderr};
 
-/// The levels of a command unless the user sets them: warnings, and a worker's grace period (CJ-36).
+/// The levels of a command unless the user sets them: warnings, and a stopping worker's messages about its grace
+/// period, the time that its running jobs get to finish (CJ-36).
 pub const DEFAULT_LEVELS: &str = "warn,esker_coord_api::stop=info";
 
 /// Starts logging. `levels` is one level, or a list such as `warn,esker_relay=debug`.

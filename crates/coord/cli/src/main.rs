@@ -41,9 +41,11 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    // `run_main` provides a large enough stack on Windows. `finish` prints any error, and returns the exit code.
     system::run_main(|| program::finish(run(&program::parse(Cli::command()))))
 }
 
+/// Starts logging, and runs the chosen command on a new async runtime.
 fn run(matches: &ArgMatches) -> anyhow::Result<Exit> {
     let Cli { store, json, command } = Cli::from_arg_matches(matches)?;
     let variable = |name| env::var_os(name).map(|value| value.to_string_lossy().into_owned());
@@ -61,12 +63,14 @@ fn run(matches: &ArgMatches) -> anyhow::Result<Exit> {
         anyhow::Ok(Context {
             location: location::parse(store.as_deref().unwrap_or("esker.db"))?,
             sqlite: esker_db_sqlite::Options::default(),
+            // This text ends the error message if the database does not exist.
             missing_hint: if store.is_some() {
                 ""
             } else {
                 "; name your app's database with --store or ESKER_STORE"
             },
             json,
+            // Listens for Ctrl-C and SIGTERM. With `false` (not silent), the first signal prints a line.
             interrupt: Interrupt::listen(false)?,
             relay: None,
         })

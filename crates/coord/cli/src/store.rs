@@ -2,6 +2,8 @@
 //!
 //! The store is the SQLite file or PostgreSQL database with the queues, streams, locks and schedules. The program
 //! `esker` also uses the public functions for the store of its Nostr relay.
+//!
+//! In that program, `context.relay` has hooks that are told when the store is opened or a command waits for it.
 
 mod waiting;
 
@@ -46,6 +48,7 @@ impl Access {
         if only_reads { Self::Read } else { Self::Change }
     }
 
+    /// Returns `true` if a missing store is created.
     pub fn creates(self) -> bool {
         matches!(self, Self::Create | Self::Announce)
     }
@@ -195,6 +198,7 @@ pub(crate) async fn run_when_available(
     };
 
     let opening = when_available(async || open(context, access, None).await, on_wait);
+    // `race` returns `None` if Ctrl-C or SIGTERM comes first.
     let Some(store) = context.interrupt.race(opening).await.transpose()? else {
         return Ok(Exit::Interrupted);
     };

@@ -10,6 +10,7 @@ use crate::job_options::JobOptions;
 
 /// Fails if the command could create a store, and any store would refuse its arguments.
 pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
+    // A command is a noun and a verb, such as `queue enqueue`.
     let command = matches.subcommand();
     let command = command.and_then(|(noun, rest)| Some((noun, rest.subcommand()?)));
     let Some((noun, (verb, args))) = command else {
@@ -42,6 +43,7 @@ pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
                 NewEvent::with_key(key, Payload::new(""))?;
             }
         }
+        // Only the name is tested. The owner `trial` and the lifetime of 1 second are placeholders.
         ("lock", "run") => drop(open().await?.try_lock(required("name"), "trial", 1).await?),
         ("schedule", "add") => {
             open()

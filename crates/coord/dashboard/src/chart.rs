@@ -19,7 +19,7 @@ const SPARKLINE_BAR_MINUTES: i64 = 2;
 #[derive(Debug)]
 pub struct Bar {
     value: u64,
-    /// A further part on top, in the colour of errors.
+    /// A second value, which is stacked on `value` in the colour of errors.
     failed: u64,
     title: String,
 }

@@ -1,10 +1,12 @@
 //! The dashboard's page of a job, and the *questions*: pages that ask for confirmation before a job is changed for
 //! good.
 //!
-//! A *step* is a named value that a job has saved. A *replay warning* says that the code did not match the saved steps
-//! when the job resumed. A *dead* job has failed permanently, and a retry, which the API calls a *redrive*, makes it
-//! pending again. `button` takes a label, and then the action that its form posts. `SHORT` and `LONG` are limits in
-//! bytes.
+//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. A *replay warning* says
+//! that the code did not match the saved steps when the job resumed. A *dead* job has failed permanently, and a retry,
+//! which the API calls a *redrive*, makes it pending again. A job's `JobList` is its state: done, or in a `Phase`.
+//!
+//! `button` takes a label, and then the action that its form posts. `excerpt` shortens a text to a number of bytes,
+//! such as `SHORT` or `LONG`.
 
 use axum::http::StatusCode;
 use esker_coord_api::{
@@ -35,6 +37,7 @@ pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
         ));
     }
 
+    // `django::task_link` is empty unless the payload is the call of a Django task.
     let body = html! {
         div.bar {
             a href=(link(queue.name(), &[])) { "Queue " (queue_name(queue.name())) }
@@ -52,10 +55,13 @@ pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
 async fn stored_job(queue: &Queue, details: &JobDetails) -> Result<Markup, Problem> {
     let job = &details.job;
     let steps = queue.steps(job.id).await?;
+    // The reasons why the job waits include those of its whole queue, such as a pause or a rate limit.
     let reasons = details.reasons(&steps, &queue_reasons(queue).await?);
     let replay_warnings: Vec<_> = steps.iter().filter_map(replay_warning).collect();
+    // Group the stored attempts of each step into one history.
     let steps = StepHistory::group(steps);
 
+    // A dead job gets a `RetryWarning` if further steps ran after the failed one, and may have undone earlier work.
     Ok(html! {
         @for warning in &replay_warnings {
             p.notice.warning { strong { "Warning: " } (excerpt(warning.as_bytes(), LONG)) "." }
@@ -141,7 +147,8 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
     let payload = html! { pre { (excerpt(found.payload.as_bytes(), 10 * SHORT)) } };
     let back = link(name, &[("job", &id)]);
 
-    // Offer to cancel the children too if any is live, or is dead and so may have live descendants.
+    // Offer to cancel the child jobs too if any is live, or is dead and so may have live descendants. A step that has
+    // started children has the counts of the ended ones by outcome, and the number of the live ones.
     let has_children = queue
         .steps(id)
         .await?
@@ -164,7 +171,8 @@ pub(crate) fn reason(queue: &str, reason: &Reason) -> Markup {
     }
 }
 
-/// The button that retries a dead job, or the link that cancels a live one.
+/// The button that retries a dead job, or the link that cancels a live one. The action `retry_or_ask` shows a question
+/// first if the retry has a warning.
 pub(crate) fn job_button(details: &JobDetails) -> Markup {
     let queue = details.job.queue.as_str();
     let id = details.job.id;
@@ -180,6 +188,7 @@ fn badge(list: JobList) -> Markup {
     html! { span.badge.good[list == JobList::Done].bad[list == JobList::In(Phase::Dead)] { (list.as_str()) } }
 }
 
+/// The list under "Details", without the fields that have no value. A dead job's error is left to `fatal_error`.
 fn fields(details: &JobDetails) -> Markup {
     let JobDetails { job, facts, .. } = details;
     let options = facts.options.clone().unwrap_or_default();

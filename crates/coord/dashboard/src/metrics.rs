@@ -142,7 +142,8 @@ async fn store_metrics(store: &Store) -> esker_coord_api::Result<String> {
     let queues = inspect_without_streams(store).await?.queues;
     let controls = store.controls().await?;
     let names = queues.iter().map(|queue| Name::trusted(queue.name.as_str()));
-    // The waits of jobs that a worker has refused. They are scheduled for another try, so they do not count as ready.
+    // A worker refuses a job that does not fit its code, for example during a deploy. Such a job is scheduled for
+    // another try, so it does not count as ready. `waits` has the longest wait of these jobs in each queue.
     let waits = worker_waits(store, names.collect()).await?;
 
     let mut text = String::new();
@@ -175,6 +176,7 @@ async fn store_metrics(store: &Store) -> esker_coord_api::Result<String> {
     }
 
     append_consumers(&slowest_consumers(store).await?, &mut text);
+    // Reports a transaction that has stayed open for so long that it blocks PostgreSQL's vacuum.
     old_snapshot::append_metric(store, &mut text).await;
     Ok(text)
 }

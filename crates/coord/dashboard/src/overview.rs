@@ -21,6 +21,9 @@ const SHOWN_LOCKS: usize = 100;
 
 /// Renders the first page. It takes the queues' names, the schedules and the locks from `found`, and reads the
 /// streams and the numbers of jobs itself.
+///
+/// The page begins with warnings: of a transaction that holds up PostgreSQL's vacuum (`old_snapshot`), and of failing
+/// consumers of streams.
 pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
     let controls = store.controls().await?;
     let live = live_workers(store).await?;

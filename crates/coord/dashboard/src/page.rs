@@ -199,7 +199,7 @@ pub(crate) fn search_form(text: &str) -> Markup {
     }
 }
 
-/// A table with these headings, or a sentence if it has no rows. Headings that begin with `#` are those of numbers.
+/// A table with these headings, or the sentence `none` if it has no rows. A leading `#` marks a column of numbers.
 pub(crate) fn table(headings: &[&str], rows: &Markup, none: &str) -> Markup {
     html! {
         @if rows.0.is_empty() { p.none { (none) } } @else {
@@ -217,7 +217,7 @@ pub(crate) fn table(headings: &[&str], rows: &Markup, none: &str) -> Markup {
     }
 }
 
-/// A queue's name for people, which for an outbox lacks the reserved prefix.
+/// A queue's name for display. An outbox is a queue whose name has a reserved prefix, and is shown as `NAME (outbox)`.
 pub(crate) fn queue_name(queue: &str) -> String {
     Outbox::of_queue_name(queue).map_or_else(|| queue.to_owned(), |outbox| format!("{outbox} (outbox)"))
 }

@@ -1,4 +1,4 @@
-//! The page of a queue, and the results of a search.
+//! The dashboard's page of a queue, and its results of a search for jobs.
 //!
 //! A queue's jobs are shown in *lists*, one for each state. A *scan* has the ids at the start of a list. It is *cut*
 //! if the list goes on beyond `MAX_SCANNED` jobs, which bounds the cost of a page.
@@ -190,6 +190,7 @@ pub(crate) async fn search(store: &Store, text: &str, is_thorough: bool) -> Resu
     Ok(View::new("Search", body))
 }
 
+/// The table of jobs, or the sentence `none` if there are no rows. The `#` marks a column of numbers.
 fn jobs_table(rows: &[Markup], none: &str) -> Markup {
     table(
         &["Job", "Status", "Payload", "Since", "#Attempts", ""],
@@ -207,7 +208,7 @@ async fn row(queue: &Queue, id: i64, held_back: &[Reason], names_queue: bool) ->
     };
     let JobDetails { job, facts, .. } = &details;
 
-    // Only a sleeping job needs its steps to say why it waits.
+    // A sleeping workflow waits for some of its saved steps. Only such a job needs its steps to say why it waits.
     let is_asleep = facts.sleeps_on.as_ref().is_some_and(|names| !names.is_empty());
     let steps = if is_asleep {
         queue.steps(id).await?

@@ -19,6 +19,7 @@ const LONG_WAIT_S: i64 = 300;
 const FAILING_PERCENT: i64 = 10;
 const FAILING_MINUTES: i64 = 10;
 
+/// The headings of the columns. A leading `#` marks a column of numbers.
 const HEADINGS: [&str; 9] = [
     "Queue",
     "Last hour",
@@ -90,6 +91,7 @@ pub(crate) async fn queue_table(
         .map(|queue| Name::trusted(queue.name.as_str()))
         .collect();
     let counts = engine(store).count_jobs(names.clone()).await?;
+    // `waits` has an entry for each queue with a job that a worker has refused.
     let waits = worker_waits(store, names.clone()).await?;
     let mut activity = engine(store).recent_activity(names, SPARKLINE_MINUTES).await?;
 
@@ -162,7 +164,7 @@ impl QueueSummary<'_> {
     }
 
     fn row(&self, concerns: &[Concern]) -> Markup {
-        // The pause has a badge.
+        // The row lists the queue's settings, except for the pause, which has a badge.
         let mut other_settings = self.settings;
         other_settings.paused = false;
         let oldest_ready = self.jobs(Phase::Ready).oldest_ready_s.map(duration);

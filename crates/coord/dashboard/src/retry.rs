@@ -1,7 +1,8 @@
 //! The confirmation pages, called *questions*, before a retry of dead jobs that may do harm (CI-16).
 //!
-//! A workflow saves the result of each step, and a retry repeats only the step that has failed. That is risky if
-//! other steps ran after the failure, such as a refund. A `RetryWarning` describes those steps.
+//! A job is *dead* once it has failed for good. A workflow saves the result of each step, and a retry repeats only the
+//! step that has failed. That is risky if other steps ran after the failure, such as a refund. A `RetryWarning`
+//! describes those steps.
 
 use esker_coord_api::{
     Job, Queue,
@@ -17,7 +18,7 @@ const SHOWN_JOBS: usize = 20;
 const ADVICE: &str = "A retry does not undo later steps. If one of them has reversed an earlier step, as a \
     refund reverses a payment, retry from that earlier step or leave the job dead.";
 
-/// Returns the link to the question, if retrying this job or all dead jobs needs one.
+/// Returns the link to the question, if the retry needs one. A `job` of `None` stands for all dead jobs.
 pub(crate) async fn question_link(queue: &Queue, job: Option<i64>) -> Result<Option<String>, Problem> {
     if let Some(id) = job {
         let warning = RetryWarning::of_job(queue, id, None).await?;

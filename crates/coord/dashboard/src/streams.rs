@@ -2,6 +2,8 @@
 //!
 //! An *offset* is an event's position in its stream. A consumer saves the offset of the last event that it has
 //! processed. An operator can *skip* an event on which a consumer keeps failing.
+//!
+//! In the headings that `table` takes, a leading `#` marks a column of numbers.
 
 use axum::http::StatusCode;
 use esker_coord_api::{

@@ -1,9 +1,12 @@
 //! The steps of a job in the order in which they began, with its children and with what an operator can do.
 //!
-//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. It can also be a wait:
-//! for a time, for a *signal* (a value sent from outside), or for its *children* (jobs that it has spawned). A step
-//! is *open* until it has a value. A `StepHistory` has a step's failed attempts, and its `outcome` unless all
-//! attempts have failed. A *redrive* is an operator's retry of a dead job.
+//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. It can also be a wait: for
+//! a time, for a *signal* (a value sent from outside), or for its *children* (jobs that it has spawned). To *join*
+//! children is to wait until all have ended. A step is *open* until it has a value.
+//!
+//! A step can have several attempts of its own. A `StepHistory` has the failed ones, and the step's `outcome` (its
+//! result or its wait) unless all have failed. A step is *exhausted* if it has no attempts left. A job is *dead* once
+//! it has failed for good, and a *redrive* is an operator's retry of a dead job.
 
 use esker_coord_api::{
     ChangedTo, Child, Name, Queue, Step,
@@ -34,7 +37,8 @@ pub(crate) async fn timeline(
     details: &JobDetails,
     mut steps: Vec<StepHistory>,
 ) -> Result<Markup, Problem> {
-    // A signal that the handler has not asked for yet comes last.
+    // `begin_order` is the order in which the job's code began its steps. A signal that the code has not asked for yet
+    // has only a `signal_order`, and comes last.
     steps.sort_by_key(|history| {
         let step = history.first();
         (
@@ -63,11 +67,12 @@ pub(crate) async fn timeline(
     })
 }
 
-/// A step whose attempts have all failed so far (CI-15).
+/// Renders a step whose attempts have all failed so far (CI-15).
 fn failed_entry(details: &JobDetails, history: &StepHistory) -> Markup {
     let is_retrying = details.is_live() && !history.is_exhausted();
     let is_dead = details.job.died_at.is_some();
     html! {
+        // In maud, `.bad[condition]` sets the CSS class `bad` if the condition holds.
         li.bad[!is_retrying].warn[is_retrying] {
             div.row {
                 div.grow {
@@ -85,6 +90,7 @@ fn failed_entry(details: &JobDetails, history: &StepHistory) -> Markup {
     }
 }
 
+/// Renders the latest failed attempts of a step.
 fn failed_attempts(failures: &[AttemptFailure]) -> Markup {
     let hidden = failures.len().saturating_sub(SHOWN_ATTEMPTS);
     html! {
@@ -104,6 +110,7 @@ fn failed_attempts(failures: &[AttemptFailure]) -> Markup {
     }
 }
 
+/// Renders an attempt's error, which unfolds to its stack trace if it has one.
 fn attempt_error(failure: &AttemptFailure) -> Markup {
     let summary = excerpt(failure.summary().as_bytes(), 10 * SHORT);
     let stack = &failure.error.stack;
@@ -124,7 +131,8 @@ fn retry_link(details: &JobDetails, history: &StepHistory) -> Markup {
     html! { @if job.died_at.is_some() { a href=(question) { "Retry from here…" } } }
 }
 
-/// A result, a wait, a signal or a spawn. `step` is the outcome of `history`.
+/// Renders a step that has an outcome: a result, a wait, a signal or a spawn. `step` is the outcome of `history`, and
+/// `children` is the rendered list of its children.
 fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Markup) -> Markup {
     let job = &details.job;
     let now = details.facts.now;
@@ -133,7 +141,8 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
     // A step is unreadable if the job has died because it could not decode the step's value.
     let has_failed = step.is_unreadable || step.children.is_some_and(|(ended, _)| ended.dead > 0);
 
-    // The job has gone on without an answer, as it does after losing a race: it is done, or waits for something else.
+    // An open step is abandoned if the job no longer waits for it, for example because another of several concurrent
+    // waits ended first. The job is then done, or sleeps until `run_at` for another reason.
     let has_moved_on = details.facts.done_at.is_some() || job.run_at > now && !is_dead;
     let is_abandoned = is_open && !details.sleeps_on(&step.name) && has_moved_on;
     let is_waiting = is_open && !is_abandoned;
@@ -187,17 +196,20 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
     }
 }
 
-/// Some children of a step: first the dead ones, and then the live ones.
+/// Renders some children of a step: first the dead ones, then the live ones, and then the rest.
 async fn children(queue: &Queue, job: i64, step: &Step) -> Result<Markup, Problem> {
+    // `ended` counts the children that have ended, by their outcome, and `live` counts the others.
     let Some((ended, live)) = step.children else {
         return Ok(html! {});
     };
 
     let (engine, name) = engine_of(queue);
+    // The `0` is the id after which the list begins.
     let mut children = engine
         .children(name, job, Name::trusted(step.name.as_str()), 0, READ_CHILDREN)
         .await?;
 
+    // `false` sorts first, so the dead children lead, followed by those that have not ended.
     children.sort_by_key(|child| (child.ended != Some(ChangedTo::Dead), child.ended.is_some()));
     children.truncate(SHOWN_CHILDREN);
     let more = (ended.done + ended.dead + ended.cancelled + live).saturating_sub(children.len() as u64);

@@ -49,7 +49,7 @@
 //! # Take a lock
 //!
 //! [`Store::hold_lock`] waits for a lock, and returns a [`LockGuard`]. The guard renews the lock, and releases it
-//! when it is dropped. If its process dies, the lock expires.
+//! when it is dropped. If its process dies, the lock expires after its time to live, here 30 seconds.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]

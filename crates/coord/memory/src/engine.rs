@@ -1,8 +1,9 @@
 //! `MemoryEngine`, and its implementation of the public `Engine` trait. The internal traits are implemented in the
 //! `engine.rs` of each folder.
 //!
-//! An operation runs under the store's mutex during its call, and returns a finished future. Only `write_holding` can
-//! wait, for an open transaction.
+//! An *engine* is a backend of the coordination store, which has job queues, streams, locks and schedules. This one
+//! keeps them all in one `State`. An operation runs under the state's mutex during its call, and returns a finished
+//! future. Only `write_holding` can wait, for an open transaction. A handle is *attached* until it is closed.
 //!
 //! A *wake* is a hint to the listeners of a channel that they should read again. `channels::queue` wakes the workers
 //! that wait for jobs, and `channels::taken` makes workers check whether they have lost a claimed job. A *claim* is a
@@ -88,8 +89,8 @@ impl MemoryEngine {
         Box::pin(ready(answer))
     }
 
-    /// Runs an operation when no transaction holds these resources, also if the future is dropped (CX-10).
-    /// Then it wakes the listeners of a channel.
+    /// Runs `work` once no transaction holds these resources, even if the future is dropped (CX-10). Then it wakes the
+    /// listeners of the channel `wake`.
     pub(crate) fn write_holding<T: Send + 'static>(
         &self,
         resources: Vec<Resource>,
@@ -99,16 +100,19 @@ impl MemoryEngine {
         if !self.shared.is_attached(self.number) {
             return Box::pin(ready(Err(Error::Closed)));
         }
+
         let (answer, done) = oneshot::channel();
         let shared = self.shared.clone();
         let by = shared.lock_manager.holder(self.number);
         self.shared.lock_manager.with(by, resources, move |free| {
+            // `free` is an error if the resources will never be granted, such as when the handle closes.
             let value = free.map(|()| {
                 let (now, mut wakes) = (shared.clock.now(), Vec::from_iter(wake));
                 let value = shared.state().change(now, &mut wakes, |state| work(state, now));
                 shared.wake(&wakes);
                 value
             });
+            // Sending fails only if the caller has dropped the future.
             let _gone = answer.send(value);
             AfterWork::Release
         });
@@ -128,6 +132,7 @@ impl MemoryEngine {
         self.write(|state, now, wakes| {
             let is_awaited = state.jobs.is_awaited(claim.id);
             let is_valid = state.jobs.held(queue, claim, now).is_some();
+            // `None` if the claim is not valid, and otherwise the result of `work`.
             let sooner = is_valid.then(|| work(&mut state.jobs, now));
             wakes.extend(
                 sooner
@@ -139,13 +144,14 @@ impl MemoryEngine {
     }
 }
 
-/// Removes the job of a valid claim, and returns whether there was one.
+/// Acknowledges a finished job: removes the job of a valid claim, and returns whether there was one. Wakes the workers
+/// if other jobs may wait for this one because of a concurrency limit.
 pub(crate) fn ack(jobs: &mut Jobs, queue: &Name, claim: &Claim, now: i64, wakes: &mut Vec<Channel>) -> bool {
     wakes.extend(jobs.is_awaited(claim.id).then(|| channels::queue(queue)));
     jobs.ack(queue, claim, now)
 }
 
-/// Removes a live job, and returns whether there was one.
+/// Removes a pending or claimed job, and returns whether there was one. A worker that holds it is woken.
 pub(crate) fn cancel(jobs: &mut Jobs, queue: &Name, id: i64, wakes: &mut Vec<Channel>) -> bool {
     wakes.extend(jobs.is_awaited(id).then(|| channels::queue(queue)));
     let cancelled = jobs.cancel(queue, id);
@@ -153,7 +159,8 @@ pub(crate) fn cancel(jobs: &mut Jobs, queue: &Name, id: i64, wakes: &mut Vec<Cha
     cancelled.is_some()
 }
 
-/// Gives a report to the job's parent and journal, and returns whether the claim is valid.
+/// Passes a report, the JSON of a running job's progress or result, to the job that has spawned it and to the queue's
+/// journal. Returns whether the claim is valid.
 pub(crate) fn add_report(
     state: &mut State,
     queue: &Name,
@@ -191,12 +198,14 @@ impl Drop for MemoryEngine {
 }
 
 impl FullEngine for MemoryEngine {
+    /// Returns this engine as the public trait, without the internal calls.
     fn released(&self) -> &dyn Engine {
         self
     }
 }
 
 impl Engine for MemoryEngine {
+    // Implements the public methods that only forward to internal ones, such as `enqueue`.
     esker_coord_api::derived_engine_calls!();
 
     fn kind(&self) -> &'static str {
@@ -274,6 +283,7 @@ impl Engine for MemoryEngine {
             let before = jobs
                 .held(&queue, &claim, now)
                 .and_then(|job| job.claim_expires_at.replace(deadline));
+            // If the claim now ends earlier, the job may become claimable sooner.
             before.is_some_and(|before| deadline < before)
         })
     }
@@ -287,6 +297,7 @@ impl Engine for MemoryEngine {
 
     fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
         self.view(|state, _| {
+            // The result has each queue's settings, which are part of its gate, and the paused schedules.
             let mut controls = Controls::default();
             controls.queues.extend(
                 state
@@ -308,6 +319,7 @@ impl Engine for MemoryEngine {
     }
 
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        // A step is a named part of a job whose result is saved, so that later attempts skip it.
         let resources = steps::resources(&call);
         // No channel is named, because `State::change` wakes the queues of the jobs that the step affects.
         let reply = self.write_holding(resources, None, move |state, now| {
@@ -330,6 +342,7 @@ impl Engine for MemoryEngine {
 
     fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.write(|state, now, wakes| {
+            // `moved` counts the jobs that became dead. `|_| true` selects all jobs of the queue.
             let moved = state.jobs.sweep(&queue, now, |_| true);
             if moved > 0 {
                 wakes.extend([channels::taken(&queue), channels::queue(&queue)]);
@@ -377,6 +390,7 @@ impl Engine for MemoryEngine {
 
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.write(|state, now, wakes| {
+            // Make all dead jobs of the queue pending again.
             let redriven = state.jobs.redrive(&queue, now, &StepReset::default(), |_| true);
             wakes.extend((redriven > 0).then(|| channels::queue(&queue)));
             redriven

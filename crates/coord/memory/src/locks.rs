@@ -82,7 +82,8 @@ impl Locks {
         }
     }
 
-    /// Frees the lock if it is held under this fence, and adds the channels of its waiters to `wakes`.
+    /// Frees the lock if it is held under this fence, and returns whether it was. It adds the channels of the lock's
+    /// waiters to `wakes`, the list of channels that the caller notifies afterwards.
     pub(crate) fn release(&mut self, name: &Name, fence: i64, now: i64, wakes: &mut Vec<Channel>) -> bool {
         let held = self.is_held(name, fence, now);
         if held && let Some(row) = self.0.get_mut(name) {

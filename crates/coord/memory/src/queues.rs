@@ -1,4 +1,4 @@
-//! The jobs of all queues: their rows, and each change of a row's state.
+//! The jobs of all queues in the in-memory engine: their rows, and each change of a row's state.
 //!
 //! This engine is the model for the others, so it keeps no indexes and derives what it needs by scanning all rows.
 //! `claims.rs` chooses the jobs of a claim, `journal.rs` finds the changes for the journals, and `maintenance.rs` has
@@ -7,15 +7,20 @@
 //! Invariants:
 //! - Live and dead jobs are in `rows`. A done job is deleted, or moves to `done` if its queue keeps it.
 //! - At most one live job of a queue has a given unique key (CJ-12).
-//! - While an open transaction holds a row, no claim and no sweep takes it.
+//! - While an open transaction holds a row, no worker claims it, and it is not marked as dead.
 //!
-//! A *claim* is a worker's exclusive, temporary hold on a job. A job is *live* while it is pending or claimed. A
-//! *redrive* makes a dead job pending again. A *step* is a named part of a job whose result is saved, so that later
-//! attempts skip it. A *journal* is a stream that records every state change of a queue's jobs.
+//! A *claim* is a worker's exclusive, temporary right to run a job, and uses one of the job's *attempts*. A job is
+//! *live* while it is pending or claimed, and *dead* once it has failed for good or expired. A *redrive* makes a dead
+//! job pending again. A *step* is a named part of a job whose result is saved, so that later attempts skip it. A
+//! *journal* is a stream that records every state change of a queue's jobs.
 //!
-//! A *unique key* deduplicates jobs. Jobs with the same *serial key* run in order, and jobs of the same *tenant*
-//! share a concurrency limit. Such a job needs one of the limited *slots* of its key or tenant to start. Times are
-//! unix seconds.
+//! A *unique key* deduplicates jobs. A job gives its key up when it starts to run, so that an equal job can be
+//! enqueued, unless it was asked to keep the key until it is done. An *idempotency key* makes a repeated enqueue return
+//! the first job. A pending job has *begun* if it has already done part of its work: see `Row::sleeps_on`.
+//!
+//! Jobs with the same *serial key* run in order, and jobs of the same *tenant* share a concurrency limit. Such a job
+//! needs one of the limited *slots* of its key or tenant to start. Times are unix seconds, and `run_at` is the time
+//! from which a job may be claimed.
 
 mod claims;
 mod engine;
@@ -54,15 +59,16 @@ pub(crate) struct Jobs {
     /// The journaled jobs that a new job with the same unique key has replaced. A job that was enqueued and replaced
     /// in one commit is known to the journal only from this list.
     replaced: Vec<(i64, JournaledState)>,
-    /// The deadlines of the claims whose jobs were cancelled, by job and token.
+    /// The deadlines of the claims whose jobs were cancelled, by job id and `Row::token`. They let `was_cancelled` tell
+    /// a worker why its claim has ended.
     cancelled_claims: BTreeMap<(i64, i64), i64>,
-    /// The settings of each queue, with the state of its rate and its turns.
+    /// The settings of each queue, with the state of its rate limit and its count of claims.
     pub(crate) gates: BTreeMap<Name, Gate>,
     /// The apps that have declared each queue's settings.
     pub(crate) owners: BTreeMap<Name, SettingOwners>,
     pub(crate) steps: Steps,
     pub(crate) idempotency_keys: idempotency::IdempotencyKeys,
-    /// The queues whose listeners must be woken at the end of this operation, because a job has a new start.
+    /// The queues whose listeners must be woken at the end of this operation, because a job has a new `run_at`.
     pub(crate) woken: Vec<Name>,
 }
 
@@ -88,12 +94,14 @@ pub(crate) struct Row {
     /// In a fair queue, keys and tenants take turns: once a job has a slot, the next claim moves it behind the ready
     /// jobs (CQ-14). This is the number of that claim, or 0 if the job has not been moved.
     fair_round: i64,
-    /// The steps that the job sleeps on, one in each line. It is `None` until the job has snoozed or saved a step,
-    /// and from then on the job counts as begun (CJ-12).
+    /// The names of the steps whose values would wake the sleeping job, one in each line.
+    ///
+    /// This is also the flag for a job that has begun (CJ-12). It is `None` until a claim ends with a snooze or after a
+    /// saved step. An empty string means that the job has begun, and waits for no step.
     sleeps_on: Option<String>,
-    /// Its latest report, as JSON.
+    /// The progress that the job's handler has reported last, as JSON.
     progress: Option<String>,
-    /// The crash that was stored with the end of its previous claim (CJ-21).
+    /// Set if the job's previous claim has ended with a crash. A last attempt after a crash runs alone (CJ-21).
     crash: Option<Crash>,
 }
 
@@ -101,7 +109,8 @@ pub(crate) struct Row {
 pub(crate) enum Placement {
     /// The new job is stored, in place of the job with this id if there is one.
     New(Option<i64>),
-    /// The job with this id keeps the key. It gets the new start and expiry if it is to be postponed.
+    /// The job with this id keeps the key, and the new job is dropped. If the existing job is to be postponed, the pair
+    /// has its new `run_at` and `expires_at`.
     Taken(i64, Option<(i64, Option<i64>)>),
 }
 
@@ -202,7 +211,7 @@ impl Jobs {
         }
     }
 
-    /// Ends a valid claim, and returns whether the job is pending.
+    /// Ends a valid claim without completing the job, and returns whether the job is pending afterwards.
     pub(crate) fn end_claim(&mut self, id: i64, end: ClaimEnd, crash: Option<Crash>, now: i64) -> bool {
         match end {
             ClaimEnd::Retry { error, delay } => self.retry(id, error, delay, now),
@@ -272,7 +281,7 @@ impl Jobs {
         row.end_claim(self.steps.has_begun(id));
     }
 
-    /// Merges options into a claimed job.
+    /// Merges options into the job of a claim, if the claim is valid.
     pub(crate) fn add_options(&mut self, queue: &Name, claim: &Claim, options: &JobExtras, now: i64) {
         if self.held(queue, claim, now).is_some()
             && let Some(row) = self.rows.get_mut(&claim.id)
@@ -281,7 +290,8 @@ impl Jobs {
         }
     }
 
-    /// Resets the job's attempts after it has saved a step, if its attempts count per step (CP-11).
+    /// Notes that the job has saved a step. If its attempts count per step, the running attempt becomes the first again
+    /// (CP-11).
     pub(crate) fn note_progress(&mut self, id: i64) {
         if let Some(row) = self.rows.get_mut(&id).filter(|row| row.extras.attempts_per_step) {
             row.job.attempts = row.job.attempts.min(1);
@@ -340,7 +350,8 @@ impl Jobs {
         is_valid
     }
 
-    /// Keeps the job of a valid claim from others while a transaction is open that acknowledges it.
+    /// Returns whether the claim is valid, and if so holds its job for the transaction that acknowledges it. The commit
+    /// then calls `finish`.
     pub(crate) fn ack_in_transaction(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
         let is_valid = self.held(queue, claim, now).is_some();
         if is_valid {
@@ -372,7 +383,7 @@ impl Jobs {
 
         if let Some(mut row) = row.filter(|row| self.gate(&row.job.queue).settings.keep_done_s.is_some()) {
             make_pending(&mut row.job);
-            // `JobState` has no variant for a done job.
+            // `make_pending` has only cleared the claim. `JobState` has no variant for a done job, so `Dead` stands in.
             row.job.state = JobState::Dead;
             self.done.insert(id, (row, now));
         }
@@ -405,7 +416,7 @@ impl Jobs {
         (job.queue == *queue).then_some(job)
     }
 
-    /// The size of a job with its steps and children (CX-17).
+    /// Returns the size of a job together with its steps and child jobs, as rows and bytes (CX-17).
     pub(crate) fn size(&self, id: i64) -> ItemSize {
         let results = self.steps.result_sizes(id);
         let own_bytes = self.rows.get(&id).map_or(0, |Row { job, .. }| {
@@ -428,7 +439,7 @@ impl Jobs {
         moved
     }
 
-    /// Returns `true` if other jobs may wait for the end of this one.
+    /// Returns `true` if this job counts against a concurrency limit, so that other jobs may wait for its end.
     pub(crate) fn is_awaited(&self, id: i64) -> bool {
         let is_limited =
             |row: &Row| row.needs_slot() || self.gate(&row.job.queue).settings.concurrency.is_some();
@@ -445,7 +456,8 @@ impl Jobs {
             .collect()
     }
 
-    /// Makes the wanted dead jobs pending again, and returns their number. A job stays dead if another has its unique key.
+    /// Makes the wanted dead jobs pending again, and returns their number. A job stays dead if another has its
+    /// unique key. `reset` names the saved steps that the job must repeat.
     pub(crate) fn redrive(
         &mut self,
         queue: &Name,
@@ -506,7 +518,8 @@ impl Jobs {
             .filter(|row| has_begun && row.unique.is_some())
         {
             row.former_unique = row.unique.take_if(|(_, keeps)| !*keeps);
-            // A job with a serial key is not marked as begun, because that would also give it the place of that key.
+            // A job with a serial key is not marked as begun, because a job that has begun counts as having a slot of
+            // its key.
             row.sleeps_on = row.serial.is_none().then(String::new);
         }
     }
@@ -524,7 +537,8 @@ impl Jobs {
         self.rows.get(&id).is_some_and(is_dead) && self.rows.remove(&id).is_some()
     }
 
-    /// Shortens the claims that began in the future, because the clock was set back (CX-14).
+    /// Shortens the claims that seem to have begun in the future, because the clock was set back (CX-14). Each then
+    /// expires at the latest when a claim made now would.
     pub(crate) fn cut_leases(&mut self, queue: &Name, now: i64) {
         for Row { job, .. } in self.rows_mut(queue) {
             if job.claimed_at > Some(now.saturating_add(CLOCK_TOLERANCE)) {
@@ -561,7 +575,8 @@ impl Jobs {
     /// Marks the `wanted` jobs as dead that have expired or used all attempts, at most `limit` for each of the two
     /// reasons. Returns them without their payloads.
     ///
-    /// A claim calls this with `sweep` unset. Only a sweep also takes expired jobs away from their workers.
+    /// `sweep` is true for `Jobs::sweep`, which also takes expired jobs away from their workers. It is false when a
+    /// worker is about to claim jobs, which leaves the jobs with a valid claim alone.
     fn move_to_dead(
         &mut self,
         queue: &Name,
@@ -581,7 +596,8 @@ impl Jobs {
             let (count, error) = match death_reason(job, now, sweep) {
                 None => {
                     if !sweep && is_claim_expired(job, now) {
-                        // The job has been ready before. It stays ready even if the clock was set back since.
+                        // The claim has expired, so the job must be claimable again. If the clock was set back, its
+                        // `run_at` could be in the future.
                         job.run_at = job.run_at.min(now);
                     }
                     continue;
@@ -666,7 +682,7 @@ impl Row {
         self.serial.is_some() || self.extras.tenant.is_some()
     }
 
-    /// Returns `true` if the next claim marks the job as dead.
+    /// Returns `true` if the job has expired or used all attempts, so that its queue's next claim marks it as dead.
     fn is_about_to_die(&self, now: i64) -> bool {
         death_reason(&self.job, now, false).is_some()
     }

@@ -28,7 +28,8 @@ pub(crate) struct Scheduled {
 }
 
 impl Schedules {
-    /// Adds or changes a schedule, and returns its next boundary.
+    /// Adds or changes a schedule, and returns its next boundary. It keeps that boundary unless the schedule's timing
+    /// (`spec`) changes.
     pub(crate) fn set(&mut self, schedule: CheckedSchedule, extras: JobExtras, now: i64) -> i64 {
         let next = match self.0.get(&schedule.name) {
             Some(known) if known.schedule.spec == schedule.spec => known.next,
@@ -101,6 +102,8 @@ impl Schedules {
                 break;
             }
 
+            // `caught_up.fire` has the passed boundaries that get a job, and `caught_up.next` is where the schedule
+            // continues.
             let caught_up = schedule.fire_with(extras, *next, now, &mut budget);
             for boundary in caught_up.fire {
                 jobs.enqueue(

@@ -1,4 +1,4 @@
-//! The contents of a store, and the handles that share it.
+//! The contents of an in-memory store, and the handles that share it.
 //!
 //! A *handle* is one `MemoryEngine`, which stands in for one process. A *wake* is a hint to the listeners of a
 //! channel that they should read again. A *journal* is a stream that records every state change of a queue's jobs.
@@ -45,7 +45,7 @@ impl State {
         value
     }
 
-    /// Adds a change to the journal of a queue.
+    /// Adds a change to the journal of a queue, and adds the channels of that journal and of the job's end to `wakes`.
     pub(crate) fn note(&mut self, queue: &Name, change: &JobChange, now: i64, wakes: &mut Vec<Channel>) {
         let journal = Name::journal(queue);
         let event = Payload::json(change).expect("a change is shallow");
@@ -59,6 +59,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     state: Mutex<State>,
     hubs: Mutex<Hubs>,
+    /// The locks that open transactions hold. The named locks of the API are in `State::locks`.
     pub(crate) lock_manager: LockManager,
 }
 

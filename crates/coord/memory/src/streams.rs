@@ -52,6 +52,7 @@ impl Streams {
         stream.last
     }
 
+    /// Returns up to `limit` events. `Budget` ends the result earlier if their payloads are large.
     pub(crate) fn read(&self, name: &Name, from: &ReadFrom, limit: usize) -> Vec<StreamEvent> {
         let after = match from {
             ReadFrom::After(offset) => *offset,

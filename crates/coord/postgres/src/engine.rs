@@ -1,11 +1,16 @@
-//! The engine: each operation of the contract as calls on the database handle.
+//! The PostgreSQL implementation of `Engine`, the storage interface for queues, streams, locks and schedules.
 //!
-//! Frequent operations go through a [`Batcher`], which runs concurrent calls of one kind as one statement
-//! (group commit). The others run by themselves. Most of the logic is in SQL functions, to save round trips.
+//! The trait documents what each method does. This file passes each call to the module that has its SQL. Frequent
+//! operations go through a [`Batcher`], which runs concurrent calls of one kind as one statement (group commit). The
+//! others run by themselves. Most of the logic is in SQL functions, to save round trips.
 //!
-//! A *wake* is a hint to the listeners of a channel that they should read again. A *claim* is a worker's exclusive,
-//! temporary hold on a job. A *fence* is a fencing token: a number that increases whenever a free or expired lock is
-//! acquired.
+//! - A *wake* is a hint to the listeners of a channel that they should read again. Wakes can be lost, so listeners also
+//!   poll at the *safety interval*.
+//! - A *claim* is a worker's exclusive, temporary hold on a job. To *ack* a job is to finish it successfully.
+//! - A *dead* job has failed for good. A *redrive* makes it pending again, and a *purge* deletes it.
+//! - A queue's *journal* is an optional stream of the changes of its jobs.
+//! - A *step* is a named value that a workflow saves with its job.
+//! - A *fence* is a fencing token: a number that increases whenever a free or expired lock is acquired.
 
 use std::{any::Any, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -89,11 +94,13 @@ impl PostgresEngine {
     }
 }
 
-/// Lets an operation share a commit with others of its kind.
+/// Submits a call to a batcher, so that it shares a statement and a commit with others of its kind.
 pub(crate) fn share<C: Call>(batcher: &Batcher<C>, call: C) -> BoxFuture<'_, Result<C::Answer>> {
     Box::pin(async move { Ok(batcher.submit(call).await.map_err(Error::from)?) })
 }
 
+// `FullEngine` adds Esker's internal traits, which other files implement. `released` returns the engine as the public
+// trait.
 impl FullEngine for PostgresEngine {
     fn released(&self) -> &dyn Engine {
         self
@@ -101,6 +108,7 @@ impl FullEngine for PostgresEngine {
 }
 
 impl Engine for PostgresEngine {
+    // The methods that are special cases of internal ones, such as `enqueue` and `claim`.
     esker_coord_api::derived_engine_calls!();
 
     fn kind(&self) -> &'static str {
@@ -123,6 +131,7 @@ impl Engine for PostgresEngine {
         Box::pin(async move { Ok(self.database.listen(channel).await.map_err(Error::from)?) })
     }
 
+    // Wakes only this engine's own listeners, bypassing the database.
     fn wake_here(&self, channel: &Channel) {
         self.database.wake_here(channel);
     }
@@ -202,6 +211,7 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { streams::job_changes(&database, journal, job, after).await })
     }
 
+    // Stores a job's progress, and returns whether the claim is still valid.
     fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>> {
         self.run(move |database| async move {
             queues::report(&database, queues::REPORT_PROGRESS, &queue, &claim, &report).await
@@ -216,6 +226,7 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { schedules::pause(&database, &name, paused).await })
     }
 
+    // Reads the settings of the queues, and the paused schedules.
     fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
         self.run(move |database| async move { settings::controls(&database).await })
     }
@@ -242,6 +253,7 @@ impl Engine for PostgresEngine {
 
     fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Vec<Step>>> {
         let page = share(&self.loads, LoadSteps { queue, job, after });
+        // The page is `None` if the job is gone, which counts as having no steps.
         Box::pin(async move { Ok(page.await?.unwrap_or_default()) })
     }
 
@@ -278,7 +290,7 @@ impl Engine for PostgresEngine {
     }
 
     fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
-        // Counts the jobs, and lists all streams.
+        // `true` counts the jobs, and `i64::MAX` puts no limit on the number of streams.
         self.run(move |database| async move { inspect::inspect(&database, true, i64::MAX).await })
     }
 
@@ -290,6 +302,7 @@ impl Engine for PostgresEngine {
         })
     }
 
+    // Continues a transaction that another component, such as the event store, has begun.
     fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
         // Only a transaction of this engine's own database handle can be continued.
         let held = held.downcast::<HeldTransaction>().ok();
@@ -297,6 +310,7 @@ impl Engine for PostgresEngine {
         Some(Box::new(PostgresTransaction::on(*held)))
     }
 
+    // Takes part in a transaction that the application has opened with its own driver.
     fn join<'t>(&self, transaction: Box<dyn ForeignTransaction + 't>) -> Result<Box<dyn EngineEffects + 't>> {
         if self.is_closed() {
             return Err(esker_coord_api::Error::Closed);

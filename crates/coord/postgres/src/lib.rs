@@ -1,6 +1,7 @@
 //! Internal to Esker. Applications use `esker-coord`.
 //!
-//! The coordination store on a PostgreSQL handle: many hosts share one database, 14 or newer.
+//! The coordination store on PostgreSQL 14 or newer, where many hosts share one database. A *wake* is a hint to
+//! listeners that something has committed.
 //!
 //! A [`PostgresEngine`] has streams, queues, locks, wakes and schedules; consumers use it through
 //! [`esker_coord_api::Store`]. Frequent operations are functions in the database. Calls that are made at the same time share a
@@ -24,8 +25,13 @@
 //!
 //! # Code map
 //!
-//! The folders are the subjects of `esker-coord-api`. `engine.rs` has the released calls, and a subject's `engine.rs` the internal ones.
-//! The functions that their statements call are in the `.sql` files beside them.
+//! Each subject, such as queues or streams, has a folder with the same name as in `esker-coord-api`. The top-level
+//! `engine.rs` implements the public trait `Engine`, and a folder's `engine.rs` the subject's internal methods.
+//!
+//! A *claim* is a worker's temporary hold on a job. *Effects* are the jobs, events and notifications that commit with a
+//! transaction. Jobs with the same *serial key* run in order. A *journal* is a stream of a queue's state changes.
+//!
+//! The SQL functions that a module's statements call are in the `.sql` files beside it.
 //!
 //! - `schema.rs`: the tables, their upgrades and the list of functions. `schema/current.sql` shows the result.
 //! - `queues/exchange.rs`: a worker's acknowledgements and claims in one statement.

@@ -49,7 +49,7 @@ const RENEW: &str = "UPDATE {schema}.locks l SET expires_at = {schema}.after(c.n
     FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
     WHERE l.name = $2 AND l.fence = $3 AND l.owner IS NOT NULL AND l.expires_at > c.now_s RETURNING 1";
 
-/// Gives a lock that is still held a new ttl.
+/// Makes a lock expire in `ttl` seconds. Returns `false` if it is no longer held with this fence.
 pub(crate) async fn renew(database: &Database, name: &Name, fence: i64, ttl: i64) -> Result<bool, Error> {
     let rows = database
         .write(
@@ -67,7 +67,8 @@ pub(crate) async fn renew(database: &Database, name: &Name, fence: i64, ttl: i64
 
 const RELEASE: &str = "SELECT {schema}.release_lock($1, $2, $3)";
 
-/// Releases a lock. Its row stays, so that the next holder gets a greater fence.
+/// Releases a lock. Its row stays, so that the next holder gets a greater fence. Returns `false` if it was not held
+/// with this fence.
 pub(crate) async fn release(database: &Database, name: &Name, fence: i64) -> Result<bool, Error> {
     let rows = database
         .write(
@@ -86,6 +87,7 @@ pub(crate) async fn release(database: &Database, name: &Name, fence: i64) -> Res
         return Ok(false);
     };
 
+    // Notify the processes in the lock's line. `released` adds a channel only for the lock of the scheduler.
     let line = has_waiters.then(|| lock_channel(name));
     for channel in channels::released(name).into_iter().chain(line) {
         database.wake([channel]);

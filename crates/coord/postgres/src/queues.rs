@@ -4,7 +4,11 @@
 //! one statement. A call that an open transaction blocks moves to a separate queue, its lane, so that it does
 //! not delay the others. Claims are in `exchange.rs`.
 //!
-//! A *claim* is a worker's exclusive, temporary hold on a job. A job is *live* while it is pending or claimed.
+//! A *claim* is a worker's exclusive, temporary hold on a job, and its *token* is a number that identifies it. A job is
+//! *live* while it is pending or claimed, and *dead* once it has failed for good or expired. A *unique key* or an
+//! *idempotency key* makes a repeated enqueue return the existing job. Such a key is *held* while another open
+//! transaction has locked it.
+//!
 //! `channels::queue` wakes the workers that wait for jobs, and `channels::taken` makes workers check whether they
 //! have lost a claimed job. `note_dead_rows` counts obsolete row versions for the vacuum, and has nothing to do with
 //! dead jobs.
@@ -47,11 +51,13 @@ impl Call for Enqueue {
     /// One batch commits while the next is written.
     const IN_FLIGHT: usize = 2;
 
+    /// The call's share of a batch: 1 for each job, and 1 for every `BYTES_PER_ITEM` bytes of payload.
     fn weight(&self) -> usize {
         let bytes: usize = self.jobs.iter().map(|job| job.payload.as_bytes().len()).sum();
         self.jobs.len() + bytes / BYTES_PER_ITEM
     }
 
+    /// Stores the jobs of all calls with one statement, which waits if a key is held.
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<Enqueued>>, DatabaseError> {
         let jobs = Self::jobs(database, calls);
         // Only a call with a key can have to wait for a transaction. Such waits must not use up the pool.
@@ -69,6 +75,7 @@ impl Call for Enqueue {
         database: &Database,
         calls: &[&Self],
     ) -> Result<Vec<Option<Vec<Enqueued>>>, DatabaseError> {
+        // A single job first tries a cheaper statement, which returns `None` unless it can store the job.
         if let [call] = calls
             && let [job] = &call.jobs[..]
             && let Some(id) = single_row::enqueue(database, &call.queue, job).await?
@@ -104,7 +111,8 @@ impl Call for Enqueue {
         Ok(calls.iter().map(answer).collect())
     }
 
-    /// The lane's name includes the queue, because the same key in two queues does not conflict.
+    /// Names the call's lane after its first key. A call without keys cannot be blocked, and has no lane. The name
+    /// includes the queue, because the same key in two queues does not conflict.
     fn lane(&self) -> Option<Cow<'_, str>> {
         let unique_key = self.jobs.iter().find_map(|job| job.keys.unique_key.as_deref());
         let key = unique_key.or_else(|| self.idempotency_key())?;
@@ -120,6 +128,7 @@ impl Enqueue {
             .find_map(|job| job.extras.idempotency_key.as_deref())
     }
 
+    /// Collects the jobs of all calls as the parameters of one statement.
     fn jobs<'a>(database: &Database, calls: &[&'a Self]) -> NewJobs<'a> {
         let mut jobs = NewJobs::new(database.now());
         for call in calls {
@@ -146,6 +155,7 @@ impl Enqueue {
 }
 
 const UNIQUE_KEY_HOLDER: &str = "SELECT id FROM {schema}.jobs WHERE queue = $1 AND unique_key = $2";
+/// An idempotency key is remembered after its job has ended, until `due_at`.
 const IDEMPOTENCY_KEY_HOLDER: &str = "SELECT job_id FROM {schema}.idempotency_keys \
     WHERE queue = $1 AND idempotency_key = $2 AND (NOT has_ended OR due_at > {schema}.clock($3))";
 
@@ -175,6 +185,7 @@ pub(crate) struct Ack {
 }
 
 impl Call for Ack {
+    /// For each claim, whether it was still valid, so that its job is done.
     type Answer = Vec<bool>;
 
     /// An acknowledgement has a high fixed cost, so larger batches are worth their wait.
@@ -218,6 +229,7 @@ pub(crate) struct Claims<'a> {
 }
 
 impl<'a> Claims<'a> {
+    /// Returns a row for each valid claim, with its position in the arrays, counted from 1.
     pub(crate) const ACK: &'static str = "SELECT * FROM {schema}.ack($1, $2, $3, $4, $5)";
 
     pub(crate) fn new(now: Option<i64>, claims: impl Iterator<Item = (&'a Name, &'a Claim)>) -> Self {
@@ -296,6 +308,7 @@ pub(crate) async fn end(
     Ok(pending.is_some())
 }
 
+/// The state `final_attempt` makes the job dead if its claim expires.
 const SET_ATTEMPTS: &str = "UPDATE {schema}.jobs \
     SET attempts = $6, state = CASE WHEN $6 < max_attempts THEN 'processing' ELSE 'final_attempt' END \
     WHERE queue = $2 AND id = $3 AND token = $4 AND worker = $5 AND claim_expires_at >= {schema}.clock($1)";
@@ -317,7 +330,7 @@ const ADD_OPTIONS: &str = "UPDATE {schema}.jobs SET options = coalesce(options, 
     WHERE queue = $2 AND id = $3 AND token = $4 AND worker = $5 AND claim_expires_at >= {schema}.clock($1) \
         AND (options IS NULL OR options::jsonb || $6::jsonb <> options::jsonb)";
 
-/// Merges options into a claimed job, unless it has them.
+/// Merges options into those of a claimed job. Writes nothing if the job already has them.
 pub(crate) async fn add_options(
     database: &Database,
     queue: &Name,
@@ -335,7 +348,7 @@ pub(crate) async fn add_options(
 /// Returns whether the new deadline is earlier than the old one, or null if the claim is not valid.
 const HEARTBEAT: &str = "SELECT {schema}.heartbeat($1, $2, $3, $4, $5, $6)";
 
-/// Sets the deadline of a claim that has not expired.
+/// Sets a claim's deadline to `extend` seconds from now. Returns `false` if the claim is not valid.
 pub(crate) async fn heartbeat(
     database: &Database,
     queue: &Name,
@@ -358,7 +371,7 @@ pub(crate) async fn heartbeat(
 /// Returns whether the job was claimed, or null if there is no such live job.
 const CANCEL: &str = "SELECT {schema}.cancel($1, $2)";
 
-/// Deletes a pending or claimed job.
+/// Deletes a pending or claimed job, and returns whether the queue had it.
 pub(crate) async fn cancel(database: &Database, queue: &Name, id: i64) -> Result<bool, Error> {
     let rows = database
         .write(CANCEL, &[(&queue.as_str(), Type::TEXT), (&id, Type::INT8)])
@@ -403,7 +416,8 @@ pub(crate) const REPORT_PROGRESS: &str =
     "SELECT {schema}.report_progress($1, $2, $3, $4, $5, $6::text::json)";
 pub(crate) const REPORT_RESULT: &str = "SELECT {schema}.report($1, $2, $3, $4, $5, $6::text::json)";
 
-/// Runs [`REPORT_PROGRESS`] or [`REPORT_RESULT`]. Returns whether the claim is valid.
+/// Stores the JSON `report` as a claimed job's progress or result. `template` is [`REPORT_PROGRESS`] or
+/// [`REPORT_RESULT`]. Returns whether the claim is valid.
 pub(crate) async fn report(
     database: &Database,
     template: &str,
@@ -415,7 +429,7 @@ pub(crate) async fn report(
     Ok(one(&rows)?)
 }
 
-/// A job by queue and id.
+/// Finds the job with the id `$2` in the queue `$1`, whether it is live or dead.
 pub(crate) const GET: &str = concat!(
     "SELECT ",
     live_columns!(),
@@ -426,7 +440,8 @@ pub(crate) const GET: &str = concat!(
 
 const SWEEP: &str = "SELECT {schema}.sweep($1, $2)";
 
-/// Moves the queue's expired jobs to the dead ones, and deletes dead jobs past their retention.
+/// Moves the queue's expired jobs to the dead ones, and deletes dead jobs past their retention. Returns the number
+/// of jobs that have died.
 pub(crate) async fn sweep(database: &Database, queue: &Name) -> Result<u64, Error> {
     let parameters = [
         (&database.now() as _, Type::INT8),
@@ -453,7 +468,7 @@ pub(crate) async fn next_ready(database: &Database, queue: &Name) -> Result<Opti
     Ok(rows.first().and_then(|row| next_time(row.get(0), row.get(1))))
 }
 
-/// A time from the database's clock, and the wait until then.
+/// Combines a time from the database's clock with the wait until then. A negative wait becomes zero.
 pub(crate) fn next_time(at: Option<i64>, wait_ms: Option<i64>) -> Option<NextTime> {
     let wait = Duration::from_millis(u64::try_from(wait_ms?).unwrap_or(0));
     Some(NextTime { at: at?, wait })
@@ -513,6 +528,7 @@ pub(crate) async fn redrive_all(database: &Database, queue: &Name) -> Result<u64
     Ok(moved)
 }
 
+/// `forget_steps` deletes the saved workflow steps of the deleted jobs.
 const PURGE: &str = "WITH purged AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1 RETURNING id) \
     SELECT count(*), {schema}.forget_steps(array_agg(id)) FROM purged";
 

@@ -6,6 +6,9 @@
 //!
 //! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
 //! `None`, for which the SQL function `clock` reads the server's time.
+//!
+//! To *wake* a channel is to tell its listeners to read again: the leader after a change of the schedules, and a
+//! queue's workers after an enqueue. `JobExtras` are a schedule's further options, stored as JSON in `options`.
 
 mod engine;
 
@@ -28,6 +31,8 @@ use crate::{
 
 const NOW: &str = "SELECT {schema}.clock($1)";
 
+/// Inserts or replaces a schedule. `next_at` is its next boundary, which stays if the specification is unchanged. The
+/// columns from `priority` on describe the job that it enqueues.
 const SET: &str = "INSERT INTO {schema}.schedules AS s (name, spec, next_at, queue, priority, expires_s, \
     max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys, options) \
     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13) ON CONFLICT (name) DO UPDATE SET \
@@ -90,8 +95,8 @@ pub(crate) async fn remove(database: &Database, name: &Name) -> Result<bool, Err
 const OPTIONS: &str = "SELECT options FROM {schema}.schedules WHERE name = $1 FOR UPDATE";
 const SET_OPTIONS: &str = "UPDATE {schema}.schedules SET options = $2 WHERE name = $1";
 
-/// Removes an app from those that have declared a schedule. If it was the last, removes the schedule and returns
-/// `true`.
+/// Removes `app` from the applications whose code declares a schedule. If it was the last one, removes the schedule and
+/// returns `true`.
 pub(crate) async fn retract(database: &Database, name: &Name, app: &str) -> Result<bool, Error> {
     let name = name.as_str();
     let mut transaction = database.begin_short().await?;
@@ -128,7 +133,8 @@ pub(crate) async fn pause(database: &Database, name: &Name, paused: bool) -> Res
         .await?;
     let Some(row) = rows.first() else { return Ok(false) };
 
-    // A resumed schedule skips the boundaries that passed while it was paused.
+    // The row has the specification (0), the next boundary (1), whether the schedule was paused (2), and the time (3).
+    // A resumed schedule skips the boundaries that passed while it was paused. Any other keeps its next boundary.
     let resumed = row
         .get::<_, &str>(0)
         .parse::<Spec>()
@@ -146,7 +152,8 @@ pub(crate) async fn pause(database: &Database, name: &Name, paused: bool) -> Res
     Ok(true)
 }
 
-/// Returns the time if the lock is held, and keeps the lock from changing until the commit.
+/// Returns the time if the lock `$2` is still held with the fence `$3`, and keeps the lock from changing until the
+/// commit. `OFFSET 0` makes the server read the clock only once.
 const LEADS: &str = "SELECT c.now_s FROM {schema}.locks l, (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
     WHERE l.name = $2 AND l.fence = $3 AND l.owner IS NOT NULL AND l.expires_at > c.now_s FOR SHARE OF l";
 
@@ -159,8 +166,9 @@ const DUE: &str = "SELECT s.name, s.spec, s.next_at, s.queue, s.priority, s.expi
             WHERE next_at <= $1 AND NOT paused AND name <> ALL ($4) ORDER BY next_at, name LIMIT $2) d WHERE d.total - d.bytes < $3) \
     ORDER BY s.next_at, s.name FOR UPDATE OF s";
 
-/// Advances the fired schedules, and returns the next boundary of all but the unknown ones. A statement does not see its own
-/// changes, hence the union.
+/// Sets the next boundaries of the fired schedules `$2` to `$3`. Returns the earliest next boundary of all active
+/// schedules but the unknown ones in `$4`, and the milliseconds until then. A statement does not see its own changes,
+/// hence the union.
 const ADVANCE: &str = "WITH due AS (SELECT * FROM unnest($2::text[], $3::bigint[]) AS due (name, next_at)), \
     advanced AS (UPDATE {schema}.schedules s SET next_at = due.next_at FROM due WHERE s.name = due.name), \
     times AS (SELECT next_at FROM due UNION ALL \
@@ -168,9 +176,11 @@ const ADVANCE: &str = "WITH due AS (SELECT * FROM unnest($2::text[], $3::bigint[
     SELECT min(next_at), {schema}.wait_ms(min(next_at), \
         {schema}.exact_clock($1)) FROM times";
 
-/// Enqueues a job for each elapsed boundary, and advances the schedules.
+/// Enqueues a job for each elapsed boundary, and advances the schedules. Does nothing if the caller is no longer the
+/// leader.
 pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result<Firing, Error> {
     let mut transaction = database.begin_short().await?;
+    // `given` is the time of a test's clock, if there is one.
     let given = database.now();
     let leads = [
         (&given as _, Type::INT8),
@@ -182,6 +192,7 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
         return Ok(Firing::LockLost);
     };
 
+    // Lock and read the due schedules. Each yields at least one job, so the limit on jobs also limits the schedules.
     let jobs = i64::try_from(MAX_FIRED).expect("the limit is small");
     let mut unknown: Vec<String> = Vec::new();
     let due = loop {
@@ -204,7 +215,8 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
         }
     };
 
-    // Decide which boundaries fire. Schedules beyond the budget stay due for the next call.
+    // Decide which boundaries fire. The budget limits the jobs and payload bytes of this transaction, and schedules
+    // beyond it stay due for the next call. `elapsed` has the boundaries to `fire`, and the `next` one after them.
     let mut budget = Budget::new(MAX_FIRED);
     let mut due = due.into_iter();
     let mut parts = Vec::new();
@@ -234,6 +246,7 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
         transaction.query(NewJobs::SQL, &jobs.parameters()).await?;
     }
 
+    // Advance the schedules, and commit.
     let names: Vec<&str> = parts
         .iter()
         .map(|(schedule, ..)| schedule.name.as_str())
@@ -269,7 +282,8 @@ fn in_messages<'j, 'q>(jobs: &'j [(&'q Name, FullJob)]) -> impl Iterator<Item = 
     })
 }
 
-/// The schedule, its other options and its next boundary, or its name if this host cannot read its specification.
+/// Decodes a row of `DUE` into the schedule, its further options and its next boundary. The error is the name of an
+/// unknown schedule.
 fn read(row: &Row) -> Result<(CheckedSchedule, JobExtras, i64), String> {
     let name: String = row.get(0);
     let keys = JobKeys::from_json(row.get(11));

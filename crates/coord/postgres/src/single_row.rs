@@ -1,13 +1,19 @@
-//! The statements for a batch of one job or event. They avoid arrays, which cost the server more than a row.
+//! Fast paths that enqueue, claim or acknowledge one job, or publish one event to a stream. The general statements take
+//! whole batches as arrays, which cost the server more than a single row.
 //!
-//! Each covers the usual case only. Otherwise it changes nothing, and the statement for batches follows.
+//! `enqueue`, `claim` and `publish` cover only the usual case. In any other case they change nothing and return `None`,
+//! and the caller then runs the general statement.
 //!
-//! The server may scan all names of queues or streams while it believes that they are few. Its next `ANALYZE`
-//! corrects that.
+//! A *claim* is a worker's exclusive right to run a job for a limited time, and its *token* is a number that identifies
+//! it. A queue's *journal* is a stream that records each change of its jobs' states. A *stream* is an append-only log,
+//! in which an event's position is its *offset*.
 //!
-//! A function returns `None` in that other case. In the statements, `{schema}` stands for the store's schema.
-//! `database.now()` is the time of a test's clock, or `None`, for which the SQL function `clock` reads the server's
-//! time.
+//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
+//! `None`, for which the SQL function `clock` reads the server's time. `escape` encodes NUL, which a text column cannot
+//! hold.
+//!
+//! The server may scan the whole table of queues or streams while its statistics say that the table is small. Its next
+//! `ANALYZE` corrects that.
 
 use esker_coord_api::{
     Claim, Claimed, LocalName, Name, NewEvent, Start,
@@ -22,7 +28,8 @@ use crate::{
     text::escape,
 };
 
-/// The statement that stores a [plain](is_plain) job in a queue that exists. Its numbers may be given as text.
+/// The statement that stores a [plain](is_plain) job in a queue that exists. The casts let a driver pass the numbers
+/// as text. `$payload` and `$returning` are the SQL expressions for the payload and for the result.
 ///
 /// A queue can have several rows in `queues`, hence the `LIMIT 1`. The SQL function `changed` returns the job's id,
 /// and records the job in its queue's journal if it has one.
@@ -43,13 +50,15 @@ macro_rules! insert_job {
 const ENQUEUE: &str = insert_job!("$8", "{schema}.changed(j)");
 
 /// Like [`ENQUEUE`], in a transaction that the application has opened with its own driver. `$10` says whether its
-/// commit wakes the workers. The result is a JSON array of the job's id and the transaction's.
+/// commit wakes the workers. The result is a JSON array of the job's id and the transaction's. `wake_own` sends the
+/// notification, and adds no text to that result.
 pub(crate) const ENQUEUE_JOINED: &str = insert_job!(
     "decode($8, 'hex')",
     "concat('[', {schema}.changed(j), ',', pg_current_xact_id(), ']', CASE WHEN $10::boolean THEN {schema}.wake_own('queue:' || $2) END)"
 );
 
-/// True if a job has no times, no keys and no further options.
+/// True if a job starts at once, never expires, and has no unique key, serial key or further options. It must also not
+/// come from a schedule, which sets `boundary` to the due time.
 pub(crate) fn is_plain(job: &FullJob) -> bool {
     let has_keys = job.keys.unique().is_some() || job.keys.serial().is_some();
     matches!(job.start, Start::Now)
@@ -83,7 +92,8 @@ pub(crate) async fn enqueue(database: &Database, queue: &Name, job: &FullJob) ->
 
 const CLAIM: &str = "SELECT {schema}.claim_first($1, $2, $3, $4)";
 
-/// Claims the first job of a queue, if it is free and nothing has expired.
+/// Claims the first job of a queue. Returns `None` if that job is not free or has crashed a worker, if the queue has
+/// settings, or if the general statement must first deal with something overdue, such as an expired claim.
 pub(crate) async fn claim(
     database: &Database,
     queue: &Name,
@@ -97,6 +107,7 @@ pub(crate) async fn claim(
         (&escape(worker.as_str()) as _, Type::TEXT),
     ];
     let rows = database.write(CLAIM, &parameters).await?;
+    // The result is one composite value, or null. The job's columns begin at its field 0.
     Ok(one::<Option<Record<'_>>>(&rows)?.map(|record| Claimed {
         job: job::read(&record, 0, queue),
         token,
@@ -110,11 +121,13 @@ pub(crate) async fn ack(database: &Database, queue: &Name, claim: &Claim) -> Res
     one(&with_claim(database, ACK, queue, claim, &[]).await?)
 }
 
-/// Increments the stream's counter, and inserts the event at that offset. It does nothing if the stream was last
-/// written on another timeline of the server, as after a fail-over, or if a transaction may hold the stream.
+/// Increments the stream's counter, and inserts the event at that offset. It does nothing in two cases:
 ///
-/// A transaction holds a stream by its advisory lock. If it has too many streams, it raises one shared *flag*
-/// instead. `streams/stream_locks.sql` explains both locks.
+/// - The stream was last written on another timeline of the server. PostgreSQL begins a new timeline at a fail-over.
+///   `IS NOT TRUE` lets a null timeline pass.
+/// - An open transaction may *hold* the stream, which means that it keeps the counter locked until its commit. Such a
+///   transaction takes the stream's advisory lock. If it has too many streams, it takes one common advisory lock
+///   instead, the *flag*. The statement tests both without waiting. `streams/stream_locks.sql` explains them.
 const PUBLISH: &str = "WITH counted AS (UPDATE {schema}.streams SET last_offset = last_offset + 1 WHERE name = $2 \
         AND (timeline <> (SELECT {schema}.timeline())) IS NOT TRUE \
         AND (SELECT pg_try_advisory_xact_lock_shared(hashtextextended('{schema}' || chr(10) || $2, 0)) \

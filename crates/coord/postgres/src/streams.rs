@@ -1,10 +1,14 @@
 //! Streams: appends with group commit, reads, and saved offsets (CS-*).
 //!
-//! An append locks its stream's counter until the commit, so offsets grow in commit order (CS-04). A batch
-//! skips the streams that an open transaction holds. Their calls then wait in a separate queue for each
-//! stream, its lane. `stream_locks.sql` explains the locks.
+//! A *stream* is a named log of events. An *offset* is an event's position in its stream, and a *consumer* is a named
+//! reader that saves its offset. An append locks its stream's counter until the commit, so offsets grow in commit order
+//! (CS-04). An application's open transaction that has appended therefore *holds* the stream, possibly for a long time.
 //!
-//! An *offset* is an event's position in its stream. In the statements, `{schema}` stands for the store's schema.
+//! Concurrent `Publish` calls form a *batch*, which shares one statement and one commit. A batch first tries
+//! `run_unless_held`, which skips the held streams. Each skipped call moves to its stream's own queue, its *lane*.
+//! There, `run` waits for the lock without delaying other streams. `streams/stream_locks.sql` explains the locks.
+//!
+//! In the statements, `{schema}` stands for the store's schema.
 //! `database.now()` is the time of a test's clock, or `None`, for which the SQL function `clock` reads the server's
 //! time.
 
@@ -31,10 +35,10 @@ use crate::{
     text::{escape, key, unescape},
 };
 
-/// The payload size that counts as much in a batch as one event or job.
+/// A batch has a limited weight. Each event or job weighs 1, and so do this many bytes of payload.
 pub(crate) const BYTES_PER_ITEM: usize = 4096;
 
-/// The payload bytes after which an answer or a transaction ends (CX-05, CD-03).
+/// The most payload bytes that one reply or transaction collects before it stops (CX-05, CD-03).
 #[expect(clippy::cast_possible_wrap, reason = "the limit is small")]
 pub(crate) const MAX_BYTES: i64 = Budget::BYTES as i64;
 
@@ -45,6 +49,7 @@ pub(crate) struct Publish {
 }
 
 impl Call for Publish {
+    /// The offsets of the caller's events.
     type Answer = Vec<i64>;
 
     /// One batch commits while the next is written.
@@ -73,6 +78,7 @@ impl Call for Publish {
         database: &Database,
         calls: &[&Self],
     ) -> Result<Vec<Option<Vec<i64>>>, DatabaseError> {
+        // A single event first tries a cheaper statement, which works only if its stream exists and is not held.
         if let [call] = calls
             && let [event] = &call.events[..]
             && let Some(offset) = single_row::publish(database, &call.stream, event).await?
@@ -98,7 +104,8 @@ fn append<'a>(database: &Database, calls: &[&'a Publish], mode: AppendMode) -> A
     Append::new(database.now(), mode, events)
 }
 
-/// Wakes the streams that were appended to, and gives each call its offsets, or `None` if its stream was skipped.
+/// Notifies the listeners of the streams that were appended to. Returns each call's offsets, or `None` if its stream
+/// was skipped. `offsets` has one entry for each event of all calls.
 fn answers(database: &Database, calls: &[&Publish], offsets: &[Option<i64>]) -> Vec<Option<Vec<i64>>> {
     // Each call's offsets are split off first, because collecting into an `Option` stops at the first `None`.
     let mut remaining = offsets;
@@ -115,11 +122,12 @@ fn answers(database: &Database, calls: &[&Publish], offsets: &[Option<i64>]) -> 
     answers
 }
 
-/// An event that a transaction keeps back, and appends at its commit.
+/// An event that a transaction keeps back, and appends at its commit, so that it holds the stream only briefly.
 pub(crate) struct LateEvent {
     event: NewEvent,
-    /// The time of the call by a test's manual clock, if the store has one.
+    /// The time of its publication by a test's manual clock, in seconds, if the store has such a clock.
     now: Option<i64>,
+    /// The real time of its publication.
     called: Instant,
 }
 
@@ -132,7 +140,7 @@ impl LateEvent {
         }
     }
 
-    /// The time since the call, in microseconds.
+    /// The time since its publication, in microseconds.
     fn age(&self, now: Option<i64>) -> i64 {
         match (self.now, now) {
             (Some(then), Some(now)) => now.saturating_sub(then).saturating_mul(1_000_000),
@@ -152,7 +160,8 @@ pub(crate) enum AppendMode {
     Hold,
 }
 
-/// The parameters of an append: each column of the events as an array.
+/// The parameters of an append. `names` and `counts` have one element for each stream, and the other arrays one for
+/// each event.
 pub(crate) struct Append<'a> {
     now: Option<i64>,
     mode: &'static str,
@@ -160,7 +169,7 @@ pub(crate) struct Append<'a> {
     names: Vec<&'a str>,
     /// The number of new events in each stream.
     counts: Vec<i64>,
-    /// The number of each event's stream, counted from 1.
+    /// The position of each event's stream in `names`, counted from 1.
     numbers: Vec<i32>,
     /// The position of each event among the new events of its stream, counted from 1.
     ranks: Vec<i64>,
@@ -173,7 +182,7 @@ pub(crate) struct Append<'a> {
 impl<'a> Append<'a> {
     pub(crate) const SQL: &'static str = "SELECT {schema}.publish($1, $2, $3, $4, $5, $6, $7, $8, $9, NULL)";
 
-    /// Appends events, each with its stream and its age.
+    /// Builds the parameters for these events, each with its stream and its age.
     pub(crate) fn new(
         now: Option<i64>,
         mode: AppendMode,
@@ -224,7 +233,7 @@ impl<'a> Append<'a> {
         }
     }
 
-    /// Appends the events that a transaction has kept back.
+    /// Builds the parameters for the events that a transaction has kept back.
     pub(crate) fn late(
         now: Option<i64>,
         mode: AppendMode,
@@ -288,9 +297,11 @@ pub(crate) async fn job_changes(
 /// A read of a stream, for [`Database::read`] or a transaction.
 pub(crate) struct StreamRead {
     stream: Name,
+    /// The stream's name as a parameter of the statement.
     name: String,
+    /// The offset after which the read begins.
     after: i64,
-    /// The key of the consumer after whose saved offset the read begins, in place of `after`.
+    /// The `key` of a `Consumer`. If it is set, the read begins after that consumer's saved offset instead.
     consumer: Option<String>,
     limit: i64,
 }
@@ -334,7 +345,7 @@ impl StreamRead {
     }
 }
 
-/// Returns the newest offset of the stream, and the consumer's.
+/// Saves a consumer's offset. Returns the stream's newest offset, and the offset that the consumer has afterwards.
 pub(crate) const SAVE_OFFSET: &str =
     "SELECT newest, saved FROM {schema}.save_consumer($1, $2, $3, $4, $5, $6)";
 

@@ -1,13 +1,17 @@
-//! Passes a consumer's batches to a program (WORK-60), and handles the requests that move a consumer.
-//!
-//! A batch travels as a job, so a package runs it with the middleware, timeouts and error hooks of its tasks. The
-//! runtime's `Consumer` holds the consumer's lock, retries a failed batch, and narrows it down to the failing event.
-//!
-//! The batches of one consumer do not overlap in a worker: a batch waits until the program has ended a cancelled
-//! run, for at most [`CANCELLED_RUN_TIMEOUT`].
+//! Passes a consumer's batches to a program (WORK-60), and handles the program's requests that move a consumer.
 //!
 //! A *consumer* reads a stream's events in batches, and saves the offset that it has reached. The *program* is the
-//! app's process, written with one of Esker's packages for other languages. A *run* is its handling of one batch.
+//! app's process, written with one of Esker's packages for other languages, and a `Link` is the connection to it. A
+//! *run* is the program's handling of one batch. Esker sends to a run through its `RunChannel`, and receives the run's
+//! messages in its *inbox*.
+//!
+//! A batch is sent as if it were a job, so the package runs it with the same middleware, timeouts and error hooks.
+//! `Consumer`, of `esker_coord_api`, drives the `BatchForwarder` of this file: it holds the consumer's lock, retries a
+//! failed batch, and narrows it down to the failing event. After `JobError::release`, it retries the batch without
+//! counting a failure.
+//!
+//! The batches of one consumer do not overlap in a worker: a batch waits until the program has ended a cancelled run,
+//! for at most [`CANCELLED_RUN_TIMEOUT`].
 
 use std::{cell::Cell, future::pending, sync::Arc, time::Duration};
 
@@ -30,16 +34,17 @@ use super::{
     streams::Event,
 };
 
-/// The time in which a program can say where a handler was at its timeout.
+/// How long Esker waits, after a handler's timeout, for the program to send the handler's stack trace.
 const STACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest wait for the end of a cancelled run. Esker kills the run's process sooner, unless it is the app's own
 /// process or runs jobs on threads.
 const CANCELLED_RUN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Receives the messages of one run, or the reason why one could not be parsed. It closes when the run ends.
 type Inbox = mpsc::UnboundedReceiver<Parsed<RunMessage>>;
 
-/// The field of a [`QueueSpec`] that makes it a consumer.
+/// The settings of a consumer. A program declares a consumer as a [`QueueSpec`] that has these in its field `consumer`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ConsumerSpec {
@@ -106,7 +111,8 @@ pub(super) struct Seek {
 }
 
 impl Seek {
-    /// Returns the previous offset. A mistyped name must not add a consumer, which would hold back each trim.
+    /// Moves the consumer, and returns its previous offset. An unknown consumer needs `new`, because a consumer that
+    /// was added by a typo would never read, and so would keep the stream from being trimmed.
     pub(super) async fn run(&self, store: &Store) -> anyhow::Result<i64> {
         let stored = engine(store).consumer(Name::new(&self.stream)?, LocalName::new(&self.consumer)?);
         anyhow::ensure!(
@@ -165,8 +171,10 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
         }
     }
 
-    /// Waits until the program has ended the last run, so that batches do not overlap in a worker.
+    /// Waits until the program has ended the last run, so that batches do not overlap in a worker. The run's remaining
+    /// messages are discarded.
     async fn wait_for_cancelled_run(&self) {
+        // The guard puts the inbox back if this wait is cancelled.
         let mut guard = InboxGuard {
             home: &self.cancelled_run,
             receiver: self.cancelled_run.take(),
@@ -183,7 +191,8 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
         channel.send(&Outgoing::Job {
             id: first.offset,
             queue: &self.spec.name,
-            // A batch has no claim, and so no token. Its attempts are unlimited, which `max_attempts: 0` says.
+            // A job's token identifies the worker's claim on it. A batch is not claimed, so its token is a placeholder.
+            // `max_attempts: 0` says that its attempts are unlimited.
             token: "0".to_owned(),
             attempt: batch.attempt(),
             max_attempts: 0,
@@ -212,6 +221,7 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
         self.last_run.set(None);
 
         let ready = async {
+            // If the previous run hangs, this batch begins anyway.
             let _hangs = timeout(CANCELLED_RUN_TIMEOUT, self.wait_for_cancelled_run()).await;
             (self.next_program)().await
         };
@@ -269,12 +279,13 @@ impl Drop for InboxGuard<'_> {
 struct BatchRun<'a> {
     channel: RunChannel,
     inbox: InboxGuard<'a>,
-    /// Where the handler was at its timeout.
+    /// The handler's stack trace at its timeout, if the program has sent it.
     stack: Option<String>,
 }
 
 impl BatchRun<'_> {
-    /// Waits for the message that ends the run, and tells the program of a stop meanwhile.
+    /// Waits for the message that ends the run. If `stop` is cancelled meanwhile, tells the program that the worker is
+    /// stopping, and keeps waiting.
     async fn end(&mut self, stop: &CancellationToken) -> Result<(), (ReportedCause, JobError)> {
         let Self {
             channel,
@@ -291,6 +302,7 @@ impl BatchRun<'_> {
                         *stack = Some(found);
                         continue;
                     }
+                    // These messages tell what a handler is waiting for, which matters only for jobs.
                     Some(Ok(
                         RunMessage::Idle { .. }
                         | RunMessage::ResultWaitBegan { .. }
@@ -323,7 +335,8 @@ impl Drop for BatchRun<'_> {
     }
 }
 
-/// Converts a message that ends a run without success. A consumer never gives up, so each kind of failure is a retry.
+/// Converts a message that ends a run without success. A consumer never gives up on an event, so even `Fail` and
+/// `Decline` become retries.
 fn error_of(message: RunMessage) -> (ReportedCause, JobError) {
     let error = match message {
         RunMessage::Retry {

@@ -7,8 +7,13 @@
 //!   until then.
 //! - No report is lost silently: one that reaches no process goes to Esker's own log.
 //!
-//! The *program* is the app's process, and a *run* is its handling of one attempt of a job or one batch of a
-//! consumer. A process *retires* when it has asked to be replaced and nothing holds an `InUse` for it.
+//! The *program* is the app's code, in one or more processes, each connected by a `Link`. A *run* is a process's
+//! handling of one attempt of a job, or of one batch of events for a *consumer* (a named reader of a stream). A process
+//! *retires* when it has asked to be replaced and nothing holds an `InUse` for it. A *claim* is a worker's temporary
+//! hold on a job, without which it cannot store the job's outcome.
+//!
+//! `RunObserver`, `WorkerObserver` and `FailedBatch` each put a `FailureReport` into a channel, whose receiver calls
+//! `deliver`.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -46,7 +51,7 @@ pub(super) enum ReportedCause {
     Esker,
 }
 
-/// The message `failed`.
+/// The message `failed`, with which the program is told about a failure.
 #[derive(Serialize)]
 pub(super) struct FailedMessage {
     id: i64,
@@ -57,10 +62,11 @@ pub(super) struct FailedMessage {
     state: &'static str,
     cause: ReportedCause,
     error: String,
-    /// Where the handler was at its timeout.
+    /// The handler's stack trace at the moment of its timeout.
     stack: Option<String>,
     trace_context: Option<String>,
-    /// The tag of the failed run, by which its process finds the exception. `None` for any other process.
+    /// The tag (the id on the link) of the failed run, by which its process finds the exception. `None` if there was no
+    /// run, or the report goes to another process.
     run: Option<String>,
     payload_json: Option<String>,
 }
@@ -80,6 +86,7 @@ pub(super) struct RunObserver {
     reports: ReportSender,
     /// The cause and the error, if the program has failed the run or died.
     program_error: OnceLock<(ReportedCause, String)>,
+    /// The handler's stack trace, if the program has sent one after a timeout.
     stack: OnceLock<String>,
     /// The failure as the store has recorded it, once it has.
     stored: OnceLock<JobFailure>,
@@ -106,6 +113,7 @@ impl RunObserver {
         observer
     }
 
+    /// Records why the program has failed the run. Only the first error counts.
     pub(super) fn note_error(&self, cause: ReportedCause, error: &str) {
         self.program_error.get_or_init(|| (cause, error.to_owned()));
     }
@@ -129,7 +137,8 @@ impl Drop for RunObserver {
             // The program has failed the run, but the worker no longer had the claim to store that.
             (None, Some((cause, error))) => ("lost", self.attempt, cause, error),
             (Some(stored), program_error) => {
-                // A timeout comes first, because the program's error is then only its reaction to the cancellation.
+                // A timeout takes precedence, because the program's error is then only its reaction to the
+                // cancellation.
                 let cause = match program_error {
                     _ if stored.cause == FailureCause::Timeout => ReportedCause::Timeout,
                     Some((cause, _)) => cause,
@@ -222,6 +231,7 @@ impl FailedBatch {
             return;
         };
 
+        // The first event's offset serves as the id. A consumer retries forever, which `max_attempts: 0` says.
         let failure = FailedMessage {
             id: failure.first_offset,
             queue: name.to_owned(),
@@ -254,8 +264,8 @@ pub(super) struct FailureReport {
 }
 
 impl FailureReport {
-    /// Sends the report to the run's process, or to `another` if that fails. There is no third attempt, because the
-    /// app's hook may be what kills the processes.
+    /// Sends the report to the run's process. If there is none, or it ends first, the report goes to the process that
+    /// `another` yields. There is no third attempt, because the app's hook may be what kills the processes.
     pub(super) async fn deliver(mut self, another: impl Future<Output = Option<Arc<Link>>>) {
         if let Some(origin) = &self.origin {
             self.is_delivered = self.send_to(&origin.link).await;
@@ -275,6 +285,7 @@ impl FailureReport {
         // A report travels like a run of its own, which the program ends to confirm it.
         let (exchange, mut inbox) = link.open((), OnHang::Wait);
         exchange.send(&Outgoing::Failed(&self.failure));
+        // The inbox yields `None` if the process has ended.
         !matches!(timeout(CONFIRM_TIMEOUT, inbox.recv()).await, Ok(None))
     }
 }

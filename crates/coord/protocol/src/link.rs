@@ -122,11 +122,13 @@ impl Link {
         *self.executor.lock() = None;
     }
 
+    /// Returns `true` if the program is alive, not stuck and not retiring, and so may get further jobs.
     pub(super) fn takes_jobs(&self) -> bool {
         self.ending().is_none() && !self.is_stuck.is_cancelled() && !self.is_retiring.is_cancelled()
     }
 
-    /// Begins a run, and returns its channel and its inbox. `guard` is dropped when the program has ended the run.
+    /// Begins a run. Returns a channel for the messages to the program, and an inbox with the messages from it.
+    /// `guard`, such as the run's slot, is dropped when the program has ended the run.
     pub(super) fn open(
         self: &Arc<Self>,
         guard: impl Send + 'static,
@@ -151,16 +153,17 @@ impl Link {
         (channel, inbox)
     }
 
+    /// Sends a reply to the request with this number.
     pub(super) fn answer(&self, request: u64, message: &Outgoing<'_>) {
         self.send(REQUEST_PREFIX, request, message);
     }
 
-    /// Answers the program's `hello`.
+    /// Answers `hello`, the first request of a worker's process.
     pub(super) fn welcome(&self, hello: &Hello) {
         self.answer(hello.tag, &Outgoing::Ok { value: to_json(&()) });
     }
 
-    /// Tells all runs that the program has ended.
+    /// Records how the program has ended, unless that is known already, and closes the inboxes of all runs.
     pub(super) fn end(&self, how: String) {
         let _has_ended = self.ending.set(how);
         self.stop_taking_jobs();
@@ -243,7 +246,7 @@ impl Link {
         }
     }
 
-    /// Fails the open run if there is exactly one, and otherwise logs the line.
+    /// Handles a line without a valid tag. If exactly one run is open, the line fails that run. Otherwise it is logged.
     fn report_untagged(&self, line: &[u8]) {
         let start = printable(String::from_utf8_lossy(&line[..line.len().min(80)]).trim_end());
         let only_run = Some(self.runs.lock())
@@ -256,13 +259,15 @@ impl Link {
         }
     }
 
+    /// Appends a line with this tag and message to `unsent`.
     fn send(&self, letter: char, number: u64, message: &Outgoing<'_>) {
         let mut unsent = self.unsent.lock();
         let start = unsent.len();
         write!(unsent, "{letter}{number} ").expect("a vector takes all bytes");
         serde_json::to_writer(&mut *unsent, message).expect("messages are JSON");
 
-        // A payload may have line breaks between its tokens.
+        // A payload is raw JSON, and may have line breaks between its tokens. They become spaces, to keep the message
+        // on one line.
         for byte in &mut unsent[start..] {
             *byte = if matches!(byte, b'\n' | b'\r') {
                 b' '

@@ -1,10 +1,17 @@
-//! The messages of the protocol. Values pass through as text, so that large numbers stay exact.
+//! The messages between Esker and a *program*: an app's process in another language, which runs the job handlers.
 //!
-//! `docs/reference/protocol.md` specifies each message. Durations are in seconds.
+//! Each message is one line: a *tag*, which identifies a request or a run, and a JSON object. Values pass through as
+//! text, so that large numbers stay exact. Durations are in seconds. `docs/reference/protocol.md` has the details.
 //!
-//! The *program* is the app's process. It sends *requests*, and Esker sends it *runs*: each is one attempt of a job,
-//! or one batch of a consumer. During a run, the program makes *calls*, each with a new number `call`, and gets one
-//! `answer` to each. A *step* is a named part of a job whose result is saved, so that later attempts skip it.
+//! - The program sends *requests* (`Request`), such as to enqueue a job.
+//! - Esker starts *runs* in the program (`Outgoing`). A run is one attempt of a job, or one batch of events for a
+//!   *consumer*, which is a named reader of a stream with a saved offset.
+//! - During a run, the program sends `RunMessage`s. Some are *calls*: each has a new number `call`, and gets one
+//!   `answer`.
+//!
+//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. A *workflow* is a job whose
+//! steps are retried one by one. A job that only waits is *suspended*: its run ends, and a later run repeats the
+//! handler with the saved steps. A *claim* is a worker's temporary hold on a job.
 
 use std::num::NonZeroU16;
 
@@ -53,10 +60,12 @@ pub(super) enum RunMessage {
         name: String,
         max_attempts: Option<i64>,
         backoff_base_s: Option<f64>,
+        /// The step fails permanently if the process dies during it while no other job runs there.
         #[serde(default)]
         fail_on_crash: bool,
     },
-    /// The work of a workflow's step has failed.
+    /// The work of a workflow's step has failed. Esker saves the error. Unless it is `permanent` or the step has no
+    /// attempt left, Esker retries the step after `delay` or the back-off.
     StepFailed {
         call: u64,
         error: Json,
@@ -65,47 +74,22 @@ pub(super) enum RunMessage {
         permanent: bool,
     },
     /// The work of a step has produced this value.
-    Save {
-        call: u64,
-        value: Json,
-    },
+    Save { call: u64, value: Json },
     /// The work of a step has failed, and there is no error to save.
-    Abandon {
-        call: u64,
-    },
+    Abandon { call: u64 },
     /// Asks for a step's saved value without running the step.
-    Saved {
-        call: u64,
-        name: String,
-    },
-    /// Asks whether a named change of the code applies. It does not if the job had already passed this point.
-    Patched {
-        call: u64,
-        name: String,
-    },
-    /// Replaces `Patched` once the old branch of the code is removed.
-    RetirePatch {
-        call: u64,
-        name: String,
-    },
+    Saved { call: u64, name: String },
+    /// Asks whether to run the new code of a *patch*, a named change of the handler. The answer is false for a job
+    /// that passed this point before the patch existed.
+    Patched { call: u64, name: String },
+    /// Takes the place of `Patched` in a handler from which the patch's old code was removed.
+    RetirePatch { call: u64, name: String },
     /// Waits for a time, during which the job may be suspended.
-    Sleep {
-        call: u64,
-        name: String,
-        seconds: f64,
-    },
+    Sleep { call: u64, name: String, seconds: f64 },
     /// Waits for the value of a `signal` request, or for the timeout.
-    Wait {
-        call: u64,
-        name: String,
-        seconds: f64,
-    },
+    Wait { call: u64, name: String, seconds: f64 },
     /// Waits for the next value of a `send` request, or for the timeout.
-    Receive {
-        call: u64,
-        name: String,
-        seconds: f64,
-    },
+    Receive { call: u64, name: String, seconds: f64 },
     /// Enqueues child jobs, as the step `name`.
     Spawn {
         call: u64,
@@ -122,20 +106,13 @@ pub(super) enum RunMessage {
         seconds: Option<f64>,
     },
     /// Asks for the state and result of each child of a step.
-    Children {
-        call: u64,
-        name: String,
-    },
+    Children { call: u64, name: String },
     /// Stores the job's progress.
-    Report {
-        call: u64,
-        value: Json,
-    },
+    Report { call: u64, value: Json },
     /// The handler no longer waits for this call.
-    Drop {
-        call: u64,
-    },
-    /// The handler has made all calls that it can make for now.
+    Drop { call: u64 },
+    /// The handler has made all calls that it can make for now. Esker holds back the next answer until this message,
+    /// so that every run of the job gets its answers in the same order.
     Idle {
         /// The number of `run` and `answer` messages to which the handler has reacted.
         seen: u64,
@@ -147,13 +124,9 @@ pub(super) enum RunMessage {
         blocked: bool,
     },
     /// Says where the handler was at its timeout.
-    Stuck {
-        stack: String,
-    },
+    Stuck { stack: String },
     /// Sets the run's time limit.
-    Timeout {
-        seconds: f64,
-    },
+    Timeout { seconds: f64 },
     /// Treats this run as a workflow. With `strict_replay`, the job is dead if its code has changed.
     Workflow {
         #[serde(default)]
@@ -164,14 +137,9 @@ pub(super) enum RunMessage {
     /// The handler is about to save a step in its own transaction.
     SaveInSql {},
     /// The handler polls another job for its result. Esker warns if all running jobs do that.
-    ResultWaitBegan {
-        queue: String,
-        id: i64,
-    },
-    ResultWaitEnded {
-        queue: String,
-        id: i64,
-    },
+    ResultWaitBegan { queue: String, id: i64 },
+    /// The handler has stopped polling that job.
+    ResultWaitEnded { queue: String, id: i64 },
     /// The job is done. `result_error` says why its result cannot be sent.
     Done {
         result: Option<Json>,
@@ -184,10 +152,7 @@ pub(super) enum RunMessage {
         step: Option<String>,
     },
     /// The job has failed permanently.
-    Fail {
-        error: String,
-        step: Option<String>,
-    },
+    Fail { error: String, step: Option<String> },
     /// Leaves the job to another worker, without using an attempt. From `seconds` after the job's first decline, this
     /// acts as `Retry`, or as `Fail` if `permanent` is set.
     Decline {
@@ -197,9 +162,7 @@ pub(super) enum RunMessage {
         permanent: bool,
     },
     /// Gives the job back until after a delay, without using an attempt.
-    Snooze {
-        delay: f64,
-    },
+    Snooze { delay: f64 },
     /// Gives the job back at once, without using an attempt.
     Release {},
 }
@@ -227,8 +190,11 @@ pub(super) enum Request {
     Hello(Json),
     Enqueue(SingleJob),
     EnqueueJobs(Batch),
+    /// Like `Enqueue`, but also tells whether an earlier job has the same key, in which case no job is stored.
     EnqueueOrFind(SingleJob),
+    /// Asks for the id of the job with a unique key or an idempotency key.
     Find(Find),
+    /// Asks for a page of a queue's jobs in one state.
     Jobs(Listing),
     Pause {
         queue: String,
@@ -248,6 +214,7 @@ pub(super) enum Request {
     Unschedule {
         name: String,
     },
+    /// Asks for a job's state, attempts, last error and result, and optionally its progress and payload.
     Status {
         queue: String,
         id: i64,
@@ -257,6 +224,7 @@ pub(super) enum Request {
         #[serde(default)]
         payload: bool,
     },
+    /// Cancels a job, and optionally the child jobs that it has spawned.
     Cancel {
         queue: String,
         id: i64,
@@ -305,7 +273,9 @@ pub(super) enum Request {
         stream: String,
         consumer: String,
     },
+    /// Moves a consumer to an offset.
     Seek(Seek),
+    /// Moves a consumer back to the start of its stream.
     Rewind {
         stream: String,
         consumer: String,
@@ -316,6 +286,7 @@ pub(super) enum Request {
         consumer: String,
         offset: i64,
     },
+    /// Deletes the events up to `offset`.
     Trim {
         stream: String,
         offset: i64,
@@ -337,7 +308,7 @@ pub(super) enum Request {
     Listen {
         channel: String,
     },
-    /// Holds a lock until `Close`. `seconds` limits the wait for it.
+    /// Holds a lock until `Close`. Esker renews it meanwhile, each time for `ttl`. `seconds` limits the wait for it.
     Lock {
         name: String,
         ttl: f64,
@@ -345,6 +316,7 @@ pub(super) enum Request {
     },
     /// Ends the open request with the same tag.
     Close {},
+    /// Moves a consumer to a new offset, and fails unless it is at the given old one.
     AdvanceOffset(AdvanceOffset),
     /// Asks Esker to replace this process once its runs have ended.
     Retire {},
@@ -372,14 +344,14 @@ pub(super) enum Request {
 pub(super) struct Hello {
     #[serde(rename = "version")]
     _version: u32,
-    /// The number of the request.
+    /// The number in the request's tag.
     #[serde(skip)]
     pub(super) tag: u64,
     /// The name under which the app's settings and schedules are recorded.
     pub(super) app: Option<String>,
     /// The number of non-blocking jobs that the process runs at once.
     pub(super) capacity: u16,
-    /// The number of jobs of threaded queues that the process runs at once.
+    /// The same for the jobs of *threaded* queues, each of which takes a thread.
     pub(super) threads: Option<NonZeroU16>,
     /// Whether the process takes reports of failures.
     #[serde(default)]
@@ -439,7 +411,7 @@ pub(super) enum Outgoing<'a> {
     Job {
         id: i64,
         queue: &'a str,
-        /// The token of the claim, with which the program can finish the job in SQL.
+        /// Identifies the claim. The program needs it to finish the job in an SQL transaction of its own.
         token: String,
         attempt: i64,
         max_attempts: i64,
@@ -452,9 +424,11 @@ pub(super) enum Outgoing<'a> {
     /// Tells the program to do the work of a step.
     Run {
         call: u64,
+        /// Present only in a workflow.
         #[serde(flatten)]
         attempt: Option<AttemptFields<'a>>,
     },
+    /// The answer to a call.
     Answer {
         call: u64,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -462,22 +436,15 @@ pub(super) enum Outgoing<'a> {
     },
     /// The answer for a workflow's step that has failed its last attempt.
     #[serde(rename = "answer")]
-    StepError {
-        call: u64,
-        error: Json,
-    },
+    StepError { call: u64, error: Json },
     /// Reports a failure to the app's log and error hooks.
     Failed(&'a FailedMessage),
-    Cancel {
-        reason: CancelReason,
-    },
-    /// The worker is stopping, and its grace period has begun.
+    /// Tells the program to end a run.
+    Cancel { reason: CancelReason },
+    /// The worker is stopping. Running handlers have a grace period in which to finish.
     Stopping {},
     /// A reply to a request that has succeeded.
-    Ok {
-        value: Json,
-    },
-    Error {
-        text: String,
-    },
+    Ok { value: Json },
+    /// A reply to a request that has failed.
+    Error { text: String },
 }

@@ -36,8 +36,9 @@ pub(super) struct JobOptions {
     backoff_base_s: Option<f64>,
     dead_letter_retention_s: Option<f64>,
     unique_key: Option<String>,
-    /// What to do if another job has the unique key.
+    /// What to do if another job has the same `unique_key`. It is the name of a `Repeat`.
     on_repeat: Option<String>,
+    /// While the queue remembers this key, enqueuing with it again only returns the first job's id.
     idempotency_key: Option<String>,
     idempotency_ttl_s: Option<f64>,
     /// Jobs with the same serial key run in order, at most `serial_limit` at a time.
@@ -46,7 +47,7 @@ pub(super) struct JobOptions {
     /// At most `tenant_limit` jobs of one tenant run at a time.
     tenant: Option<String>,
     tenant_limit: Option<i64>,
-    /// Whether each saved step gives the job its attempts back.
+    /// Whether the count of attempts restarts each time the job saves the result of a step.
     attempts_per_step: Option<bool>,
     trace_context: Option<String>,
 }
@@ -112,6 +113,7 @@ impl JobOptions {
         })
     }
 
+    /// Parses `on_repeat`.
     fn repeat(&self) -> anyhow::Result<Repeat> {
         let word = self.on_repeat.as_deref().unwrap_or(Repeat::Skip.as_str());
         [
@@ -126,7 +128,7 @@ impl JobOptions {
     }
 }
 
-/// A queue whose jobs the program handles, or a consumer whose batches it handles.
+/// A queue whose jobs the program handles, or a consumer (a named reader of a stream) whose batches it handles.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(clippy::struct_excessive_bools, reason = "they are fields of the protocol")]
@@ -158,6 +160,7 @@ pub(super) struct QueueSpec {
     /// How long done jobs are kept. `keep_dead` is the same for dead jobs.
     keep_done: Option<f64>,
     keep_dead: Option<f64>,
+    /// A single schedule. It applies in addition to those in `schedules`.
     schedule: Option<Schedule>,
     #[serde(default)]
     schedules: Vec<Schedule>,
@@ -165,6 +168,7 @@ pub(super) struct QueueSpec {
     pub(super) consumer: Option<ConsumerSpec>,
 }
 
+/// Enqueues a job at recurring times.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Schedule {

@@ -176,7 +176,9 @@ async fn serve_child(
         cleanup = &mut serving => cleanup,
         _ = program.wait() => None,
         () = shutdown.cancelled() => None,
+        // The program has not ended a cancelled run in time.
         () = link.is_stuck.cancelled() => None,
+        // The program has asked to be replaced, and is no longer in use.
         () = link.retired() => None,
     };
 
@@ -232,6 +234,7 @@ fn spawn(words: &[OsString], socket_fd: bool) -> io::Result<(Program, tokio::net
             .stdin(OwnedFd::from(theirs));
     }
 
+    // `Contained` gives the program a process group of its own, which is killed when the program exits.
     let program = Program::start(&mut command, Scope::Contained)?;
     Ok((program, tokio::net::UnixStream::from_std(ours)?))
 }
@@ -242,6 +245,7 @@ async fn serve_parent(
     hello_sender: oneshot::Sender<Parsed<Hello>>,
     shutdown: &CancellationToken,
 ) -> io::Result<()> {
+    // Dropping `_restore` makes the two streams blocking again.
     let (input, output, _restore) = super::stdio::nonblocking()?;
 
     let stopping = async {

@@ -1,10 +1,14 @@
-//! The running processes for one kind of queue, or for some consumers.
+//! A worker's child processes for one kind of queue, or for some consumers.
 //!
-//! Each kind of queue has a dispatcher, which claims jobs and assigns them to its executors. Each process of the pool
-//! is one such executor (WORK-11).
+//! The *supervisor* (`esker worker`) starts processes of the user's program, and talks to each over a `Link`. A
+//! `QueueKind` says how the program runs a queue's jobs: on an event loop, on threads, or alone in a process
+//! (`Blocking`).
 //!
-//! A `Link` is the connection to one process. A *consumer* handles a stream's events in batches, and needs no
-//! dispatcher. A process *retires* by asking to be replaced.
+//! Each kind has one pool and one *dispatcher*, which claims jobs from the store and assigns them to *executors*. Each
+//! process of the pool is one executor (WORK-11). A process *retires* by asking to be replaced.
+//!
+//! A *consumer* handles a stream's events in batches. A `QueueSpec` declares either a queue or a consumer. A pool for
+//! consumers has one process, and no dispatcher.
 
 use std::{
     cell::{Cell, RefCell},
@@ -32,7 +36,8 @@ pub(super) struct ProcessPool {
     pub(super) processes: usize,
     /// The number of jobs that each process takes at a time.
     capacity: usize,
-    /// The dispatcher's side of `executors`. The dispatcher takes it out of the cell when it starts.
+    /// The dispatcher's settings for running jobs, which link it to `executors`. The dispatcher takes them out of the
+    /// cell when it starts.
     pub(super) execution: Cell<Execution>,
     /// The registry in which each process offers its capacity to the dispatcher.
     executors: Arc<Executors>,
@@ -126,7 +131,8 @@ impl ProcessPool {
         }
     }
 
-    /// Waits for the processes of a new worker. Otherwise the first would get the whole backlog.
+    /// Waits until all processes of a newly started worker are ready, for at most `START_TOGETHER_TIMEOUT`. Otherwise
+    /// the first would get the whole backlog of jobs.
     pub(super) async fn wait_for_processes(&self) {
         let all_have_started = async {
             // A process that takes one job at a time cannot take the backlog, so its pool need not wait.

@@ -8,6 +8,11 @@
 //!
 //! The *program* is an app in another language, and the `Link` is the connection to it. A *tag* is the number that
 //! the program gives a request, and that each reply repeats.
+//!
+//! The store has *queues* of jobs, and *streams*: logs of events, each at an *offset*. A *consumer* is a named reader
+//! of a stream, which saves its offset. A *subscription* follows a stream, and sends the next events whenever the
+//! program asks for `more`. A *run* is the program's handling of one attempt of a job, or of one batch of a consumer's
+//! events.
 
 use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
@@ -43,7 +48,8 @@ use super::{
 /// The most requests that a program may have open, apart from its subscriptions.
 const MAX_REQUESTS: usize = 10_000;
 
-/// Subscriptions have their own limit, so that a server's readers cannot crowd out its other calls.
+/// The most open subscriptions. They have their own limit, so that a program with many readers of streams can still
+/// make other requests.
 const MAX_SUBSCRIPTIONS: usize = 100_000;
 
 /// The time that open requests have to finish after their program has ended.
@@ -57,7 +63,7 @@ pub(crate) struct Session<'a> {
     pub(crate) clock: Option<&'a Clock>,
 }
 
-/// Serves a program on standard input and output until it closes its side. `clock` is the store's, if a test
+/// Serves a program on standard input and output until it closes its side. `clock` is the store's clock, if a test
 /// moves it.
 #[inline(never)]
 pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'a, ()> {
@@ -65,6 +71,7 @@ pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'
         let link = &Arc::new(Link::default());
         let session = Session { store, link, clock };
 
+        // Non-blocking pipes and sockets need no threads of their own. Dropping `_restore` makes them blocking again.
         #[cfg(unix)]
         if super::stdio::can_be_nonblocking()
             && let Ok((input, output, _restore)) = super::stdio::nonblocking()
@@ -76,7 +83,7 @@ pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'
 }
 
 impl Session<'_> {
-    /// Serves a program that has started Esker, until it closes its side.
+    /// Serves a program that has started Esker, until it closes its side. `take_requests` explains `hello_sender`.
     pub(super) async fn serve(
         &self,
         input: impl AsyncRead + Unpin,
@@ -89,11 +96,14 @@ impl Session<'_> {
             cleanup.await;
             self.link.close();
         };
+        // A write fails only if the program is gone, so the error is ignored.
         let ((), _gone) = tokio::join!(answering, self.link.write(output));
     }
 
-    /// Handles requests until the program closes its side or the link ends. With `hello_sender`, the first
-    /// request must be `hello`, and is sent there.
+    /// Handles requests until the program closes its side or the link ends.
+    ///
+    /// A process of `esker worker` introduces itself with the request `hello`. For such a process, the caller passes
+    /// `hello_sender`, which gets the parsed first request.
     ///
     /// Returns a future that finishes the open requests, which releases the program's locks.
     pub(super) async fn take_requests(
@@ -179,6 +189,7 @@ impl Session<'_> {
             }
         }
 
+        // No more requests arrive, so close the open ones. `count` polls them all to their end.
         close_tokens.values().for_each(CancellationToken::cancel);
         async move { drop(timeout(CLEANUP_TIMEOUT, open.count()).await) }
     }
@@ -194,7 +205,8 @@ impl Session<'_> {
         self.link.answer(tag, &message);
     }
 
-    /// Returns the queue with this stored name, which may be that of an outbox.
+    /// Returns the queue with this stored name. That may be the queue of an outbox, which holds deliveries to external
+    /// systems.
     fn queue(&self, name: &str) -> Result<Queue, esker_coord_api::Error> {
         self.store.inspected_queue(name)
     }
@@ -210,6 +222,7 @@ impl Session<'_> {
             Request::Jobs(listing) => to_json(&listing.page(store).await?),
             Request::Pause { queue } => self.set_paused(&queue, true).await?,
             Request::Resume { queue } => self.set_paused(&queue, false).await?,
+            // A redrive makes dead jobs pending again.
             Request::Redrive { queue, id } => to_json(&self.queue(&queue)?.redrive(id).await?),
             Request::RedriveAll { queue } => {
                 to_json(&self.queue(&queue)?.redrive_in_slices().await?.finish().await?)
@@ -228,6 +241,7 @@ impl Session<'_> {
                 children: true,
             } => to_json(&(self.queue(&queue)?.cancel_with_children(id).await? > 0)),
             Request::Cancel { queue, id, .. } => to_json(&self.queue(&queue)?.cancel(id).await?),
+            // `Signal` gives one value to a job's `wait` call. `Send` adds a value for its `receive` calls.
             Request::Signal {
                 queue,
                 id,
@@ -281,6 +295,7 @@ impl Session<'_> {
                 self.hold_lock(tag, &name, duration(ttl), seconds, closed).await?
             }
             Request::AdvanceOffset(advance) => to_json(&advance.save(store).await?),
+            // Removes the stored entries, such as schedules, that the app's code no longer declares.
             Request::RemoveUndeclared { app, queues } => {
                 to_json(&remove_undeclared(store, app.as_deref(), &queues).await?)
             }
@@ -297,6 +312,7 @@ impl Session<'_> {
         })
     }
 
+    /// Moves the test clock forward, and returns the new time.
     fn advance_clock(&self, seconds: f64) -> anyhow::Result<Json> {
         let clock = self
             .clock
@@ -312,6 +328,7 @@ impl Session<'_> {
         Ok(to_json(&()))
     }
 
+    /// Stores a schedule, and returns the time at which it fires next.
     async fn schedule(&self, schedule: &NewSchedule) -> anyhow::Result<Json> {
         let next_at = schedule.store(self.store).await?;
         // A test fires its schedules itself.
@@ -335,19 +352,23 @@ impl Session<'_> {
         clear(&self.queue(queue)?).await
     }
 
-    /// Fires the schedules that are due, and sends the program one job or batch at a time until none is ready.
-    /// Returns the number of runs.
+    /// Fires the schedules that are due, and sends the program one job or batch at a time until none is ready. Returns
+    /// the number of runs.
     ///
-    /// An app's tests use this in place of a worker.
+    /// An app's tests use this in place of a worker. `specs` describes the queues and consumers that the program
+    /// handles. With `reports_failures`, the program also gets a report of each failure.
     async fn run_ready(
         &self,
         app: Option<&str>,
         specs: &[QueueSpec],
         reports_failures: bool,
     ) -> anyhow::Result<Json> {
+        // Store the settings and schedules of the queues, as a worker does when it starts.
         let queues = declare(self.store, app, specs).await?;
 
         let (report_sender, mut reports) = mpsc::unbounded_channel();
+        // The forwarder sends a job to the program. `OnHang::Wait` leaves the program alive if it ignores a
+        // cancellation.
         let forwarder = Forwarder {
             store: self.store,
             reports: reports_failures.then_some(&report_sender),
@@ -400,7 +421,7 @@ impl Session<'_> {
     }
 }
 
-/// Deletes the idempotency keys and the live and dead jobs, and returns the number of jobs.
+/// Deletes a queue's idempotency keys and its live and dead jobs, and returns the number of jobs.
 async fn clear(queue: &Queue) -> anyhow::Result<u64> {
     let (engine, name) = esker_coord_api::internal::engine_of(queue);
     engine.forget_idempotency_keys(name).await?;

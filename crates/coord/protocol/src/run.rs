@@ -1,17 +1,27 @@
-//! The handler that forwards a job to a program, and makes the program's calls for it (WORK-03).
+//! Forwards a job to a handler in another process, and carries out that handler's requests (WORK-03).
 //!
-//! Each call of the program, such as `step` or `sleep`, becomes the same call on the job's [`Attempt`]. The runtime's
-//! *sequencer* watches those calls, and suspends the job when the handler does nothing but wait. It cannot see into
-//! another process, so this handler tells it when the program is busy.
+//! The *program* is the app's process, in any language, and a `Link` is the connection to it. A *run* is the program's
+//! handling of one attempt of a job. For the Rust worker runtime, `Forwarder::forward` is the job's handler. It sends
+//! the job to the program, and then handles the program's messages until one ends the run.
+//!
+//! A *call* is a numbered request of the program, such as `step` or `sleep`. It becomes the same method call on the
+//! job's [`Attempt`], and its value goes back as an *answer*. A *step* is a named part of a job whose result is saved.
+//! If a step has no saved result, Esker first sends the message `run`, and the program does the step's *work* and sends
+//! the outcome. In a *workflow*, each step has its own attempts, apart from those of the job.
+//!
+//! The runtime's *sequencer* watches the calls on an `Attempt`. When the handler does nothing but wait, the job *falls
+//! asleep*: its run ends, and it gives up its *slot* (the capacity for one running job). A later run *replays* the
+//! saved steps. The sequencer cannot see into another process, so this file tells it through `Remote` when the program
+//! is busy.
+//!
+//! Invariants:
 //!
 //! - The program counts as busy from each call or answer until it says `idle` and has seen every answer.
-//! - The handler returns only after the program has ended the run, or the process is gone.
+//! - `forward` returns only after the program has ended the run, or the process is gone.
 //! - A message that breaks the protocol fails its own job, and no other.
 //!
-//! The *program* is the app's process, and a *run* is its handling of one attempt. A *step* is a named part of a job
-//! whose result is saved. In a *workflow*, steps are retried one by one. A suspended job gives up its *slot* (the
-//! capacity for one running job), and later *replays* its saved steps in a new run. `Remote` is the runtime's
-//! interface for a handler in another process.
+//! A program may ask for *reports* of failed runs. The `note_*` methods collect the details for such a report.
+//! `JobError::release` is not a failure: it gives the job back without using an attempt.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -59,6 +69,7 @@ impl Forwarder<'_> {
         job: &Attempt,
         program: &Arc<Link>,
     ) -> Result<(), JobError> {
+        // The link holds the slot, and a guard against the program's retirement, until the run has ended.
         let (channel, mut inbox) = program.open((Remote::slot(job), program.keep_in_use()), self.on_hang);
         let observer = self
             .reports
@@ -76,6 +87,7 @@ impl Forwarder<'_> {
             attempt: job.attempts,
             max_attempts: job.options.max_attempts,
             created_at: job.created_at,
+            // The due time for which a schedule has enqueued the job, if one has.
             boundary: job.boundary,
             trace_context: job.trace_context.as_deref(),
             payload,
@@ -96,6 +108,7 @@ impl Forwarder<'_> {
             run.begin_workflow(queue.strict_replay);
         }
 
+        // Serve the program until it ends the run, a call fails, or the job is cancelled.
         let ended = {
             let mut calls = Calls::new();
             // Resolves when the job is cancelled. Until then, it tells the program if the worker begins to stop.
@@ -132,7 +145,8 @@ impl Forwarder<'_> {
         }
 
         let end = ended?;
-        // This fails if the handler has returned, but the job needs newer code (CP-20).
+        // A handler that has returned still cannot complete the job if the job needs a newer version of the program's
+        // code (CP-20).
         if matches!(end, RunMessage::Done { .. }) {
             Remote::admit_completion(job).await?;
         }
@@ -150,33 +164,35 @@ impl Forwarder<'_> {
     }
 }
 
-/// The open calls of a run, by their numbers. A `FuturesUnordered` would look like other work to the sequencer, and
-/// delay each sleep.
+/// The unanswered calls of a run, by their numbers. They are polled by hand, because the sequencer would mistake a
+/// `FuturesUnordered` for work outside of calls, and would let the job fall asleep later.
 type Calls<'r> = BTreeMap<u64, LocalBoxFuture<'r, Result<(), JobError>>>;
 
 /// One attempt of a job, while a program works on it.
 struct ForwardedRun<'a> {
     store: &'a Store,
     job: &'a Attempt,
+    /// Sends this run's messages to the program.
     channel: RunChannel,
     /// Collects the details for a report of the run's failure, if the program takes reports.
     observer: Option<Arc<RunObserver>>,
     /// Set if the queue or the run itself says that the job is a workflow.
     workflow: OnceCell<WorkflowRun>,
-    /// The number of answers that were sent.
+    /// The number of messages that `send_answer` has sent.
     answers: Cell<u64>,
     /// Set by each call and answer. Cleared when the program reports `idle` and has seen every answer.
     is_busy: Cell<bool>,
     /// The steps whose work runs in the program, by call number. Each sender passes the outcome to `work`.
     running_steps: RefCell<HashMap<u64, oneshot::Sender<StepOutcome>>>,
-    /// The handler's waits for the results of other jobs, by their queues and ids. They are registered so that the
-    /// worker can warn if all of its slots wait (CJ-44).
+    /// The program's waits for the results of other jobs, by the queue and id of the awaited job. Each guard registers
+    /// one wait until it is dropped, so that the worker can warn if the jobs in all of its slots wait (CJ-44).
     result_waits: RefCell<HashMap<(String, i64), Vec<ResultWait>>>,
 }
 
 impl ForwardedRun<'_> {
-    /// Marks the job as a workflow. With `is_strict`, the job is dead if its code has changed since an earlier run.
-    /// Only the first invocation has an effect.
+    /// Marks the job as a workflow, whose replay is compared with its saved steps. A mismatch means that the code has
+    /// changed since an earlier run. It fails the job if `is_strict`, and is otherwise a warning. Only the first
+    /// invocation has an effect.
     fn begin_workflow(&self, is_strict: bool) {
         if self.workflow.set(WorkflowRun::default()).is_ok() {
             Remote::detect_changes(self.job, is_strict);
@@ -200,6 +216,7 @@ impl ForwardedRun<'_> {
             }
         }
 
+        // Poll every call, and drop those that have finished. The first error ends the run.
         let mut failure = None;
         calls.retain(|_, call| match call.poll_unpin(cx) {
             Poll::Pending => true,
@@ -238,6 +255,7 @@ impl ForwardedRun<'_> {
                 step,
             } => (JobError::retry_after(error, ceil_seconds(delay)), step),
             RunMessage::Fail { error, step } => (JobError::fail(error), step),
+            // The program leaves the job to another worker, which uses no attempt for up to `seconds`.
             RunMessage::Decline {
                 error,
                 seconds,
@@ -252,18 +270,21 @@ impl ForwardedRun<'_> {
                 None => (JobError::retry(error), None),
             },
             RunMessage::Snooze { delay } => (JobError::snooze(ceil_seconds(delay)), None),
+            // Only `Release` is left.
             _ => (JobError::release(), None),
         };
 
+        // Record which step the error is about.
         if let Some(step) = step {
             error = Remote::about(error, &step);
         }
         if let Some(workflow) = self.workflow.get() {
             let has_failed = error.text().is_some();
+            // If the job dies, this records which steps a redrive (an operator's retry of a dead job) must repeat.
             error = workflow.conclude(self.job, error).await;
 
-            // The error was one that a redrive of the dead job already covers, so the workflow runs the job again
-            // instead of failing it (CP-15).
+            // Only a failure has a text. If `conclude` has dropped the text, an earlier redrive also covers this error,
+            // and the job runs again instead of failing (CP-15).
             if has_failed && error.text().is_none() {
                 self.cancel_report();
             }
@@ -274,7 +295,8 @@ impl ForwardedRun<'_> {
         error
     }
 
-    /// Tells the program that the run has not failed, so that it does not keep its error for a report.
+    /// Tells the program that the error with which it ended the run is no failure after all, so that it does not keep
+    /// that error for a report.
     fn cancel_report(&self) {
         if self.observer.is_some() {
             self.channel.send(&Outgoing::Cancel {
@@ -337,11 +359,13 @@ impl ForwardedRun<'_> {
             RunMessage::Idle { seen, awake, blocked } => {
                 // An answer that the program has not seen yet will give it more to do.
                 self.is_busy.set(seen != self.answers.get());
+                // With `awake`, the program has work beside its waits, so the job must not fall asleep yet.
                 Remote::keep_awake(self.job, awake);
-                // Unless it is `blocked`, the handler may be doing I/O before its next call, for which a replay must
-                // wait.
+                // `blocked` promises that no call follows before the next answer. Without it, the program may be doing
+                // I/O on the way to its next call, and a replay must wait for that call.
                 Remote::expect_hidden_work(self.job, self.workflow.get().is_some() && !blocked);
             }
+            // The program says where its handler was at the timeout.
             RunMessage::Stuck { stack } => self.note_stack(&stack),
             RunMessage::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
             RunMessage::Workflow { strict_replay } => self.begin_workflow(strict_replay),
@@ -350,6 +374,8 @@ impl ForwardedRun<'_> {
             RunMessage::SaveInSql {} => Remote::note_save_in(self.job),
             RunMessage::ResultWaitBegan { queue, id } => self.begin_result_wait(queue, id),
             RunMessage::ResultWaitEnded { queue, id } => self.end_result_wait(queue, id),
+            // The next three messages carry the outcome of a step's work. `Abandon` is a failure without an error to
+            // save.
             RunMessage::Save { call, value } => self.end_work(call, StepOutcome::Value(value))?,
             RunMessage::Abandon { call } => self.end_work(
                 call,
@@ -372,11 +398,13 @@ impl ForwardedRun<'_> {
                     is_permanent: permanent,
                 },
             )?,
+            // The program no longer waits for this call, so dropping its future cancels it.
             RunMessage::Drop { call } => {
                 self.running_steps.borrow_mut().remove(&call);
                 calls.remove(&call);
                 self.is_busy.set(true);
             }
+            // A new call. Its future is only stored here, and `poll` drives it.
             RunMessage::Step { call, .. }
             | RunMessage::Saved { call, .. }
             | RunMessage::Patched { call, .. }
@@ -454,14 +482,20 @@ impl ForwardedRun<'_> {
                     "only the steps of a workflow have their own attempts",
                 ));
             }
+            // Reads a step's saved result without running the step.
             RunMessage::Saved { name, .. } => job.saved(&name).await?,
+            // A patch is a named change of the code, which applies unless the job had already passed this point.
+            // `RetirePatch` replaces the question once the old code is removed.
             RunMessage::Patched { name, .. } => Some(to_json(&job.patched(&name).await?)),
             RunMessage::RetirePatch { name, .. } => job.retire_patch(&name).await.map(|()| None)?,
             RunMessage::Sleep { name, seconds, .. } => {
                 job.sleep(&name, ceil_seconds(seconds)).await.map(|()| None)?
             }
+            // Both wait for a value from outside the job. `Wait` takes one for each name, and `Receive` the next of
+            // several.
             RunMessage::Wait { name, seconds, .. } => job.wait(&name, ceil_seconds(seconds)).await?,
             RunMessage::Receive { name, seconds, .. } => job.receive(&name, ceil_seconds(seconds)).await?,
+            // `Spawn` enqueues child jobs, `Join` waits for their end, and `Children` reads their states.
             RunMessage::Spawn {
                 name,
                 queue,
@@ -491,6 +525,7 @@ impl ForwardedRun<'_> {
                 .as_ref()
                 .map(to_json),
             RunMessage::Children { name, .. } => Some(children_to_json(&job.children(&name).await?)),
+            // Stores the job's progress. This is unrelated to the reports of failed runs.
             RunMessage::Report { value, .. } => {
                 Some(to_json(&Remote::report_progress(job, value.get()).await?))
             }
@@ -516,7 +551,8 @@ impl ForwardedRun<'_> {
         }
     }
 
-    /// Lets the program do the work of a step.
+    /// Lets the program do the work of a step, and waits for the outcome. In a workflow, `attempt` is the step's own
+    /// attempt, and not the job's.
     async fn work(&self, call: u64, attempt: Option<StepAttempt>) -> StepOutcome {
         let (sender, result) = oneshot::channel();
         self.running_steps.borrow_mut().insert(call, sender);

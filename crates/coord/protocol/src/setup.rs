@@ -31,6 +31,7 @@ pub(super) async fn declare<'s>(
             .declare(declared)
             .await
             .with_context(|| cannot_set_up(spec))?;
+        // `inspected_queue` returns a handle for any queue's name, including that of an outbox.
         queues.push((spec, store.inspected_queue(&spec.name)?));
     }
 
@@ -67,7 +68,7 @@ fn declarations(store: &Store, specs: &[QueueSpec]) -> anyhow::Result<Vec<QueueD
     queue_specs(specs).map(declaration).collect()
 }
 
-/// Leaves out the consumers, which have no stored settings or schedules.
+/// Leaves out the specifications of stream consumers, which are not queues and have no stored settings or schedules.
 fn queue_specs(specs: &[QueueSpec]) -> impl Iterator<Item = &QueueSpec> {
     specs.iter().filter(|spec| spec.consumer.is_none())
 }

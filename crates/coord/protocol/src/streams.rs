@@ -188,7 +188,8 @@ impl Read {
         let page = iter::once(first).chain(iter::from_fn(|| next_buffered(&mut receiver)));
         let events: Vec<_> = page.take(limit).collect();
 
-        // A subscription buffers only one page, and the program has asked for more.
+        // A subscription buffers only one page. If that page is full and the program has asked for more, a direct read
+        // can return more.
         if events.len() == EVENTS_PER_PAGE && limit > EVENTS_PER_PAGE {
             return self.read_alone(stream, after).await;
         }

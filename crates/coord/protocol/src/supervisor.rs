@@ -13,6 +13,10 @@
 //! The *program* is the app's code, which each process runs. A *dispatcher* claims the jobs of a pool's queues and
 //! assigns each to a *slot*, the capacity of a process for one job. A *consumer* handles a stream's events in
 //! batches. With `Launch::Parent`, the app has started Esker, and its own process is the only one.
+//!
+//! A `Link` is the connection to one process, and a *run* is one attempt of a job in a process. A queue's *kind* says
+//! how its jobs run: `Shared` on an event loop beside other jobs, `Blocking` alone in a process, and `Threaded` on a
+//! pool of threads. If the program asks for *reports*, each failure is sent to one of its processes.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -83,8 +87,8 @@ impl Supervisor<'_> {
         Box::pin(self.keep_working())
     }
 
-    /// Starts the first process, and then runs four tasks together: keeping the pools full, working on the queues,
-    /// seeing replaced processes to their end, and reporting failures.
+    /// Starts the first process, and then runs four futures together: `keeping` keeps the pools full, `working` works
+    /// on the queues, `retiring` waits for replaced processes to end, and `reporting` delivers the reports.
     async fn keep_working(&self) -> anyhow::Result<()> {
         // This token tells the processes to exit, once the jobs have ended.
         let shutdown = CancellationToken::new();
@@ -93,10 +97,12 @@ impl Supervisor<'_> {
             return Ok(());
         };
 
+        // Each `QueueSpec` describes a queue or a consumer of the program.
         let specs = self.filter.select(&hello.queues)?;
         let pools = self.pools_for(&hello, &specs)?;
 
-        // Keep each pool full. The first process becomes a member of the first pool.
+        // Keep each pool full, with one *keeper* for each of its processes. The first keeper takes over the first
+        // process, and the others start their own.
         let parent = self.is_in_parent().then(|| Arc::clone(&first.link));
         let mut first = Some(first);
         let (retire, retiring) = mpsc::unbounded_channel();
@@ -110,10 +116,12 @@ impl Supervisor<'_> {
         let retiring = for_each_received(retiring, async |process: Process<'_>| drop(process.ended().await));
 
         let (report_sender, reports) = mpsc::unbounded_channel();
+        // This token is cancelled when `working` ends, which starts the time limit for the last reports.
         let has_worked = CancellationToken::new();
         let working = async {
             let _has_worked = has_worked.drop_guard_ref();
             let consumers = consumers_of(self.store, specs.iter().copied())?;
+            // Store the settings and schedules of all the program's queues, but work only on the selected ones.
             let mut queues = declare(self.store, hello.app.as_deref(), &hello.queues).await?;
             queues.retain(|(spec, _)| specs.iter().any(|selected| selected.name == spec.name));
             // The answer to its `hello` tells a parent that its queues are set up.
@@ -167,7 +175,8 @@ impl Supervisor<'_> {
             ),
         ];
 
-        // The app's own process is the only one, so it runs the consumers too.
+        // Consumers get pools of their own. With `Launch::Parent` there is only one process, so they stay among
+        // `specs` and share its pool.
         let (consumers, specs): (Vec<&QueueSpec>, Vec<_>) = specs
             .iter()
             .partition(|spec| spec.consumer.is_some() && !self.is_in_parent());
@@ -219,6 +228,7 @@ impl Supervisor<'_> {
             }
             Ok(())
         };
+        // Call `on_working` once every pool has a process.
         let announcing = async {
             for pool in pools {
                 self.stop.run_until_cancelled(pool.any_process()).await;
@@ -244,6 +254,7 @@ impl Supervisor<'_> {
         pools: &[ProcessPool],
         reports: Option<&ReportSender>,
     ) -> esker_coord_api::Result<()> {
+        // With `Launch::Parent`, the only pool runs the consumers too.
         let pool = pools
             .iter()
             .find(|pool| pool.serves(spec) || self.is_in_parent())
@@ -291,7 +302,9 @@ impl Supervisor<'_> {
                 }
                 forwarder.forward(spec, job, link).await
             };
-            // A job without a slot must run alone, because a process has crashed during its previous attempt (CJ-21).
+            // A slot names its *executor*, the process that the dispatcher has chosen. If that process takes no more
+            // jobs, the job is released to its queue. A job without a slot must run alone, because a process has
+            // crashed during its previous attempt (CJ-21).
             match Remote::slot(job).map(|slot| slot.executor()) {
                 Some(executor) => forward(&pool.process(executor).ok_or_else(JobError::release)?).await,
                 None => Box::pin(self.run_in_extra_process(forward)).await,
@@ -320,8 +333,8 @@ impl Supervisor<'_> {
             self.stop.clone(),
         );
 
-        // All runs share this task. Each time its cooperative budget ran out, every ready run would be polled
-        // in vain. The task still yields, because each run waits for its process.
+        // All runs share this task. Without `unconstrained`, every ready run would be polled in vain each time tokio's
+        // cooperative budget ran out. The task still yields, because each run waits for its process.
         unconstrained(dispatching).await.map(drop)
     }
 
@@ -349,7 +362,7 @@ impl Supervisor<'_> {
     }
 
     /// Keeps one process of a pool running. A process that asks to be replaced goes to `retire`, where it finishes its
-    /// runs while its replacement starts.
+    /// runs while its replacement starts. `next` is a process that has already started, if there is one.
     async fn keep_running<'s>(
         &'s self,
         pool: &ProcessPool,
@@ -362,6 +375,8 @@ impl Supervisor<'_> {
             if let Some(mut process) = next.take() {
                 failures = 0;
                 let link = Arc::clone(&process.link);
+                // `serve` offers the process for jobs until it ends, hangs or asks to be replaced. `during` handles the
+                // process's messages meanwhile.
                 process.during(pool.serve(&link)).await;
                 if link.is_retiring.is_cancelled() {
                     let _stopped = retire.send(process);
@@ -387,6 +402,7 @@ impl Supervisor<'_> {
                 Err(error) => {
                     failures += 1;
                     self.log_exit(&format!("{error:#}"), shutdown);
+                    // The pause grows quadratically, from 0.2 to 3.2 seconds.
                     shutdown
                         .run_until_cancelled(sleep(Duration::from_millis(200) * failures * failures))
                         .await;
@@ -404,7 +420,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Esker never kills the app's own process, or one whose other threads run jobs.
+    /// Decides what happens to a process that ignores the cancellation of a run. Esker never kills the app's own
+    /// process, or one whose other threads run jobs.
     fn on_hang(&self, kind: QueueKind) -> OnHang {
         if self.is_in_parent() || kind == QueueKind::Threaded {
             OnHang::Wait

@@ -1,9 +1,12 @@
-//! The engine: each operation is one write or one read of the database handle.
+//! The SQLite engine of the coordination store, which has job queues, streams, locks and schedules. Each operation is
+//! one write or one read of the database handle (`Database`).
 //!
 //! The database handle owns the connections, and commits concurrent writes together (a *group commit*). A *wake* is a
-//! hint to the listeners of a channel that they should read again, sent after the commit. `Engine` is the public
-//! interface of an engine, and documents each method. The internal calls are in the `engine.rs` of each subject's
-//! folder.
+//! hint to the listeners of a channel that they should read again, sent after the commit. A *held* transaction is one
+//! that the caller keeps open across several calls, while all other writes wait.
+//!
+//! `Engine` is the public interface of an engine, and documents each method. `FullEngine` adds the internal calls,
+//! which are in the `engine.rs` of each subject's folder, such as `queues/engine.rs`.
 
 use std::{any::Any, ops::RangeInclusive, path::Path, time::Duration};
 
@@ -223,6 +226,7 @@ impl Engine for SqliteEngine {
     }
 
     fn notify(&self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
+        // SQLite only wakes the listeners, and does not deliver the payload.
         self.write_at(move |tx, _| {
             tx.wake(&channels::notify(&channel));
             Ok(())

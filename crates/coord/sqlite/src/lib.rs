@@ -1,6 +1,7 @@
 //! Internal to Esker. Applications use `esker-coord`.
 //!
-//! The coordination store on a SQLite handle.
+//! The coordination store on SQLite. It uses a *handle*, the `Database` that owns a process's connections to the file.
+//! A *wake* is a hint to listeners that something has committed. A *held transaction* stays open across several calls.
 //!
 //! A [`SqliteEngine`] has streams, queues, locks, wakes and schedules, for many processes on one host. Use it through
 //! [`esker_coord_api::Store`]. Each operation is one write or one read of the handle, so concurrent calls share a
@@ -34,7 +35,11 @@
 //!
 //! # Code map
 //!
-//! The folders are the subjects of `esker-coord-api`. `engine.rs` has the released calls, and a subject's `engine.rs` the internal ones.
+//! Each subject, such as queues or streams, has a folder with the same name as in `esker-coord-api`. The top-level
+//! `engine.rs` implements the public trait `Engine`, and a folder's `engine.rs` the subject's internal methods.
+//!
+//! A *claim* is a worker's temporary hold on a job. *Effects* are the jobs, events and notifications that commit with a
+//! transaction. Jobs with the same *serial key* run in order. A *journal* is a stream of a queue's state changes.
 //!
 //! - `schema.rs`: the tables and their upgrades. `schema/current.sql` shows the result.
 //! - `queues/state.rs`: the states of a job in SQL.

@@ -4,6 +4,10 @@
 //!
 //! A *fence* is a number that increases with each acquisition, so that stale writes can be rejected. A holder also
 //! identifies itself by its fence when it renews or releases the lock. `line` has the queue of waiters.
+//!
+//! Times are unix seconds. If the clock is set back, a stored expiry can lie much more than the lock's `ttl` ahead.
+//! The next attempt on the lock then *cuts* the expiry to `now + ttl` (CX-14). A *wake* tells the listeners of a
+//! channel to read the store again.
 
 pub(crate) mod line;
 
@@ -12,12 +16,14 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{Error, Savepoint};
 
+/// Selects the lock `?1` if it is held at the time `?2`.
 pub(crate) const FIND: &str = "SELECT fence, owner, expires_at, ttl FROM esker_locks \
      WHERE name = ?1 AND owner IS NOT NULL AND expires_at > ?2";
 /// Takes a free lock, and returns its new fence.
 ///
-/// After a restore has lost commits, the store moves its counters past the lost values, to `jumped_to` (otherwise 0).
-/// A new name starts above that, because a lock with that name may have been lost (CX-12).
+/// Restoring a backup loses the later commits, whose fences must not be used again. So the store then advances its
+/// counters, and records the new level as `jumped_to` (otherwise 0) in the only row of `esker_history`. A lock with a
+/// new name starts above that level, because the restore may have lost a lock with the same name (CX-12).
 pub(crate) const TAKE: &str = "INSERT INTO esker_locks (name, fence, owner, expires_at, ttl) \
      SELECT ?1, jumped_to + 1, ?2, ?3, ?4 FROM esker_history WHERE one = 1 \
      ON CONFLICT DO UPDATE SET fence = fence + 1, owner = excluded.owner, expires_at = excluded.expires_at, \
@@ -27,14 +33,15 @@ pub(crate) const RENEW: &str = "UPDATE esker_locks SET expires_at = ?4, ttl = ?5
 pub(crate) const RELEASE: &str = "UPDATE esker_locks SET owner = NULL \
      WHERE name = ?1 AND fence = ?2 AND owner IS NOT NULL AND expires_at > ?3";
 
-/// Counts a write that sends no wake. The store detects lost commits by counting its wakes and these ticks (CX-12).
+/// Counts an acquisition, so that its loss can be noticed. The store detects lost commits by counting its writes. Most
+/// writes are counted through the wakes that they send, but an acquisition sends none (CX-12).
 const TICK: &str = "UPDATE esker_history SET ticks = ticks + 1";
 /// Shortens a lock whose expiry is too far ahead, because the clock was set back.
 const CUT: &str = "UPDATE esker_locks SET expires_at = ?2 WHERE name = ?1";
 
-/// The answer to an attempt on a held lock, or `None` if the lock is free.
+/// Returns `Held` if `owner` holds the lock, `HeldByOther` if another owner does, and `None` if the lock is free.
 ///
-/// If the clock was set back, the second value is the earlier expiry that the caller must store (CX-14).
+/// The second value is the cut expiry, if the clock was set back. The caller must store it.
 fn find(
     conn: &Connection,
     name: &Name,
@@ -57,10 +64,11 @@ fn find(
     }))
 }
 
-/// Refuses an attempt if another owner holds the lock, which needs no write lock.
+/// The read-only fast path of `try_lock`. Returns `HeldByOther` if another owner holds the lock and its expiry needs no
+/// cut.
 ///
-/// Returns `None` if the attempt has to write. Even the current owner's attempt does, because a write returns only
-/// once the fence is durable.
+/// Returns `None` if the caller must run `try_lock` in a write. That includes the case that `owner` already holds the
+/// lock, because only a write waits until the fence is durable.
 pub(crate) fn holder(
     conn: &Connection,
     name: &Name,
@@ -117,10 +125,12 @@ pub(crate) fn release(tx: &mut Savepoint<'_>, name: &Name, fence: i64, now: i64)
         return Ok(false);
     }
 
-    // Only the lock of the process that fires the schedules has such a channel.
+    // Only one lock has a channel for its releases: the lock that elects the process that fires schedules.
     if let Some(channel) = channels::released(name) {
         tx.wake(&channel);
     }
+
+    // Tell the queue of waiters that the lock is free.
     line::wake(tx, name, now)?;
     Ok(true)
 }

@@ -1,11 +1,17 @@
-//! Queues: new jobs, and the operations on claimed ones (CQ-*).
+//! Queues on SQLite: new jobs, and the operations on claimed ones (CQ-*).
 //!
-//! A *claim* is a worker's temporary hold on a job. It is valid while the job has its token and worker, and its
-//! deadline has not passed. A job is *live* until it is acknowledged, cancelled or *dead* (failed for good).
+//! A *claim* is a worker's temporary hold on a job. Claiming writes the worker's name, a random *token* and a deadline
+//! into the job's row, and counts an attempt. The claim is *valid* while the row has that worker and token, and the
+//! deadline has not passed. To *acknowledge* (`ack`) a job is to delete it as done. A job is *live* until it is
+//! acknowledged, cancelled or *dead* (failed for good).
 //!
-//! A *unique key* deduplicates jobs, and is normally given up at the first claim. Jobs with the same *serial key* or
-//! *tenant* share a limited number of *slots*. A *step* is a saved partial result of a job. A *journal* is a stream
-//! of a queue's state changes, which triggers write. A *wake* tells idle workers to look for jobs again.
+//! - A *unique key* deduplicates jobs. A job normally gives it up at its first claim.
+//! - An *idempotency key* also deduplicates jobs, but outlasts its job for a while.
+//! - Of the jobs with the same *serial key*, or of the same *tenant*, only a limited number run at once. Each running
+//!   job takes one of these *slots*.
+//! - A *step* is a partial result that a job's handler has saved.
+//! - A *journal* is a stream of a queue's state changes, which SQL triggers write.
+//! - A *wake* (`tx.wake`) tells idle workers to look for jobs again.
 
 #[cfg(test)]
 mod claim_cost;
@@ -44,13 +50,17 @@ pub(crate) const ACK: &str = "DELETE FROM esker_jobs \
      AND (options IS NULL OR NOT instr(options, '\"idempotency_key\"'))";
 pub(crate) const IS_CLAIMED: &str =
     "SELECT worker IS NOT NULL FROM esker_jobs WHERE id = ?1 AND queue_id = ?2";
-/// The state tells the journal why the job is deleted.
+/// Sets the state of a job just before its deletion, so that the journal's trigger can tell why it is deleted.
 const MARK_CANCELLED: &str = "UPDATE esker_jobs SET state = 'cancelled' WHERE id = ?1 AND in_journal";
+/// Keeps the claim of a cancelled job for `was_cancelled`. `FORGET_CANCELLED` deletes such claims once they expire.
 const REMEMBER_CANCELLED: &str = "INSERT OR REPLACE INTO esker_cancelled_claims \
      SELECT id, token, claim_expires_at FROM esker_jobs WHERE id = ?1";
 const FORGET_CANCELLED: &str = "DELETE FROM esker_cancelled_claims WHERE expires_at < ?1";
 const WAS_CANCELLED: &str = "SELECT 1 FROM esker_cancelled_claims WHERE job_id = ?1 AND token = ?2";
-/// Ends a claim. A non-null `sleeps_on`, even an empty one, records that the job has begun its work (`?5`).
+/// Ends a claim, and makes its job pending.
+///
+/// The column `sleeps_on` lists the steps for which a suspended job waits. It doubles as a flag: any value but null
+/// means that the job has begun its work. This statement leaves an empty list if the flag was set or `?5` is true.
 pub(crate) const MAKE_PENDING: &str = concat!(
     "UPDATE esker_jobs SET state = ",
     state!(Pending),
@@ -61,13 +71,14 @@ const SET_ATTEMPTS: &str = "UPDATE esker_jobs SET attempts = ?2, state = ?3 WHER
 /// Merging in SQL keeps the options that only a newer version knows.
 const ADD_OPTIONS: &str = "UPDATE esker_jobs SET options = json_patch(ifnull(options, '{}'), ?2) \
      WHERE id = ?1 AND json_patch(ifnull(options, '{}'), ?2) IS NOT json(options)";
-/// True if a handler has written a step of a job. A signal that the handler has not asked for does not count: it is a
-/// step with a `signal_order` and no `begin_order`.
+/// True if the job's handler has written a step. A signal (a value that was sent to the job) is stored as a step too,
+/// but does not count until the handler asks for it. Until then it has a `signal_order` and no `begin_order`.
 pub(crate) const HAS_BEGUN: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = ?1 AND (begin_order IS NOT NULL OR signal_order IS NULL))";
-/// Copies the job of a valid claim to the done jobs, through the trigger of a view.
+/// Copies the job of a valid claim to the done jobs, through the trigger of a view. It has the parameters of `ACK`.
 const KEEP_DONE: &str = "INSERT INTO esker_keep_done SELECT id, ?5 FROM esker_jobs \
      WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5";
-/// A job that is given back before it has done anything regains its unique key, unless another has taken it.
+/// Gives a job that has not begun its work (`sleeps_on IS NULL`) its unique key back. `OR IGNORE` skips that if another
+/// job has taken the key.
 const RESTORE_KEY: &str = "UPDATE OR IGNORE esker_job_keys SET unique_key = former_key \
      WHERE job_id = ?1 AND unique_key IS NULL AND NOT key_until_done AND (SELECT sleeps_on IS NULL FROM esker_jobs WHERE id = ?1)";
 /// Selects the live jobs after the id `?2` that are in the phase `?3`, or in any phase if that is null. `NOT INDEXED`
@@ -120,7 +131,8 @@ pub(crate) fn delete_claimed(
         return Ok((vec![false; claims.len()], false));
     };
 
-    // One check for the whole batch saves each job the statements for features that nobody uses.
+    // One check for the whole batch saves each job the statements for features that nobody uses. Each flag says whether
+    // any job or queue has such data. `gate` reads the row with the queue's settings.
     let FeaturesInUse {
         payloads,
         keys,
@@ -144,6 +156,7 @@ pub(crate) fn delete_claimed(
         }
         let deleted = ack.execute(values)? > 0 || idempotency::ack(conn, values)?;
 
+        // Clean up the job's rows in other tables. `leave_keys` frees its slots, and returns whether it had any.
         if deleted && payloads {
             delete_payload.execute([claim.id])?;
         }
@@ -171,6 +184,8 @@ pub(crate) fn end_claim(
     now: i64,
 ) -> Result<bool, Error> {
     with_claimed(tx, queue, claim, now, |tx, queue_id, mut job| {
+        // A *snooze* puts a job back for a delay, and a *decline* is a snooze with an error. A *release* puts it back
+        // at once.
         let snoozes = matches!(end, ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. });
         let mut die = |job: &Job, error: &str| {
             move_to_dead(tx.connection(), queue_id, job, error, now)?;
@@ -211,6 +226,7 @@ pub(crate) fn set_attempts(
     now: i64,
 ) -> Result<(), Error> {
     with_claimed(tx, queue, claim, now, |tx, _, job| {
+        // The state of a claimed job records whether this is its final attempt, so it must be computed again.
         let state = claimed_state(&Job { attempts, ..job });
         tx.connection()
             .execute(SET_ATTEMPTS, params![claim.id, attempts, state.text()])?;
@@ -257,7 +273,7 @@ pub(crate) fn heartbeat(
             claimed_state(&job).text()
         ])?;
 
-        // Workers may wait for the old deadline, which is now too late.
+        // Idle workers may sleep until the old deadline, so they must learn that the claim expires earlier.
         if before.is_some_and(|before| deadline < before) {
             tx.wake(&channels::queue(queue));
         }
@@ -357,6 +373,8 @@ pub(crate) fn with_claimed(
 }
 
 /// Makes a job pending and wakes the workers, because it may be ready before the job that they wait for.
+///
+/// A job that `snoozes` counts as having begun its work, as does one with a saved step.
 fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool, crash: Option<Crash>) -> Result<(), Error> {
     let conn = tx.connection();
     let has_begun = snoozes

@@ -1,8 +1,14 @@
-//! Schedules, which are fired by the holder of a lock (CD-*).
+//! Schedules on SQLite (CD-*).
 //!
-//! A schedule enqueues a job at each of its *boundaries*, the times at which it is due. Its *specification*, an
-//! interval or a cron expression, defines them. The *fence* identifies one acquisition of the lock, so a process that
-//! has lost the lock fires nothing. Each change wakes the holder, which may be sleeping until a later boundary.
+//! A schedule enqueues a job at each of its *boundaries*, the times at which it is due. This is called *firing*. Its
+//! *specification*, an interval or a cron expression, defines the boundaries. Times are in unix seconds.
+//!
+//! Only the process that holds the scheduler's lock fires schedules. The *fence* identifies one acquisition of that
+//! lock, so a process that has lost the lock fires nothing. Each change of a schedule wakes the holder after the commit
+//! (`tx.wake`), because the holder may be sleeping until a later boundary.
+//!
+//! Two columns hold JSON. `keys` is the `JobKeys`: the keys that make the jobs unique or run them in order. `options`
+//! is the `JobExtras`: further options of the jobs, such as their tenant, and of the schedule itself.
 
 mod engine;
 
@@ -15,7 +21,7 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use crate::{Error, Savepoint, locks, queues};
 
-/// A schedule keeps its next boundary unless its specification changes (CD-03).
+/// Adds or replaces a schedule. It keeps its next boundary unless its specification changes (CD-03).
 pub(crate) const UPSERT: &str = "INSERT INTO esker_schedules (name, spec, next_at, queue, priority, expires_s, \
      max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys, options) \
      VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13) \
@@ -25,6 +31,7 @@ pub(crate) const UPSERT: &str = "INSERT INTO esker_schedules (name, spec, next_a
      backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, \
      payload = excluded.payload, keys = excluded.keys, options = excluded.options RETURNING next_at";
 pub(crate) const REMOVE: &str = "DELETE FROM esker_schedules WHERE name = ?1";
+/// The schedules that are due at the time `?1`. `longest_due` and `read` refer to these columns by position, from 0.
 pub(crate) const DUE: &str = "SELECT id, next_at, name, spec, queue, priority, expires_s, max_attempts, \
      visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys, options FROM esker_schedules \
      WHERE next_at <= ?1 AND NOT paused ORDER BY next_at, id";
@@ -81,8 +88,8 @@ pub(crate) fn unschedule(tx: &mut Savepoint<'_>, name: &Name) -> Result<bool, Er
     Ok(removed)
 }
 
-/// Removes an app from those that declare a schedule. If it was the only one, removes the schedule and returns
-/// `true`.
+/// Records that an app's code no longer declares a schedule (CD-06). Several apps may declare the same one. If this
+/// app was the last, removes the schedule and returns `true`.
 pub(crate) fn retract(tx: &mut Savepoint<'_>, name: &Name, app: &str) -> Result<bool, Error> {
     let conn = tx.connection();
     let options: Option<String> = conn
@@ -119,7 +126,9 @@ pub(crate) fn pause(tx: &mut Savepoint<'_>, name: &Name, paused: bool, now: i64)
     Ok(true)
 }
 
-/// Enqueues the jobs of all boundaries that have passed, if the lock is still held with this fence (CD-03).
+/// Enqueues the jobs of the boundaries that have passed, if the lock is still held with this fence (CD-03).
+///
+/// Returns the number of jobs, when to fire next, and the names of the schedules that could not be parsed.
 pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) -> Result<Firing, Error> {
     if !locks::is_held(tx.connection(), lock, fence, now)? {
         return Ok(Firing::LockLost);
@@ -128,6 +137,7 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
     let mut fired = 0;
     let (due, unknown) = longest_due(tx.connection(), now)?;
     for (id, schedule, extras, elapsed) in due {
+        // One job for each boundary. `of_job` leaves out the options that describe the schedule itself.
         let jobs: Vec<FullJob> = elapsed
             .fire
             .iter()
@@ -148,15 +158,16 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
     })
 }
 
-/// A schedule that fires: its row id, the schedule, its further job options, and the boundaries to fire with the next
-/// one.
+/// A schedule that is due: its row id, the schedule, its `options`, and its `CatchUp`. That has the boundaries to fire
+/// now (`fire`), and the first boundary in the future (`next`).
 type Due = (i64, CheckedSchedule, JobExtras, CatchUp);
 
 /// Returns as many due schedules as one transaction may fire, the longest overdue first. The second list names
-/// the schedules whose specifications this host cannot read.
+/// the *unknown* schedules, which are skipped because this process cannot parse their specification, keys or options.
 fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), Error> {
     let mut found = Vec::new();
     let mut unknown = Vec::new();
+    // The budget limits the number and the size of the jobs in one transaction. `fire_with` spends it.
     let mut budget = Budget::new(MAX_FIRED);
 
     let mut select = conn.prepare_cached(DUE)?;
@@ -172,6 +183,7 @@ fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), E
         };
 
         let schedule = read(row, spec, keys)?;
+        // This only computes the boundaries from `next_at` (column 1) up to now. `fire` enqueues their jobs.
         let elapsed = schedule.fire_with(&extras, row.get(1)?, now, &mut budget);
         found.push((row.get(0)?, schedule, extras, elapsed));
     }

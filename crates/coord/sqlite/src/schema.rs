@@ -1,17 +1,30 @@
-//! The tables of the coordination store.
+//! The SQLite tables of the coordination store, which has streams, job queues, locks and schedules.
 //!
 //! A new store runs `TABLES`. An older store runs the entries of `SCHEMA.upgrades` from its version on, the first of
 //! which leads from version 1 to 2. Both ways must give the same schema, which `schema/current.sql` shows.
 //!
 //! The SQL files outside `schema/upgrades/` mostly define views with triggers, which act as stored procedures.
+//!
+//! The tables use these terms:
+//!
+//! - A *stream* is a log of events, each at an *offset*. A *consumer* saves the offset that it has reached, and a
+//!   *trim* deletes old events.
+//! - A queue's *journal* is a stream that records each state change of its jobs.
+//! - A *claim* is a worker's expiring hold on a job. A *dead* job has failed for good.
+//! - A *unique key* keeps a job from being enqueued twice. If it stops a new job, `standing_id` is the existing one.
+//! - Jobs with the same *serial key* run in order, and those of one *tenant* share a concurrency limit.
+//! - A job's *boundary* is the due time for which a schedule has enqueued it.
+//! - A lock's *fence* is its fencing token.
 
 #[cfg(test)]
 mod query_plans;
 
 use esker_db_sqlite::Schema;
 
-/// The upgrade to version 12, which also creates the views in their current form. The views of earlier versions are
-/// not kept. A future upgrade that changes a view therefore takes that view's file from this list.
+/// The upgrade to version 12, which also creates views. It is a macro because `concat!` accepts no constants.
+///
+/// A view's file has only its current form, which may need the current tables. An upgrade that changes a view
+/// therefore moves that view's file from this list into its own entry of `SCHEMA.upgrades`.
 macro_rules! to_version_12 {
     () => {
         concat!(
@@ -71,13 +84,16 @@ pub const SCHEMA: Schema = Schema {
     ],
 };
 
+/// The SQL that creates a new store at the current version.
+///
 /// Other tables refer to a queue or a stream by its integer id, which is shorter than the name.
 ///
 /// Every job pays for the indexes of its table, so they are few and small:
 ///
-/// - `esker_jobs_claimable` has the jobs without a current claim, in the order of claims.
-/// - `esker_jobs_claimed` has the jobs with a claim, by deadline, and those of one deadline in the order of claims. That
-///   includes expired claims.
+/// - `esker_jobs_claimable` has the jobs without a current claim, in the order in which workers claim them. It is
+///   created in `7_to_8.sql`.
+/// - `esker_jobs_claimed` has the jobs with a claim, even an expired one, by the claim's deadline. Jobs with the same
+///   deadline are in the order in which workers claim them.
 /// - `esker_jobs_expiring` has the jobs with an expiry.
 ///
 /// Dead jobs have a table of their own, so that claims do not meet them. Large payloads have one too, so that a claim
@@ -218,7 +234,7 @@ const TABLES: &str = concat!(
     to_version_16!()
 );
 
-/// The tables in memory, with those of the database handle.
+/// Opens a database in memory with these tables, and with those that `esker_db_sqlite` keeps for itself.
 #[cfg(test)]
 pub(crate) fn in_memory() -> rusqlite::Connection {
     use esker_db_sqlite::internal;

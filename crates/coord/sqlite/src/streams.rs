@@ -2,7 +2,8 @@
 //!
 //! A stream is an append-only log. An event's *offset* is its position, from 1. A *consumer* is a named reader, whose
 //! saved offset is that of the last event that it has handled. All streams share one table, whose key combines the
-//! stream's id and the offset: see `event_key`.
+//! stream's id and the offset: see `event_key`. The column `key` is unrelated: it is an optional text that the
+//! publisher gives an event.
 
 pub(crate) mod consumers;
 mod engine;
@@ -33,6 +34,7 @@ pub(crate) const READ: &str = "SELECT stream_and_offset, created_at, key, payloa
      WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2 ORDER BY stream_and_offset";
 pub(crate) const SAVED_OFFSET: &str =
     "SELECT saved_offset FROM esker_consumers WHERE stream_id = ?1 AND consumer = ?2";
+/// Saves an offset. An existing one is replaced only if it is between `?4` and `?5`.
 pub(crate) const SAVE: &str = "INSERT INTO esker_consumers (stream_id, consumer, saved_offset) VALUES (?1, ?2, ?3) \
      ON CONFLICT DO UPDATE SET saved_offset = excluded.saved_offset WHERE saved_offset BETWEEN ?4 AND ?5";
 pub(crate) const TRIM: &str =
@@ -178,7 +180,7 @@ pub(crate) fn get_offset(conn: &Connection, stream: &Name, consumer: &LocalName)
     }
 }
 
-/// Deletes events up to and including the horizon (CS-08).
+/// Deletes the events up to and including the offset `horizon`, and returns their number (CS-08).
 pub(crate) fn trim_to(conn: &Connection, stream: &Name, horizon: i64) -> Result<u64, Error> {
     let Some(id) = find(conn, stream)? else {
         return Ok(0);

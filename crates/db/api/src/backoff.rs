@@ -12,6 +12,7 @@ use crate::random::random;
 pub struct Backoff {
     first: Duration,
     longest: Duration,
+    /// The number of pauses since the last reset.
     taken: u32,
 }
 
@@ -27,6 +28,7 @@ impl Backoff {
 
     /// Returns the length of the next pause.
     pub fn pause(&mut self) -> Duration {
+        // 31 is the largest shift that fits the `u32` factor.
         let step = self.first.saturating_mul(1 << self.taken.min(31));
         self.taken = self.taken.saturating_add(1);
         step.min(self.longest).mul_f64(0.5 + random(Rng::f64) / 2.0)

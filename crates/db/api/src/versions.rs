@@ -7,6 +7,9 @@
 //! A *component* is a part of Esker with its own tables, such as events or coordination. Its `upgrades` are SQL
 //! scripts: the first leads from version 1 to 2, the second from 2 to 3. A program's version is the one to which its
 //! upgrades lead.
+//!
+//! For example, after one breaking and two additive upgrades, the rows are `events` = 2 and `events newest` = 4. A
+//! program of version 2 or 3 uses these tables as they are, and one of version 1 refuses them.
 
 use std::collections::BTreeMap;
 

@@ -89,7 +89,7 @@ struct SubmittedCall<C: Call> {
     call: C,
     /// Sends the answer to the caller.
     caller: oneshot::Sender<Result<C::Answer, Error>>,
-    /// Keeps the handle from closing before the call is answered.
+    /// Keeps the `Database` from closing before the call is answered.
     _operation: OwnedSemaphorePermit,
 }
 
@@ -198,7 +198,7 @@ impl<C: Call> Batches<C> {
         Some(Box::pin(async move {
             running.started = true;
             if has_concurrent_callers {
-                // Callers that were answered just now may submit their next call first.
+                // Yield, so that the callers of the previous batch can submit their next calls in time for this one.
                 tokio::task::yield_now().await;
             }
             let batch = running.take();

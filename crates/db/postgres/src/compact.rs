@@ -65,6 +65,8 @@ async fn bytes(connections: &Connections) -> Result<u64, Error> {
 
 /// Runs a command on a table or an index.
 async fn run(connections: &Connections, command: &str, name: &str) -> Result<(), Error> {
+    // Doubling a quote escapes it in an SQL identifier. `run_alone` fills in `{schema}`, and runs the statement outside
+    // a transaction, as these commands require.
     let name = name.replace('"', "\"\"");
     connections
         .run_alone(&format!("{command} {{schema}}.\"{name}\""))

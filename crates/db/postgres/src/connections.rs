@@ -5,7 +5,9 @@
 //! several calls. Its locks can make other statements wait for a long time.
 //!
 //! A *template* is SQL in which `{schema}` stands for the schema's name. A `CommitPhase` says whether a statement can
-//! commit. It decides whether an error without an answer from the server reports the work as undone or as unknown.
+//! commit. If the server does not answer, the error reports the work as undone for `BeforeCommit`, and as unknown for
+//! `Commit`. A `Planner` selects the settings of the server's query planner: the database's (`Usual`), those that force
+//! an index scan (`ByIndex`), or whichever the session has (`Any`).
 //!
 //! # Invariants
 //!
@@ -56,6 +58,7 @@ use crate::{
 /// A parameter and its type. Statements are typed, so that they need one round trip.
 pub type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
+/// Begins a transaction, whatever the database's default isolation level is.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 
 /// The pool of one handle. Statements name the schema as `{schema}`.
@@ -77,7 +80,9 @@ pub(crate) struct Connections {
     accepts_unicode: Arc<AtomicBool>,
     /// The clock of a test, which replaces the database's.
     clock: Option<Clock>,
+    /// The handle's counters.
     stats: Arc<Counters>,
+    /// The runtime on which cancellations and rollbacks are spawned.
     runtime: Handle,
 }
 
@@ -97,8 +102,9 @@ impl Connections {
         stats: Arc<Counters>,
     ) -> BoxFuture<'a, Self> {
         Box::pin(async move {
-            // A direct connection sends settings at its start, and reads one back. A pooler either drops them, which
-            // gives `Error::Pooler`, or refuses the connection with an error code.
+            // Try a direct connection, which sends settings at its start and reads one back. A pooler either drops the
+            // settings, which gives `Error::Pooler`, or refuses the connection with an error code. The code of a server
+            // that is only unavailable for now, for example while it starts, is no sign of a pooler.
             let direct = Self::new(target, options, stats.clone(), Some(Sessions::default()));
             let is_refused = match timeout(direct.timeout, direct.pool.get()).await {
                 Ok(Err(PoolError::Backend(Error::Pooler))) => true,
@@ -119,14 +125,14 @@ impl Connections {
     /// Creates an empty pool. `sessions` is `None` behind a pooler.
     fn new(target: &Target, options: &Options, stats: Arc<Counters>, sessions: Option<Sessions>) -> Self {
         let manager = Manager::new(target.clone(), sessions.is_some(), options);
-        // The connection that was used last has its statements prepared.
+        // `Lifo` reuses the most recent connection, which is the likeliest to have a statement prepared.
         let pool = Pool::builder(manager)
             .max_size(options.pool_size)
             .queue_mode(QueueMode::Lifo)
             .build()
             .expect("a pool without timeouts of its own needs no runtime");
 
-        // The check of the options refuses names that would need more than quotes.
+        // `Options` allows no schema name that would need escaping inside the quotes.
         let quoted = format!("\"{}\"", options.schema);
         Self {
             pool,
@@ -274,7 +280,8 @@ impl Connections {
                 Ok(Err(_)) | Err(_) => return Err(self.timed_out(CommitPhase::BeforeCommit)),
             };
 
-            // The server may allow fewer connections than the pool does. One in use will come back (DB-15).
+            // The server may allow fewer connections than the pool does. So retry after that refusal, as long as the
+            // pool has a connection that can come back, and time is left (DB-15).
             let pause = backoff.pause();
             if !error.is_connection_limit()
                 || self.pool.status().size == 0
@@ -515,9 +522,9 @@ impl Connections {
 
     /// As [`prepare`](Self::prepare), for a transaction that holds locks. It prepares a statement at its first use.
     ///
-    /// The server's idle timer runs until the first message of a request is complete. So the parameters must be in that
-    /// message, or a process that goes silent while it sends them would keep its locks. Only a statement that the
-    /// session has prepared before allows that.
+    /// The server frees the locks of a silent client with its idle timer, but that timer stops once the first message
+    /// of a request is complete. An unprepared statement sends its parameters in a later message, so a process that
+    /// goes silent while it sends them would keep its locks. A prepared statement has them in the first message.
     pub(crate) async fn prepare_under_lock(
         &self,
         client: &ClientWrapper,
@@ -588,7 +595,7 @@ impl Connections {
     }
 
     /// Rolls back the connection's transaction, then returns the connection to the pool. The rollback
-    /// continues if the `JoinHandle` is dropped.
+    /// continues if the `JoinHandle` is dropped. `permit` comes from `permit_to_wait`, and is released afterwards.
     pub(crate) fn roll_back(
         &self,
         connection: PooledConnection,

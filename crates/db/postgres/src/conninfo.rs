@@ -90,7 +90,7 @@ const ESKER_PARAMETERS: &[&str] = &[
     "silence_timeout",
 ];
 
-/// The longest duration with a unit. The system counts some of them in milliseconds, in 31 bits.
+/// The longest duration that may be given with a unit. Some timeouts are passed on as milliseconds in 31 bits.
 const MAX_DURATION: Duration = Duration::from_hours(24 * 24);
 
 /// Looks up an environment variable.

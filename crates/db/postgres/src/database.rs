@@ -93,6 +93,7 @@ impl Database {
             // The background tasks end with the handle.
             let runtime = &shared.runtime;
             let stop = &shared.stop;
+            // This task builds the indexes that the migration has left for later.
             let deferred_indexes = schemas
                 .iter()
                 .flat_map(|schema| schema.indexes)

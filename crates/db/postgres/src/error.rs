@@ -4,6 +4,9 @@
 //! undone, or may have been committed. A *component* is a part of Esker with its own tables, such as events or
 //! coordination. A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another session of the
 //! server.
+//!
+//! A *call* is one operation that a caller has submitted, and its *answer* is its result. Concurrent calls may be
+//! executed together, as a *batch* that commits or fails as a whole.
 
 use std::{sync::Arc, time::Duration};
 
@@ -59,7 +62,7 @@ pub enum Error {
     /// None of the URL's servers is available in the role that `target_session_attrs` asks for. The text has the reason for each.
     #[error("connecting to Postgres: {0}")]
     NoServer(String),
-    /// A connection leads to a pooler, while those at the start led to the server.
+    /// A new connection leads to a pooler, although the handle had direct connections when it was opened.
     #[error("a connection pooler now sits between this process and Postgres; restart the process")]
     Pooler,
     /// Neither a free connection nor an answer came within
@@ -133,7 +136,7 @@ pub enum Error {
         /// The driver's error, with the server's own inside.
         cause: Arc<tokio_postgres::Error>,
     },
-    /// The server has skipped a grant to this role, because the granting role does not own the tables.
+    /// The server has ignored a `GRANT` to the named role, because the granting role does not own the tables.
     #[error("this role may not grant rights on the store's tables; {}", grant_advice(.0))]
     NotGranted(String),
     /// The schema has tables, and none of them is Esker's. Nothing was changed.
@@ -298,8 +301,8 @@ impl Error {
         self.outcome() == Outcome::Aborted && self.code().is_some_and(|code| code.code().starts_with("40"))
     }
 
-    /// Returns `true` if a single call may have failed its whole batch: by bad data, a constraint or a limit (classes 22, 23
-    /// and 54).
+    /// Returns `true` if the error may be the fault of a single call: bad data, a violated constraint or an exceeded
+    /// limit (SQLSTATE classes 22, 23 and 54). The calls of a batch that fails in this way are repeated one by one.
     pub fn is_of_one_call(&self) -> bool {
         self.outcome() == Outcome::Aborted
             && self
@@ -319,14 +322,15 @@ impl From<tokio_postgres::Error> for Error {
 /// connection (FATAL, PANIC) may have committed before.
 fn is_certainly_undone(error: &tokio_postgres::Error) -> bool {
     error.as_db_error().is_some_and(|db| {
-        // The commit of an idle transaction had not begun.
+        // The idle timeout is `FATAL` too, but it ends the transaction before its commit has begun. An ordinary `ERROR`
+        // rolls the statement back, unless its code says that the server itself does not know the outcome.
         *db.code() == SqlState::IDLE_IN_TRANSACTION_SESSION_TIMEOUT
             || db.parsed_severity() == Some(Severity::Error)
                 && *db.code() != SqlState::TRANSACTION_RESOLUTION_UNKNOWN
     })
 }
 
-/// The text of the driver's error. The driver's own is only "db error" for what the server reports.
+/// Describes an error of the driver, whose `Display` prints only "db error" for anything that the server reports.
 pub(crate) fn text(error: &tokio_postgres::Error) -> String {
     if let Some(cause) = tls::cause(error) {
         return cause;

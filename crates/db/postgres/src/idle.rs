@@ -1,7 +1,8 @@
 //! Keeps the pool small while it has little to do (DB-34).
 //!
-//! Closing unused connections is not enough. Background calls often poll at the same moment, and would use or
-//! reopen a connection each. So calls on an idle pool queue for the connections that it has kept.
+//! Closing unused connections is not enough. Background tasks often poll at the same moment, and would use or
+//! reopen a connection each. So while the pool is idle, *calls* (database operations) queue for the connections that it
+//! has kept.
 //!
 //! A background task (`shrink`) checks the pool's load at intervals, and closes spare connections. While the pool is
 //! idle, a call first takes one of `KEPT_CONNECTIONS` permits. A long wait for a permit, or much use of the

@@ -1,16 +1,20 @@
 //! The listening connection, which receives the wakes of other processes (CW-08).
 //!
-//! One task owns the connection. After connecting, it sends itself a probe notification, because `LISTEN`
-//! also succeeds behind a transaction pooler that never delivers any. If the probe does not arrive, the task
-//! wakes all listeners at intervals instead, and tries again later.
+//! A *wake* is a hint to read the database again. It carries no data, and travels between processes as a Postgres
+//! notification on a channel. Each *handle* (an open `Database`, whose state is `Shared`) has a *hub*, which passes
+//! the wakes on to the *listeners*: the `WakeReceiver`s in this process. The type `Listener` creates those receivers.
+//!
+//! One task owns the connection, and is in one of two modes:
+//!
+//! - It *listens* (`serve`) if a test notification, the *probe*, has arrived after connecting. The test is needed
+//!   because `LISTEN` also succeeds behind a transaction pooler that never delivers a notification.
+//! - Otherwise it *polls* (`poll`): it wakes all listeners at intervals, and later tries to listen again.
 //!
 //! Postgres keeps no notifications for a lost connection. So after reconnecting, the task first listens to
 //! every channel again, and then wakes all listeners.
 //!
-//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A *listener* is a
-//! receiver in this process, and the *hub* delivers wakes to the listeners. Other processes send their wakes as
-//! Postgres notifications. A *switch-over* means that another server has become the primary, so the task must connect
-//! again.
+//! In a *switch-over*, another server becomes the primary, so the task must connect again. The watch channel
+//! `switch_overs` changes with each one. `Connections::in_time` applies the handle's operation timeout to a future.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -48,14 +52,15 @@ pub enum WakeMode {
     Polling,
 }
 
-/// The time after which a polling handle tries again to listen. A standby may be promoted at any moment.
+/// The time after which a polling handle tries again to listen.
 const LISTEN_RETRY: Duration = Duration::from_mins(1);
+/// Replaces `LISTEN_RETRY` on a standby, which may be promoted to primary at any moment.
 const STANDBY_LISTEN_RETRY: Duration = Duration::from_secs(2);
 
 /// The most requests that queue for the listening connection. Further callers wait for capacity.
 const MAX_REQUESTS: usize = 256;
 
-/// Notifies the handle itself. The commit need not be flushed.
+/// Sends a probe on the channel `$1`. Its commit does not wait for the disk.
 const PROBE: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, '')";
 
 /// A caller that waits until its channel is listened to.
@@ -84,6 +89,7 @@ impl Listener {
     pub(crate) async fn start(shared: &Arc<Shared>, target: Target) -> Result<Self, Error> {
         let (sender, requests) = mpsc::channel(MAX_REQUESTS);
         let (mode, current) = watch::channel(WakeMode::Reconnecting);
+        // `origin` is a random text that identifies this handle, so no other handle uses this channel.
         let probe = Channel::new(format!("{RESERVED}probe:{}", shared.wakes.origin));
         let probe = shared.connections.channel_name(&probe);
         let channels = Arc::<Channels>::default();
@@ -140,6 +146,7 @@ impl Channels {
 
 /// The task that keeps the listening connection.
 struct ListenerTask {
+    /// The servers to connect to.
     target: Target,
     channels: Arc<Channels>,
     /// The Postgres name of this handle's private channel for probes.
@@ -148,7 +155,7 @@ struct ListenerTask {
     shared: Arc<Shared>,
 }
 
-/// A connection that runs LISTEN, and notifies itself.
+/// An open listening connection.
 struct ListeningSession {
     client: Client,
     /// The Postgres names of the channels for which this connection has run `LISTEN`.
@@ -267,7 +274,7 @@ impl ListenerTask {
         }
 
         // A notification has arrived, so no pooler shares this session with other clients, and its settings may be
-        // changed.
+        // changed. The server must not close it for being idle, but should end it if this process goes silent.
         let set_timeouts = async {
             session.client.batch_execute(timeouts::STAY_OPEN).await?;
             Ok(connections
@@ -329,6 +336,8 @@ impl ListenerTask {
     }
 
     /// Listens to the requested channels until the connection ends or does not answer, or the primary moves.
+    ///
+    /// At each heartbeat, it stops listening to unused channels, and checks that the server is still the primary.
     async fn serve(
         &self,
         mut session: ListeningSession,
@@ -376,6 +385,7 @@ impl ListenerTask {
                     };
                     match timeout(heartbeat, beat).await {
                         Ok(Ok(false)) => {}
+                        // `suspect` starts the search for the new primary.
                         Ok(Ok(true)) => return self.shared.connections.switch_over().suspect(),
                         Ok(Err(error)) => return tracing::warn!(%error, "the listening connection failed"),
                         Err(_) => return tracing::warn!("the listening connection is not responding"),
@@ -385,7 +395,8 @@ impl ListenerTask {
         }
     }
 
-    /// Returns `true` if the session is on a former primary. The pool may have left that server already.
+    /// Returns `true` if the session is on a former primary: it is read-only, while a new connection can write. The
+    /// pool cannot be relied on to notice this, because it may have left that server already.
     async fn is_on_former_primary(&self, session: &ListeningSession) -> Result<bool, Error> {
         Ok(switch_over::is_read_only(&session.client).await?
             && switch_over::is_writable(&self.shared.connections, &self.target).await)
@@ -442,6 +453,7 @@ impl ListenerTask {
 }
 
 impl ListeningSession {
+    /// Runs `LISTEN` for those of the channels that this connection does not listen to yet.
     async fn listen(&mut self, names: Vec<String>) -> Result<(), Error> {
         let fresh = names
             .into_iter()

@@ -3,6 +3,9 @@
 //!
 //! A *store* is Esker's tables in one Postgres schema. A *component* is a part of Esker with its own tables, such as
 //! events or coordination. A `Schema` value describes the tables of one component.
+//!
+//! Each component's tables have a *version*, which the store records in a table of its own. In SQL text, `{schema}`
+//! stands for the name of the Postgres schema.
 
 use std::sync::Arc;
 
@@ -32,7 +35,7 @@ pub struct Migrator {
 }
 
 impl Migrator {
-    /// Reads a URL.
+    /// Parses a connection URL, without connecting.
     pub fn new(url: &str) -> Result<Self, Error> {
         let mut options = Options::default();
         let target = Target::parse(url, &mut options, &process_environment)?;
@@ -40,7 +43,8 @@ impl Migrator {
         Ok(Self { target, options })
     }
 
-    /// Reads a URL, and asks the server about its `prefer_schema`, if it has one.
+    /// Like `new`, but honours the URL's option `prefer_schema`: if the schema that it names holds a store, the
+    /// migrator works on that store. Only that option makes it connect.
     pub async fn open(url: &str) -> Result<Self, Error> {
         let mut migrator = Self::new(url)?;
         schema::use_preferred(&migrator.target, &mut migrator.options).await?;
@@ -70,8 +74,10 @@ impl Migrator {
         schema::read_versions(&self.connect().await).await
     }
 
-    /// The SQL that brings a store with these versions up to date. It is empty if the store is up to date already.
+    /// Returns the SQL that brings a store from the versions `found` up to date with `schemas`. It is empty if the
+    /// store is up to date already.
     pub fn script(&self, found: &Versions, schemas: &[Schema]) -> Result<String, Error> {
+        // For each missing or old component: create or upgrade its tables, index them, and record its new version.
         let mut statements = Vec::new();
         for (schema, from) in schema::pending(&self.options.schema, found, schemas)? {
             statements.extend(schema.scripts(from).into_iter().map(str::to_owned));
@@ -87,6 +93,7 @@ impl Migrator {
         // Each script that all components share runs only if the function that it creates is missing.
         let shared = SHARED
             .map(|(function, script)| unless_exists(&format!("to_regproc('{{schema}}.{function}')"), script));
+        // These statements run before those of the components. `VERSIONS` creates the table of versions.
         let first = [create, format!("{VERSIONS};")].into_iter().chain(shared);
         Ok(self.in_schema(&first.chain(statements).collect::<Vec<_>>().join("\n")))
     }
@@ -135,7 +142,7 @@ impl Migrator {
             let grants = self.grants(role).concat();
             connections.connection().await?.batch_execute(&grants).await?;
 
-            // The server only warns of a right that this role may not pass on.
+            // If the connected role may not grant a right, `GRANT` only warns and does not fail. So check the result.
             let parameters = [(&self.options.schema as _, Type::TEXT), (role as _, Type::NAME)];
             if !connections.read(MISSING_RIGHTS, &parameters).await?.is_empty() {
                 return Err(Error::NotGranted(role.clone()));
@@ -144,6 +151,7 @@ impl Migrator {
         Ok(())
     }
 
+    /// Opens a new pool of connections, with counters of its own that nothing reads.
     async fn connect(&self) -> Connections {
         Connections::open(&self.target, &self.options, Arc::default()).await
     }
@@ -157,7 +165,7 @@ impl Migrator {
 /// Wraps a statement so that servers before Postgres 17 skip it. The check is in the SQL, so that a script can be
 /// printed without asking a server.
 fn from_version_17(statement: &str) -> String {
-    // A role's name may contain the tag that would end the block.
+    // The block is quoted with `$tag$`. A role's name could contain the tag and end the block, so find an unused tag.
     let mut tag = "grant".to_owned();
     while statement.contains(&tag) {
         tag.push('_');

@@ -2,7 +2,10 @@
 //!
 //! A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another session of the server. To
 //! detect one, a connection sends a random *mark* as the setting `esker.session` at its start, and reads it back. A
-//! pool that is known to be behind a pooler has no mark, and makes its settings in each transaction.
+//! pool that is known to be behind a pooler has no mark, and applies its settings in each transaction.
+//!
+//! The pool discards a connection that is closed, that no longer answers, or that is older than the last *switch-over*,
+//! in which another server became the primary.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -24,7 +27,8 @@ use crate::{
     timeouts::{self, SettingScope},
 };
 
-/// All statements expect this level, whatever the database's default is (CX-13). Behind a pooler, each transaction names it.
+/// The startup setting for the isolation level that all statements expect, whatever the database's default is (CX-13).
+/// Behind a pooler, each transaction names the level instead.
 const ISOLATION: &str = r"default_transaction_isolation=read\ committed";
 
 /// Reads the mark that a connection has set at its start, or null if a pooler has dropped it.
@@ -35,8 +39,9 @@ pub(crate) type Pool = managed::Pool<Manager>;
 /// A connection that returns to the pool when it is dropped.
 pub(crate) struct PooledConnection {
     connection: managed::Object<Manager>,
-    /// Measures the time of use, and holds the permit with which an idle pool limits its connections (`idle.rs`). It is
-    /// dropped last, so that the next call that gets the permit finds the connection in the pool.
+    /// Measures the time of use. While the pool has little load, it stays small by making calls queue for a few permits
+    /// (`idle.rs`), and this guard holds that permit. It is dropped last, so that the next call that gets the permit
+    /// finds the connection in the pool.
     _in_use: UseGuard,
 }
 
@@ -74,11 +79,12 @@ impl DerefMut for PooledConnection {
 /// A client, and the state of its session.
 pub(crate) struct Connection {
     pub(crate) client: Arc<ClientWrapper>,
-    /// The session's present settings of the query planner.
+    /// The session's present settings of PostgreSQL's query planner, such as whether it must use an index.
     planner: Planner,
     /// The statements that follow each `BEGIN` behind a pooler, where the session cannot keep settings.
     pub(crate) timeouts: String,
-    /// True if the server's `tcp_user_timeout` has Esker's value, which limits how long an answer may stay unread.
+    /// True if the server's `tcp_user_timeout` has Esker's value. The server then ends the session if this process
+    /// leaves a query's result unread for too long.
     pub(crate) limits_unread: bool,
     /// The number of times that the primary had moved to another server when this connection was opened.
     generation: u64,
@@ -90,7 +96,8 @@ impl Connection {
     /// Sets the planner for the next statements, without waiting for the server.
     pub(crate) fn plan(&mut self, planner: Planner) {
         if let Some(statements) = self.planner.change_to(planner) {
-            // The first poll queues them. If the connection has failed, the next statement says so.
+            // The first poll queues the statements for sending, so the future can be dropped. If the connection has
+            // failed, the next statement reports that.
             let _pending = self.client.batch_execute(&statements).now_or_never();
         }
     }
@@ -106,11 +113,14 @@ impl Deref for Connection {
 
 /// The pool's factory of connections, with the state that they share.
 pub(crate) struct Manager {
+    /// The servers and the database to connect to.
     target: Target,
     /// The mark that each session must have, or `None` behind a pooler.
     mark: Option<String>,
+    /// The time limit of one operation. The server's own timeouts are raised to it, so that they do not end one
+    /// earlier.
     operation_timeout: Duration,
-    /// The times for which the server waits for this process before it ends a session.
+    /// How long the server waits for a frozen or disconnected process before it ends the session and frees its locks.
     pub(crate) silence: SilenceLimits,
     /// Counts the moves of the primary. Connections from before the last move are discarded.
     pub(crate) switch_over: SwitchOver,
@@ -121,7 +131,8 @@ pub(crate) struct Manager {
 }
 
 impl Manager {
-    /// With `marks`, each connection sets and checks a mark, so a connection that leads to a pooler fails.
+    /// Creates a manager. With `marks`, each connection sets and checks a mark, and fails with `Error::Pooler` if it
+    /// leads to a pooler. Pass `false` for a pool that is known to be behind one.
     pub(crate) fn new(mut target: Target, marks: bool, options: &Options) -> Self {
         let mark = marks.then(|| format!("{:016x}", fastrand::u64(..)));
         if let Some(mark) = &mark {
@@ -149,6 +160,7 @@ impl Manager {
             return Ok(applied);
         }
 
+        // `raise` only builds the statements. `STAY_OPEN` keeps the server from closing an idle session.
         let raise = timeouts::raise(client, self.operation_timeout, SettingScope::Session).await?;
         client
             .batch_execute(&format!("{raise}; {}", timeouts::STAY_OPEN))

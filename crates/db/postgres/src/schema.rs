@@ -4,8 +4,11 @@
 //!
 //! A *store* is all these tables in one Postgres schema. Opening also detects a store that was restored from a dump.
 //! Clients may have seen numbers that such a store has lost, such as the offsets of events and the fencing tokens of
-//! locks. So a restore changes the store's *timeline* (`history.sql`), a number whose change makes those counters jump
-//! ahead.
+//! locks (*fences*). So a restore changes the store's *timeline* (`history.sql`), a number whose change makes those
+//! counters jump ahead.
+//!
+//! `migrate` is the entry point. Each *try* of an upgrade is one transaction: `Migration::begin` opens it and takes the
+//! advisory lock, and `Migration::finish` runs the scripts and commits.
 //!
 //! # Invariants
 //!
@@ -42,7 +45,7 @@ pub struct Schema {
     /// The script that creates the component's functions. It runs after the tables were created or upgraded, and must replace
     /// functions that exist. An upgrade drops the functions whose arguments or results have changed.
     pub functions: &'static str,
-    /// Indexes that are built while the database is in use.
+    /// The *deferred* indexes. An upgrade does not wait for them: they are built later, while the database is in use.
     pub indexes: &'static [DeferredIndex],
     /// A query that detects this component's tables in a store from before versions were recorded. Such tables have
     /// version 1. Its parameter is the schema's name, and its result is a boolean.
@@ -73,7 +76,7 @@ impl Schema {
     }
 }
 
-/// The statement that stores rows of the table of versions. `rows` is a list of SQL values.
+/// The statement that stores rows of the table of versions. `rows` is the SQL text that follows `VALUES`.
 pub(crate) fn record(rows: &str) -> String {
     format!(
         "INSERT INTO {{schema}}.schema VALUES {rows} ON CONFLICT (component) DO UPDATE SET version = excluded.version;"
@@ -94,7 +97,7 @@ pub(crate) async fn read_versions(connections: &Connections) -> Result<Versions,
     Ok(Versions::default())
 }
 
-/// Changes the options' schema to the one that the URL prefers, if that holds a store.
+/// Switches `options.schema` to the schema in the URL's option `prefer_schema`, if that schema holds a store.
 pub(crate) async fn use_preferred(target: &Target, options: &mut Options) -> Result<(), Error> {
     let Some(preferred) = &target.preferred_schema else {
         return Ok(());
@@ -148,7 +151,8 @@ const OLDEST_SERVER: i32 = 140_000;
 
 const SERVER: &str = "SELECT current_setting('server_version_num')::int, current_setting('server_version'), \
     current_setting('server_encoding')";
-/// The table of versions, known by its columns: another program may have a table of this name.
+/// Whether the schema `$1` has the table of versions. The query checks both columns, because another program may have a
+/// table of this name.
 const HAS_VERSIONS: &str = "SELECT count(*) = 2 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_attribute a ON a.attrelid = c.oid WHERE n.nspname = $1 AND c.relname = 'schema' AND c.relkind = 'r' \
     AND (a.attname, a.atttypid) IN (('component', 'text'::regtype), ('version', 'int'::regtype))";
@@ -156,24 +160,31 @@ const HAS_VERSIONS: &str = "SELECT count(*) = 2 FROM pg_class c JOIN pg_namespac
 pub(crate) const VERSIONS: &str =
     "CREATE TABLE IF NOT EXISTS {schema}.schema (component text PRIMARY KEY, version int NOT NULL)";
 const ALL_VERSIONS: &str = "SELECT component, version::bigint FROM {schema}.schema";
+/// Whether the Postgres schema `$1` exists.
 const HAS_SCHEMA: &str = "SELECT count(*) > 0 FROM pg_namespace WHERE nspname = $1";
+/// Whether the schema `$1` has any ordinary (`r`) or partitioned (`p`) table.
 const HAS_TABLES: &str = "SELECT count(*) > 0 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind IN ('r', 'p')";
-/// The caller appends the function's quoted name.
+/// Whether the schema `$1` has a function. The caller appends the function's quoted name.
 const HAS_FUNCTION: &str = "SELECT count(*) > 0 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
     WHERE n.nspname = $1 AND p.proname =";
-/// The scripts that all components share, each with a function that shows that it has run.
+/// The scripts that all components share, each after the name of a function that it creates. If that function exists,
+/// the script has run.
 pub(crate) const SHARED: [(&str, &str); 2] = [
     ("resumed", include_str!("fail_over.sql")),
     ("rewind", include_str!("history.sql")),
 ];
-/// Has a row if the store was restored from a dump, and this role can record that. `history.sql` detects a restore by
-/// the *place* of its row: a hash of the table's oid and the row's transaction id, which a restore changes.
+/// Returns a row if the store was restored from a dump, and this role can record that.
+///
+/// The table `history` has one row. Its *place* is a hash of the table's oid and of the transaction that wrote the row.
+/// The row records that place in a column. A restore copies the column, but writes the row in a new place.
 const WAS_RESTORED: &str = "SELECT FROM {schema}.history WHERE place <> {schema}.place(tableoid, xmin) \
     AND current_setting('transaction_read_only') = 'off' AND has_table_privilege(tableoid, 'UPDATE')";
 /// Records the row's present place. Otherwise a later dump could be restored to the same place on another new server,
-/// and go unnoticed. The timeline includes the XOR (`#`) of the salt, the recorded place and the present place, so
-/// folding both places into the salt leaves the timeline unchanged.
+/// and go unnoticed.
+///
+/// This must not change the timeline a second time. The timeline includes the XOR (`#`) of the column `salt`, the
+/// recorded place and the present place. The two places become equal and cancel out, so `salt` takes over their XOR.
 const RECORD_RESTORE: &str = "UPDATE {schema}.history SET salt = salt # place # {schema}.place(tableoid, xmin), \
     place = {schema}.place(tableoid, pg_current_xact_id()::xid)";
 /// Lets one process at a time upgrade the schema `$1`. The lock ends with the transaction, because a pooler may change
@@ -183,7 +194,8 @@ const UPGRADE_LOCK: &str = "SELECT pg_advisory_xact_lock(x'45534b52'::int, hasht
 /// Brings the tables of every component up to date, in one transaction. Up-to-date tables are only read. Many processes may
 /// do this at once. `create` allows to create a schema that is missing.
 ///
-/// The time limit of an operation holds until the upgrade begins, and again for its tries to lock the tables. After a
+/// The usual time limit of a database operation applies to the wait for the advisory lock. If a try then fails to lock
+/// the tables, further tries get that much time again. The scripts themselves may take `LONGEST_UPGRADE`. After a
 /// conflict, for example with a process that builds an index, the upgrade runs again.
 pub(crate) async fn migrate(
     connections: &Connections,
@@ -206,6 +218,7 @@ pub(crate) async fn migrate(
         let begun = match timeout_at(deadline, migration.begin(create)).await {
             Ok(begun) => begun?,
             Err(_) => {
+                // `give_up` cancels the statement, closes the connection, and returns the error for a timeout.
                 let timed_out = connections.give_up(connection, CommitPhase::BeforeCommit);
                 return Err(blocked.unwrap_or(timed_out));
             }
@@ -273,6 +286,8 @@ impl Migration<'_> {
 
         // This isolation shows the changes that were committed while the transaction waited for the lock.
         let begin = "BEGIN ISOLATION LEVEL READ COMMITTED";
+        // `timeouts` has the statements that follow each `BEGIN` behind a pooler. `lift` then turns the server's time
+        // limits off for this transaction, because an upgrade may take long.
         let begin = format!(
             "{begin}{}; {}",
             self.client.timeouts,
@@ -307,8 +322,11 @@ impl Migration<'_> {
         }
     }
 
-    /// Upgrades everything within the transaction, and commits it. Also returns how long it may have delayed others.
+    /// Upgrades everything within the transaction, and commits it, or rolls it back after an error. Also returns how
+    /// long the try took, which is how long it may have blocked other transactions.
     async fn finish(&self, tries: &LockTries) -> (Result<(), Error>, Duration) {
+        // After a failed try, the prelude pauses and locks vacuums out. It blocks no reader or writer, so it is not
+        // timed.
         let mut upgraded = match tries.prelude() {
             Some(prelude) => self.execute(&prelude).await,
             None => Ok(()),
@@ -328,20 +346,22 @@ impl Migration<'_> {
     /// component.
     async fn upgrade_all(&self, tries: &LockTries) -> Result<(), Error> {
         let name = self.connections.schema();
+        // Limit the wait for each table lock.
         self.execute(&tries.set_limit()).await?;
 
-        // Another process may have been faster. Creating a schema needs a right that using one does not.
+        // Another process may have created the schema. Check first, because creating one needs an extra privilege.
         if !self.ask(HAS_SCHEMA).await? {
             self.create_schema().await?;
         }
 
         if !self.ask(HAS_VERSIONS).await? {
             let unrecorded = self.unrecorded().await?;
+            // The schema has tables, but none of them is Esker's.
             if unrecorded.is_empty() && self.ask(HAS_TABLES).await? {
                 return Err(Error::ForeignSchema(name.to_owned()));
             }
             self.execute(VERSIONS).await?;
-            // A component without upgrades has version 1.
+            // Record version 1, which is the version after no upgrades (`&[]`).
             for schema in unrecorded {
                 self.execute(&record(&versions::rows(schema.component, &[])))
                     .await?;
@@ -360,7 +380,8 @@ impl Migration<'_> {
     }
 
     async fn create_schema(&self) -> Result<(), Error> {
-        // The advice is read first, because a refusal aborts the transaction.
+        // If the role may not create the schema, the error quotes this statement for an administrator to run. The
+        // server formats it first, because a refusal aborts the transaction.
         let query = "SELECT format('CREATE SCHEMA %I AUTHORIZATION %I', $1, current_user)";
         let name = self.connections.schema();
         let advice = self.client.query_typed_one(query, &[(&name, Type::TEXT)]).await?;
@@ -380,7 +401,7 @@ impl Migration<'_> {
 
     /// The components whose tables are missing or old, each with its version in the database.
     async fn outdated(&self) -> Result<Vec<(&Schema, i64)>, Error> {
-        // A handle without components, such as that of `esker doctor`, needs no right to read the versions.
+        // A caller without components, such as `esker doctor`, needs no privilege to read the versions.
         if self.schemas.is_empty() {
             return Ok(Vec::new());
         }
@@ -391,7 +412,7 @@ impl Migration<'_> {
         pending(self.connections.schema(), &to_versions(&rows), self.schemas)
     }
 
-    /// The components whose version 1 is there without a record.
+    /// The components whose tables exist, but were created before versions were recorded.
     async fn unrecorded(&self) -> Result<Vec<&Schema>, Error> {
         let mut found = Vec::new();
         for schema in self.schemas {
@@ -427,6 +448,7 @@ impl Migration<'_> {
         self.execute(&record(&versions::rows(component, schema.upgrades)))
             .await?;
 
+        // `oldest_user` is the oldest version whose programs can use the new tables.
         let is_breaking = from < versions::oldest_user(schema.upgrades);
         let schema = self.connections.schema();
         if from > 0 && !is_breaking {
@@ -454,6 +476,7 @@ impl Migration<'_> {
         Ok(row.get(0))
     }
 
+    /// Runs statements, with the schema's name in place of `{schema}`.
     async fn execute(&self, template: &str) -> Result<(), Error> {
         Ok(self.client.batch_execute(&self.connections.sql(template)).await?)
     }

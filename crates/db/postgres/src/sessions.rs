@@ -1,8 +1,9 @@
 //! Prepared statements, for a pool whose connections lead directly to the server.
 //!
 //! The server parses and plans a prepared statement once, not at each use. That is unsafe behind a transaction pooler,
-//! which may run the next statement in the session of another client, whose statements have the same names. To detect a
-//! pooler, each connection sets a mark in its start-up options and then reads it back. Poolers refuse or drop the mark.
+//! which may run the next statement in the session of another client, whose statements have the same names. So
+//! `connections.rs` gives a pool `Sessions` only if it detects no pooler. A *session* is the server's state for one
+//! connection.
 
 use std::{
     collections::HashSet,
@@ -62,6 +63,7 @@ impl Sessions {
         sql: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<ReadyStatement, Error> {
+        // A full cache starts over. The statements that are still in use are prepared again.
         if client.statement_cache.size() >= MAX_PREPARED {
             client.statement_cache.clear();
         }

@@ -101,8 +101,8 @@ impl Shared {
         self.stop.cancel();
         let all = self.operations.acquire_many(MAX_OPERATIONS).await;
 
-        // The last wakes are sent while the connections are still open. They include those of the application's
-        // transactions that are still open, whose ends nobody will watch for.
+        // The last wakes are sent while the connections are still open. `give_up` adds the wakes of the application's
+        // open transactions, because nothing will watch for their commits afterwards.
         self.commits.give_up();
         self.wakes.send().await;
 

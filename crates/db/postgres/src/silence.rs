@@ -83,6 +83,8 @@ impl SilenceLimits {
     }
 
     /// Gives a new connection its limits.
+    ///
+    /// Behind a pooler, `scope` is `Transaction`. The call then only finds out which settings each transaction needs.
     pub(crate) async fn apply(&self, client: &Client, scope: SettingScope) -> Result<AppliedLimits, Error> {
         let is_local = scope == SettingScope::Transaction;
         let mut settings = vec![(IDLE, millis(self.other)), (UNREAD, millis(self.unread))];
@@ -186,6 +188,7 @@ impl Drop for Pings {
     }
 }
 
+/// Pings the server at intervals, until `Pings::stop`. It skips the pings while the transaction is unused for too long.
 async fn ping(state: Arc<Mutex<PingState>>, limits: SilenceLimits) {
     let interval = limits.short / PINGS_PER_TIMEOUT;
     loop {

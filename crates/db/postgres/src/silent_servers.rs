@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// When each server was last found silent, or last checked. All handles of the process share this.
+/// When each server was last found silent, or last checked. All connection pools of the process share this.
 static SILENT: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 /// Records the result of an attempt to connect.

@@ -18,7 +18,7 @@ pub struct Stats {
     pub notifications: u64,
     /// Vacuums of tables that had lost many row versions (CQ-08).
     pub vacuums: u64,
-    /// Reads that found something new without a wake (CW-05).
+    /// Reads that found something new although no wake had announced it (CW-05).
     pub lost_wakes: u64,
     /// Times that the listening connection was lost and opened again (CW-08).
     pub reconnects: u64,

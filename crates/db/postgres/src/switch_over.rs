@@ -19,11 +19,12 @@ use crate::{Error, connections::Connections, target::Target};
 /// The shortest time between two attempts, however many writes are refused.
 const MIN_ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The state that the pool, the listening connection and [`follow`] share.
+/// The state that the pool, the connection for `LISTEN` and [`follow`] share.
 #[derive(Default)]
 pub(crate) struct SwitchOver {
     /// Signalled when a connection is found read-only.
     read_only: Notify,
+    /// The number of switch-overs so far.
     generation: watch::Sender<u64>,
 }
 
@@ -83,6 +84,7 @@ pub(crate) async fn is_writable(connections: &Connections, target: &Target) -> b
     matches!(connections.in_time(Box::pin(asking)).await, Ok(false))
 }
 
+/// Returns `true` if the session is read-only.
 pub(crate) async fn is_read_only(client: &Client) -> Result<bool, Error> {
     is_read_only_after("", client).await
 }

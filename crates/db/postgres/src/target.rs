@@ -1,8 +1,8 @@
 //! Connects to the first suitable one of the servers that a URL names (DB-11, DB-43).
 //!
 //! As in libpq, the servers are tried one after the other, until one has the role that `target_session_attrs` asks
-//! for. Unlike libpq, the process remembers the servers that did not answer (`silent_servers.rs`), and tries them last.
-//! Otherwise each new connection would wait for a dead host again.
+//! for. Unlike libpq, the process remembers the *silent* servers, which did not answer (`silent_servers.rs`), and tries
+//! them last. Otherwise each new connection would wait for a dead host again.
 
 // Git ignores a folder named `target`, so this module is a file beside this one.
 #[path = "target_parsing.rs"]
@@ -46,7 +46,7 @@ pub(crate) struct Target {
     pub(crate) migrates: bool,
     /// The schema to use instead of the usual one if it holds a store (WORK-19).
     pub(crate) preferred_schema: Option<String>,
-    /// The time after which the server rolls back a short transaction of a silent process (DB-39).
+    /// The time after which the server rolls back a short transaction in which this process has sent nothing (DB-39).
     pub(crate) silence_timeout: Duration,
     /// The TLS configuration for all servers.
     pub(crate) tls: Arc<Connector>,
@@ -257,6 +257,7 @@ impl Server {
         let driving = async { while let Some(Ok(_)) = poll_fn(|cx| connection.poll_message(cx)).await {} };
         let row = tokio::select! {
             row = client.query_typed_one(ROLE_QUERY, &[]) => row?,
+            // The connection has ended before the answer, so the server counts as unsuitable.
             () = driving => return Ok(None),
         };
 

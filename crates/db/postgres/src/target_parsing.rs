@@ -17,7 +17,7 @@ use crate::{
     tls::{Connector, TlsMode},
 };
 
-/// The values of `target_session_attrs`.
+/// The values of `target_session_attrs`, each with the server roles that it accepts, in order of preference.
 const ROLES: &[(&str, &[Role])] = &[
     ("any", &[Role::Any]),
     ("read-write", &[Role::ReadWrite]),
@@ -152,6 +152,7 @@ impl Server {
         };
         Ok(Self {
             name: format!("{host}:{port}"),
+            // The process remembers a server that does not answer by this key. Servers can share a name.
             key: format!("{host}:{port} {address}"),
             config,
             password_file,

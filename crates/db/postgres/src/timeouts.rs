@@ -1,7 +1,7 @@
 //! Adjusts the timeouts that a server, a database or a role sets for its sessions (DB-15).
 //!
-//! Calls wait for each other's locks, and the handle cancels them after the operation timeout. A shorter
-//! timeout of the server would fail them early, so it is raised. One from the URL's `options` is kept.
+//! Esker's statements may wait for each other's locks, and Esker itself cancels them after its operation timeout. A
+//! shorter timeout on the server would fail them early, so it is raised. A timeout from the URL's `options` is kept.
 
 use std::{fmt::Write as _, time::Duration};
 

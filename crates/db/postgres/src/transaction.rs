@@ -5,7 +5,11 @@
 //! the type of both.
 //!
 //! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A *handle* is an
-//! open `Database` with its clones.
+//! open `Database` with its clones, and `Shared` is their common state. A *pooler* is a proxy such as `PgBouncer`.
+//!
+//! A transaction that may stay open or wait for long needs a *permit*. There are fewer permits than pooled connections,
+//! so the remaining connections are reserved for quick work. Each operation has a deadline on the client, and a
+//! connection that misses it is *silent*.
 //!
 //! # Invariants
 //!
@@ -102,15 +106,17 @@ pub fn hold_longer(transaction: &mut HeldTransaction) {
     };
     let limits = transaction.shared.connections.silence();
     transaction.idle_limit = limits.held;
-    // The first poll queues the statements. If the connection has failed, the next call says so.
+    // `for_held` returns the `SET LOCAL` statements for the longer limits. With `limits_unread`, they also extend the
+    // connection's TCP timeout. The first poll queues the statements. If the connection has failed, the next call says
+    // so.
     let _pending = connection
         .batch_execute(&limits.for_held(connection.limits_unread))
         .now_or_never();
 }
 
 impl HeldTransaction {
-    /// Begins a transaction with some `SET LOCAL` statements. A transaction that may block others, or be blocked by
-    /// them, needs a permit.
+    /// Begins a transaction. `settings` has `SET LOCAL` statements, or is empty. A transaction that may block others,
+    /// or be blocked by them, needs a permit.
     pub(crate) async fn begin(
         shared: &Arc<Shared>,
         mode: TransactionMode,
@@ -177,7 +183,8 @@ impl HeldTransaction {
             statements.push((ready.await?, *parameters));
         }
 
-        // The server ends an idle transaction by itself, even if this process is gone.
+        // `idle` is the SQL that sets the idle timeout. The server then ends the transaction by itself, even if this
+        // process is gone.
         let limits = connections.silence();
         let idle = if mode == TransactionMode::Short {
             self.pings = Some(Pings::start(
@@ -195,6 +202,7 @@ impl HeldTransaction {
         } else {
             "READ COMMITTED"
         };
+        // Behind a pooler, a session cannot keep settings, so `connection.timeouts` sets them for each transaction.
         let begin = format!(
             "BEGIN ISOLATION LEVEL {isolation}; {settings}{}; {idle}",
             connection.timeouts
@@ -244,7 +252,7 @@ impl HeldTransaction {
         self.shared.connections.schema()
     }
 
-    /// Runs a statement within the time of an operation. `{schema}` in it becomes the schema's name.
+    /// Runs a statement, and fails if it exceeds the handle's timeout. `{schema}` in it becomes the schema's name.
     pub async fn query(&mut self, template: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         let connections = &self.shared.connections;
         let client = self.session()?;
@@ -257,8 +265,11 @@ impl HeldTransaction {
         self.finish_statement(answer)
     }
 
-    /// Makes a statement ready to send. A short transaction prepares it at its first use, so that the server's idle
-    /// timeout also covers the sending of the parameters.
+    /// Makes a statement ready to send.
+    ///
+    /// The server's idle timer stops after the first message of a request, and only a prepared statement has its
+    /// parameters in that message. So a short transaction prepares each statement at its first use. Otherwise a process
+    /// that freezes while it sends the parameters would keep its locks.
     fn prepare<'a>(
         &'a self,
         client: &'a ClientWrapper,
@@ -318,8 +329,8 @@ impl HeldTransaction {
             .map(drop)
     }
 
-    /// Runs the end of the transaction in a task of its own. A commit in it is not undone by dropping the
-    /// future (CX-10).
+    /// Passes the transaction to `work`, which should commit it, and runs that in a task of its own. Dropping the
+    /// returned future does not cancel the commit (CX-10).
     pub async fn end_with<T, E, F>(self, work: impl FnOnce(Self) -> F) -> Result<T, E>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
@@ -394,7 +405,8 @@ impl HeldTransaction {
         Some(self.shared.connections.roll_back(connection, self.permit.take()))
     }
 
-    /// Closes a connection that did not answer in time.
+    /// Closes a connection that did not answer in time, and returns the error. `phase` tells whether the transaction
+    /// may have committed.
     fn give_up(&mut self, phase: CommitPhase) -> Error {
         match self.take_connection() {
             Some(connection) => self.shared.connections.give_up(connection, phase),
@@ -402,6 +414,7 @@ impl HeldTransaction {
         }
     }
 
+    /// The error for a transaction that has lost its connection, for example because it was idle for too long.
     fn ended(&self) -> Error {
         Error::Ended {
             idle: self.idle_limit,

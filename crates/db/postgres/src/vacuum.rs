@@ -27,7 +27,8 @@ const DEAD_ROW_THRESHOLD: u64 = 40_000;
 const PAUSE_FACTOR: u32 = 3;
 
 /// The caller appends the table's name. The statement skips a table that is locked, and blocks neither readers nor
-/// writers.
+/// writers. It always cleans the indexes, which the searches scan. It never truncates the table, because that would
+/// cancel a dump on a standby (DB-52).
 const VACUUM: &str = "VACUUM (SKIP_LOCKED, INDEX_CLEANUP ON, TRUNCATE OFF) {schema}.";
 
 /// The row versions of each table that this handle made obsolete since the table's last vacuum. Each handle counts its own,

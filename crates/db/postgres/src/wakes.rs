@@ -152,6 +152,7 @@ impl Wakes {
             .write(NOTIFY, &[(&names, Type::TEXT_ARRAY), (&self.origin, Type::TEXT)])
             .await;
         if let Err(error) = sent {
+            // Listeners also poll the database at intervals (the safety poll), so a lost wake only delays them.
             tracing::warn!(
                 %error,
                 "cannot wake other processes; they will see the change at their next safety poll"

@@ -83,7 +83,7 @@ pub(crate) fn back_up(
     epoch::retire(&target)?;
     verify(&target)?;
 
-    // Free pages may have the content of deleted rows.
+    // Remove the free pages, which may have the content of deleted rows. The pragma must be stepped to its end.
     target
         .prepare("PRAGMA incremental_vacuum")?
         .query_map([], |_| Ok(()))?

@@ -56,7 +56,7 @@ pub(crate) fn is_complete(conn: &Connection) -> bool {
     progress(conn).is_ok_and(|(frames, copied)| frames == copied)
 }
 
-/// The error for a call in which SQLite could not flush a file.
+/// Returns `Error::Flush` if `cause` says that SQLite could not flush a file, and `None` for any other error.
 pub(crate) fn failed_flush(cause: &rusqlite::Error, file: &Path) -> Option<Error> {
     let code = extended_code(*cause.sqlite_error()?);
     (code == ffi::SQLITE_IOERR_FSYNC).then(|| Error::Flush {
@@ -76,5 +76,6 @@ fn rewind(database: &Path) -> io::Result<()> {
     // The descriptor is never closed, because that would drop SQLite's locks on the index.
     let mut index = system::keep_open(OpenOptions::new().write(true).open(index_path(database))?);
     index.seek(SeekFrom::Start(BACKFILL_OFFSET))?;
+    // `nBackfill` has 32 bits, and 0 means that no frame has been copied.
     index.write_all(&[0; 4])
 }

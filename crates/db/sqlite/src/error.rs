@@ -307,7 +307,8 @@ impl Error {
         match cause.sqlite_error_code() {
             Some(ErrorCode::DiskFull) => Self::DiskFull,
             Some(ErrorCode::DatabaseBusy) => Self::Busy,
-            // This includes a log index without space, because the log may hold the commit by then.
+            // This includes a lack of space for the log's index. The log may hold the commit by then, so that is not
+            // `DiskFull`, which promises that nothing was written.
             _ => Self::Commit(Arc::new(cause)),
         }
     }

@@ -1,8 +1,8 @@
 //! The files of an open store, and the check that their paths still lead to them (DB-01).
 //!
-//! Commits are in the write-ahead log until a checkpoint copies them to the database file, and processes coordinate through
-//! the log's index (`-shm`). SQLite does not notice when somebody removes or replaces one of these two: it continues with a
-//! file that no longer has a name, and every later commit is lost when the process ends.
+//! Commits are in the write-ahead log until a checkpoint copies them to the database file, and processes coordinate
+//! through the log's index (`-shm`). SQLite does not notice when somebody removes or replaces one of these two: it
+//! continues with a file that no longer has a name, and every later commit is lost when the process ends.
 //!
 //! The check reads metadata only. Closing a descriptor of the database file or of the index would drop SQLite's locks.
 
@@ -59,8 +59,8 @@ impl Files {
         Ok(database_size.unwrap_or(0))
     }
 
-    /// Returns `true` if the open log may still be copied to the database file: that file is the same, and no other process
-    /// has begun a new log.
+    /// Returns `true` if the commits of a log that was removed or replaced can be rescued. SQLite still has that log
+    /// open, and may copy it to the database file if that file is the same, and no other process has begun a new log.
     pub(crate) fn may_save_log(&self) -> bool {
         let [database, log, index] = self.list.as_slice() else {
             return false;

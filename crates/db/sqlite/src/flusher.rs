@@ -1,19 +1,21 @@
-//! The flusher makes commits durable on a thread of its own. Callers are answered once their commit is on the
-//! disk, and the writer continues in the meantime. While writes come one at a time, the writer has nothing to
-//! continue with. It then flushes on its own thread, which saves two context switches for each.
+//! The flusher makes commits durable on a thread of its own.
+//!
+//! The *writer* is the thread that runs all write transactions of a *handle*, which is one open `Database`. The *log*
+//! is SQLite's write-ahead log. Callers are answered once their commit is on the disk, and the writer continues in the
+//! meantime. While writes come one at a time, the writer has nothing to continue with. It then flushes the log itself,
+//! which saves two context switches for each write.
 //!
 //! With `synchronous = NORMAL`, SQLite commits into the write-ahead log without a flush. It flushes only
 //! around a checkpoint. The flusher adds one `fdatasync` of the log for all commits that wait for one. After
 //! it, each of them is either in the flushed log or in the database file, which the checkpoint has flushed.
 //! That is as durable as `synchronous = FULL`, which flushes in the writer.
 //!
-//! The log may be opened and closed by its path: SQLite's locks are on the database file and its `-shm`, and
-//! SQLite deletes the log only after the last connection. After each flush, a check confirms that nobody else
-//! has removed it (DB-01).
+//! The flusher opens the log by its path. Closing a file drops the process's POSIX locks on it, but SQLite locks only
+//! the database file and its `-shm`. SQLite also deletes the log only when the last connection closes. After each
+//! flush, `confirm_commits` checks that nobody else has removed or replaced the files (DB-01).
 //!
-//! The *writer* is the thread that runs all write transactions, and the *log* is SQLite's write-ahead log. A commit is
-//! visible before it is flushed. A reader that must not report what a power cut could undo waits for a flush through
-//! `Flushes`.
+//! A commit is visible before it is flushed. A reader that must not report what a power cut could undo waits for a
+//! flush through `Flushes`.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -85,7 +87,8 @@ impl Flushes {
 
 /// The writer's access to the flusher's thread.
 pub(crate) struct Flusher {
-    /// `None` only while this is dropped.
+    /// The thread's queue. Dropping it ends the thread, so `Flushes` has only a weak reference. `None` only during the
+    /// drop.
     sender: Option<Arc<SyncSender<Callback>>>,
     thread: Option<JoinHandle<()>>,
     /// The number of commits that wait for a flush.
@@ -99,6 +102,8 @@ impl Flusher {
     pub(crate) fn start(shared: &Arc<Shared>) -> Result<Self, Error> {
         let log = log_path(&shared.location.path);
         let file = system::open_for_flush(&log).map_err(|error| Error::io(&log, error))?;
+
+        // One clone of the handle's shared state for each of the two closures below.
         let of_flush = shared.clone();
         let of_idle = shared.clone();
         let flush = move || {
@@ -129,8 +134,10 @@ impl Flusher {
             confirmed
         };
 
-        // When the flusher becomes idle, the writer checks again whether it should keep waiting for more writes.
+        // While a flush runs, the writer waits for more writes to add to its next commit. `recheck` ends that wait once
+        // the flusher is idle.
         let flusher = Self::with(move || of_idle.writes.recheck(), flush)?;
+        // Give the readers access to the thread's queue.
         let sender = flusher.sender.as_ref().map_or_else(Weak::new, Arc::downgrade);
         drop(shared.flushes.queue.set((sender, flusher.waiting.clone())));
         Ok(flusher)
@@ -158,6 +165,7 @@ impl Flusher {
                     for callback in group {
                         callback(result.clone());
                     }
+                    // `fetch_sub` returns the earlier count, so this holds if no callback is left.
                     if still_waiting.fetch_sub(answered, SeqCst) == answered {
                         idle();
                     }
@@ -202,7 +210,7 @@ impl Drop for Flusher {
     }
 }
 
-/// Waits for a callback, and returns it with all that wait behind it. `None` at the end.
+/// Waits for a callback, and returns it with all that wait behind it. `None` once the sender is dropped.
 fn next_group(receiver: &Receiver<Callback>) -> Option<Vec<Callback>> {
     let mut group = vec![receiver.recv().ok()?];
     group.extend(receiver.try_iter());

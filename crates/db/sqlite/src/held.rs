@@ -2,6 +2,8 @@
 //!
 //! The *writer* is the one thread that runs all writes of an open database. The transaction lives on that thread. While
 //! it is open, the writer serves only the transaction's own queue of calls.
+//!
+//! `Handle::check_process` rejects calls from a forked child process, which has no writer thread.
 
 use std::sync::Arc;
 

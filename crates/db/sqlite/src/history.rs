@@ -8,8 +8,11 @@
 //!
 //! An *offset* is a position in a stream or in the sequence of events, and a *fence* is a lock's fencing token. A
 //! *component* is a part of Esker with its own tables, such as events or coordination. A *wake* is a numbered row that
-//! tells other processes of a commit. A backup is recognised by its retired *epoch*, the random number that identifies
-//! a store (`epoch.rs`).
+//! tells other processes of a commit. A *handle* is an open `Database`, whose threads share its state in `Shared`.
+//!
+//! A store's *epoch* is a random number that identifies it (`epoch.rs`). A backup *retires* its original's epoch, and
+//! has none until it is opened for writing, which is how it is recognised. In contrast, `esker_history.id` stays the
+//! same in all copies of a store.
 //!
 //! # Invariants
 //!
@@ -59,8 +62,10 @@ const READ_VERSION: &str = "SELECT id, jumped_to, ticks + (SELECT ifnull(max(id)
 
 const READ_STORE_ID: &str = "SELECT id & 0xffffffff FROM esker_history";
 
-/// Makes a jump. `?1` is the note's `jumped_to`, and `?2` the time in milliseconds since 2026. The jump includes the
-/// milliseconds since the last one, so that two restores of one backup get different counters.
+/// Makes a jump. `?1` is the note's `jumped_to`, and `?2` the time in milliseconds since 2026.
+///
+/// The new `jumped_to` is the old one plus the milliseconds since the last jump, so that two restores of one backup get
+/// different counters. It is raised to at least `?1`, in case the store has lost a jump too. Then `step` is added.
 const JUMP: &str = "UPDATE esker_history \
     SET jumped_to = max(jumped_to + max(?2 - jumped_at, 0), ?1) + step, jumped_at = max(jumped_at, ?2)";
 
@@ -142,8 +147,10 @@ pub(crate) fn is_behind_note(conn: &Connection, database: &Path) -> bool {
     note::read(database).is_some_and(|noted| read_version(conn).is_ok_and(|own| noted.is_ahead_of(own)))
 }
 
-/// Lets the counters jump if the store has lost commits. `earlier` is evidence that the caller found before it
-/// prepared the file, which has removed that evidence.
+/// Lets the counters jump if the store has lost commits, and gives a restored backup a new epoch.
+///
+/// Preparing the file, such as switching it to WAL mode, destroys some evidence. `earlier` is the evidence that the
+/// caller found before that.
 pub(crate) fn jump_if_restored(
     conn: &Connection,
     database: &Path,
@@ -213,7 +220,8 @@ impl RestoreDetector {
         }
     }
 
-    /// Writes the store's version to the note. Stops the handle if the version has gone back.
+    /// Writes the store's version to the note. Stops the handle if the version has gone back, and fails if the handle
+    /// has stopped.
     pub(crate) fn update(&mut self, conn: &Connection, shared: &Shared) -> Result<(), Error> {
         shared.check_intact()?;
         if let Some(now) = self.checked_version(conn, shared)? {
@@ -228,6 +236,7 @@ impl RestoreDetector {
         let now = Instant::now();
         if self.next_update <= now {
             self.next_update = now + NOTE_INTERVAL;
+            // The error can be dropped: it means that the handle has stopped, which later operations report.
             drop(self.update(conn, shared));
         }
     }
@@ -236,6 +245,8 @@ impl RestoreDetector {
     /// sees that file's content, because it has no cached pages.
     pub(crate) fn poll(&mut self, conn: &Connection, shared: &Shared) {
         let modified = modified(&shared.location.path);
+        // `checked_version` itself stops the handle if the file was overwritten. The modification time is saved only
+        // after a successful check, so the next poll repeats an inconclusive one.
         if modified != self.modified
             && shared.check_files().is_ok()
             && let Ok(fresh) = open_reader(&shared.location, &shared.options)

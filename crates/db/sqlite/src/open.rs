@@ -1,15 +1,21 @@
 //! Opening the file: the checks before it, and the settings of each connection.
 //!
 //! The *log* is SQLite's write-ahead log (`-wal`). Each of its *frames* holds one version of a page, and a *checkpoint*
-//! copies the frames to the database file. The log's *index* is the `-shm` file. SQLite notices neither a missing log
-//! nor a log from another moment, so Esker leaves two signs (`pairing.rs`):
+//! copies the frames to the database file. The log's *index* is the `-shm` file. A log is *abandoned* if its last
+//! process exited without closing the store, or if the files were copied. SQLite notices neither a missing log nor a
+//! log from another moment, so Esker leaves two signs (`pairing.rs`):
 //!
 //! - The *mark* is extra bytes after the file's last page. It says that the file needs its log, or that it is a backup.
-//! - A *stamp* is a row that commits replace. It shows which log continues the file.
+//! - A *stamp* is a row with a random id, which the writer replaces before each checkpoint. It reaches the file only
+//!   through the log, so it shows which log belongs to the file.
 //!
 //! An open also looks for *evidence* that the file has lost commits, for example in a restore. The store's counters
 //! then *jump* ahead, so that no offset or id is handed out twice (`history.rs`). One source of evidence is the *note*,
 //! a small file beside the store that records the newest state that a writer has seen.
+//!
+//! An open store has one connection that writes, and several that read. Its *flusher* thread syncs the log to the disk
+//! after commits, and its *watcher* thread detects the commits of other processes. To *adopt* a file is to add Esker's
+//! tables to another program's database.
 
 use std::{
     ffi::c_int,
@@ -42,7 +48,8 @@ use crate::{
     wakes,
 };
 
-/// The longest time between a process's first lock on the database file and its lock on the log's index.
+/// The time that a process which is opening the store may take from its first lock on the database file to its lock on
+/// the log's index. Meanwhile it looks like a process that uses another log.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The writer's connection, and the values that its callbacks read.
@@ -70,6 +77,7 @@ impl WriterConnection {
         let grown = logged.clone();
         // An adopted file may have pages of another size.
         let page_size = page_size(&conn)?;
+        // SQLite calls this after each commit, with the number of pages in the log.
         conn.wal_hook(Some(move |_: &mut _, pages: c_int| {
             let bytes = u64::try_from(pages).unwrap_or(0) * page_size;
             counters.wal_pages.set(bytes.div_ceil(PAGE_SIZE.into()));
@@ -103,10 +111,11 @@ pub(crate) struct Location {
     pub(crate) lacks_log: bool,
 }
 
-/// An open file: the writer's connection, the location that readers connect to, and the files to check.
+/// An open file: the writer's connection, and the location that readers connect to.
 pub(crate) struct OpenedFile {
     pub(crate) writer: WriterConnection,
     pub(crate) location: Location,
+    /// The identities of the database file, its log and its index, to detect later that one was replaced or removed.
     pub(crate) files: Files,
 }
 
@@ -162,8 +171,8 @@ pub(crate) fn open(
     let opened = if options.read_only {
         open_read_only(&mut location, options, schemas, counters, log)
     } else {
-        // SQLite gives the log the file's permissions. If the file cannot be created, SQLite fails too, and
-        // `path_check::explain` finds the reason.
+        // Create a missing file with private permissions, which SQLite also gives to the log. If the file cannot be
+        // created, SQLite fails too, and `path_check::explain` finds the reason.
         let is_new = system::create_private(&location.path).is_ok();
         if is_new && history::note_path(&location.path).exists() {
             tracing::warn!(path = %location.path.display(), "there was a store here before; if it is lost, restore a backup");
@@ -190,8 +199,8 @@ pub(crate) fn open(
     })
 }
 
-/// Refuses a file whose log is elsewhere, because a process has opened it by another name (DB-08). SQLite would mix
-/// the pages of two logs.
+/// Refuses a file that a process has opened by another name, such as a hard link (DB-08). SQLite names the log after
+/// the file, so that process uses another log, and the pages of the two logs would be mixed.
 fn check_name(path: &Path, options: &Options) -> Result<(), Error> {
     // The check below lists the system's file locks, which only Linux allows (`ARE_KNOWN`). That takes 10 ms or more,
     // longer than the rest of an open, so it is skipped if no process has the file open.
@@ -217,6 +226,7 @@ fn check_name(path: &Path, options: &Options) -> Result<(), Error> {
 /// the file before it creates the log, so it fails without a trace if there is another connection.
 fn is_closed_everywhere(path: &Path) -> rusqlite::Result<bool> {
     let size = size(path);
+    // The probe is only for an existing file that has neither a mark nor a log. A mark shows in the file's size.
     if size == 0 || mark::is_in(size) || mark::is_of_backup(size) || log_path(path).exists() {
         return Ok(false);
     }
@@ -224,6 +234,7 @@ fn is_closed_everywhere(path: &Path) -> rusqlite::Result<bool> {
     let probe = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     probe.busy_timeout(Duration::ZERO)?;
     probe.query_row("PRAGMA locking_mode = exclusive", [], |_| Ok(()))?;
+    // This first read takes the exclusive lock, and fails if another connection is open.
     has_wal_mode(&probe)
 }
 
@@ -243,6 +254,7 @@ fn open_writable(
     conn.busy_handler(Some(busy_timeout.handler()))?;
 
     let began = Instant::now();
+    // `evidence` outlives a retry, because a failed attempt may already have removed its traces from the file.
     let mut evidence = None;
     loop {
         let prepared = inspect(&conn, &location.path, options, log, &mut evidence)
@@ -266,8 +278,11 @@ fn open_writable(
     WriterConnection::new(conn, busy_timeout, counters)
 }
 
-/// After a failed open, keeps SQLite from checkpointing a log that has no final stamp (see `pairing.rs`). The empty
-/// log that the open has created beside an incomplete copy is not kept.
+/// Keeps the log for the next writer after a failed open. When the last connection closes, SQLite would checkpoint and
+/// remove the log, even if it does not end with a stamp.
+///
+/// If the file's real log is missing, the present one is only the empty log that this open has created, and is not
+/// kept.
 fn spare_log(conn: &Connection, path: &Path, log: LogState) {
     if matches!(pairing::lacks_log(conn, path, log), Ok(false)) {
         pairing::spare_unstamped_log(conn, path);
@@ -425,14 +440,16 @@ fn inspect(
     } else if log == LogState::Abandoned && damaged_log::has_lost_commits(conn, path) {
         *evidence = Some(RestoreEvidence::DamagedLog);
     } else if history::has_table(conn)? && !has_wal_mode(conn)? {
+        // The file has Esker's tables but is not in WAL mode, like a copy from `VACUUM INTO` or `.dump`.
         *evidence = Some(RestoreEvidence::Copy);
     } else if mark::is_of_backup(size(path)) && matches!(epoch::read(conn), Ok(None)) {
+        // The epoch is a random number that a backup chooses at its first write, so this backup is still unchanged.
         *evidence = Some(RestoreEvidence::Backup);
     }
 
-    // An abandoned log is one whose last process exited without closing the store. Where the system lists no locks, any
-    // log may be abandoned. If that process failed to flush, the system's cache has frames that the disk lacks. No
-    // commit may follow them, so a checkpoint copies them first.
+    // If the process that abandoned the log failed to flush it, the system's cache has frames that the disk lacks. No
+    // commit may follow those frames, so a checkpoint copies them first. On a system that does not list file locks, a
+    // log that seems in use may be abandoned too.
     if log == LogState::Abandoned || log == LogState::InUse && !lock_holders::ARE_KNOWN {
         checkpoint::try_copy(conn, path)?;
     }
@@ -494,8 +511,8 @@ fn stamp_found_file(
     log: LogState,
     evidence: Option<RestoreEvidence>,
 ) -> Result<(), Error> {
-    let is_recovered = log == LogState::Abandoned && pairing::is_stamp_due(conn, path);
-    if !is_recovered && evidence.is_none() && !mark::is_of_backup(size(path)) {
+    let lacks_stamp = log == LogState::Abandoned && pairing::is_stamp_due(conn, path);
+    if !lacks_stamp && evidence.is_none() && !mark::is_of_backup(size(path)) {
         return Ok(());
     }
 

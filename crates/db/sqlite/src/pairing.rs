@@ -1,15 +1,19 @@
 //! Keeps a database file and its write-ahead log together (DB-60 to DB-63).
 //!
+//! The *log* is SQLite's write-ahead log (`-wal`). Each of its *frames* holds one version of a page, and a *checkpoint*
+//! copies the frames to the database file. A *handle* is an open `Database`, and its *writer* is the thread that
+//! commits.
+//!
 //! SQLite applies any log that it finds beside a file, and does not notice that one is missing. Either mistake
 //! silently loses commits. So the writer leaves two pieces of evidence, which an open examines:
 //!
 //! - The *mark* (`pairing/mark.rs`) is extra bytes after the file's last page. It says that the file needs its log.
+//!   The file's size reveals it. A backup has a mark of another length, which `mark::is_in` does not count.
 //! - A *stamp* (`pairing/stamp.rs`) is a row with a random id and the id of the stamp that it replaces. It reaches
-//!   the file only through the log, so it says which log that is.
+//!   the file only through the log, so it tells which log belongs to the file.
 //!
-//! The *log* is SQLite's write-ahead log (`-wal`). Each of its *frames* holds one version of a page, and a *checkpoint*
-//! copies the frames to the database file. A *handle* is an open `Database`, and its *writer* is the thread that
-//! commits.
+//! For example, a log whose commits replace stamp A with B, and then B with C, continues a file that has A, B or C. It
+//! is *foreign* to a file with any other stamp.
 //!
 //! # Invariants
 //!
@@ -18,9 +22,11 @@
 //! 2. The file's stamp is one that its log makes or replaces. That holds at every instant, also in the middle of
 //!    a checkpoint: SQLite flushes the log before it copies a page, and flushes the file before it reuses the log.
 //! 3. A handle's first commit to each log makes a stamp, and so does the last commit before the handle's
-//!    checkpoints. A log from an earlier or a later moment therefore violates invariant 2. Other commits pay nothing.
+//!    checkpoints. A log from an earlier or a later moment therefore violates invariant 2.
+//!    Other commits make no stamp.
 //! 4. A file that is not in WAL mode, such as a backup, has no log.
-//! 5. A log that has the first page has at least the file's version of the tables' definitions, whoever wrote it.
+//! 5. If the log has a copy of the database's first page, the `schema_version` in that copy is at least the file's.
+//!    This holds even for a log without stamps, whichever program wrote it.
 //!
 //! An open fails only if it has proof that invariant 1, 2, 4 or 5 is violated. No crash and no other
 //! program's commit can cause that. Other programs and older releases leave less evidence, and then the log is applied.
@@ -56,6 +62,7 @@ pub(crate) enum LogState {
 }
 
 impl LogState {
+    /// Examines the files of the database at this path, without opening it.
     pub(crate) fn of(database: &Path) -> Self {
         let is_marked = mark::is_in(size(database));
         match log_path(database).exists() {
@@ -74,8 +81,8 @@ pub(crate) fn check_log(database: &Path, log: LogState) -> Result<(), Error> {
         return Ok(());
     }
 
-    // Reading the header costs a descriptor that must stay open, because closing it would drop SQLite's locks. So the
-    // header is read only if the file may be a copy.
+    // Reading the header costs a descriptor that must stay open, because closing it would drop SQLite's locks. So
+    // `needs_no_log` is called only if the file may be a copy that was put beside another file's log.
     let may_be_copy = log == LogState::Abandoned || mark::is_of_backup(size(database));
     // A process that has the store open has applied the log already. `InUse` is certain only on systems that list their
     // file locks.
@@ -106,6 +113,7 @@ pub(crate) fn lacks_log(conn: &Connection, database: &Path, log: LogState) -> ru
 
     // Within this transaction, no other process can both remove the mark and empty the log.
     let reading = conn.unchecked_transaction()?;
+    // The transaction takes its read lock only with its first read.
     reading.query_row("PRAGMA schema_version", [], |_| Ok(()))?;
     let file_size = size(database);
     // A mark of the present format proves that a commit was made. Older releases add their mark before the commit, so
@@ -117,27 +125,33 @@ pub(crate) fn lacks_log(conn: &Connection, database: &Path, log: LogState) -> ru
     Ok(is_missing)
 }
 
-/// Returns `true` if the file has the mark although it lacks no commit: a power cut has taken that commit, or an
-/// older release has failed to make it. Only a new commit lets a checkpoint remove the mark.
+/// Returns `true` if the file has the mark although it has every commit of the log. A power cut has then lost the
+/// commit for which the mark was added, or an older release has added the mark and failed to commit. Only a new commit
+/// lets a checkpoint remove the mark.
 fn has_stale_mark(conn: &Connection, database: &Path) -> bool {
     mark::is_in(size(database)) && checkpoint::is_complete(conn)
 }
 
-/// Returns `true` if the file must get a new stamp: the log has later commits than its last stamp, or the mark is stale.
+/// Returns `true` if a stamp must be committed before the next checkpoint: the log's last commit has made none
+/// (invariant 3), or the mark is stale and needs a new commit.
 pub(crate) fn is_stamp_due(conn: &Connection, database: &Path) -> bool {
+    // `progress` returns the number of frames in the log, and the number of copied ones. Frames are numbered from 1, so
+    // `frames` is also the number of the last frame.
     let frames = checkpoint::progress(conn).map_or(0, |(frames, _)| frames);
     frames > 0 && !stamp::is_in_frame(database, frames) || has_stale_mark(conn, database)
 }
 
-/// Call this before closing a connection that has made no final stamp. The last connection would checkpoint and
-/// remove the log, so this keeps the log of a marked file for the next writer.
+/// Call this before closing a connection that has made no final stamp. SQLite checkpoints and removes the log
+/// when the last connection closes, and a checkpoint without a stamp would violate invariant 3. So this keeps the log
+/// of a marked file for the next writer.
 pub(crate) fn spare_unstamped_log(conn: &Connection, database: &Path) {
     if mark::is_in(size(database)) && is_stamp_due(conn, database) {
         checkpoint::keep_log(conn);
     }
 }
 
-/// Call this before closing the writer's connection. If it could not remove a stale mark, the log must stay.
+/// Call this before closing the writer's connection. If the writer could not remove a stale mark, the log must stay,
+/// or the next open would take the marked file for one that has lost its log (invariant 1).
 pub(crate) fn spare_log_of_stale_mark(conn: &Connection, database: &Path) {
     if has_stale_mark(conn, database) {
         checkpoint::keep_log(conn);

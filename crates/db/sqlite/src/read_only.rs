@@ -46,7 +46,8 @@ pub fn open_sparing_backup(path: &Path, mut options: Options, schemas: &[Schema]
         return Database::open(path, options, schemas);
     }
 
-    // Opening the backup itself first lets an error, such as for a foreign log, name the backup and not its copy.
+    // Open the backup itself first, so that an error names the backup and not its copy. One such error is a
+    // write-ahead log beside it that belongs to another database.
     let read_only = Options {
         read_only: true,
         ..options.clone()

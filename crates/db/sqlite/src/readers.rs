@@ -167,7 +167,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Fails if the handle has stopped. At most once per `FILE_CHECK_INTERVAL`, it also checks the files on disk.
+    /// Fails if the database has stopped after a fault, such as a replaced file. At most once per
+    /// `FILE_CHECK_INTERVAL`, it also checks the files on disk.
     fn check_file(&mut self, shared: &Shared, now: Instant) -> Result<(), Error> {
         let due = self
             .file_checked

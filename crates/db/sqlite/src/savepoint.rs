@@ -118,8 +118,8 @@ impl<'c> Savepoint<'c> {
         self.after.wakes.push(channel, Listeners::All);
     }
 
-    /// Wakes the channel's listeners in other processes, as [`wake`](Self::wake) does. This handle's own are
-    /// not woken.
+    /// Wakes the channel's listeners in other processes, as [`wake`](Self::wake) does. The listeners of this
+    /// `Database` are not woken.
     pub fn wake_others(&mut self, channel: &Channel) {
         self.after.wakes.push(channel, Listeners::Others);
     }

@@ -31,8 +31,8 @@ pub struct Schema {
     pub component: &'static str,
     /// The script that creates the current tables in a file without this component.
     pub tables: &'static str,
-    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3. One that begins
-    /// with `-- additive` lets programs of the version before keep running (DB-28).
+    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3. One
+    /// that begins with `-- additive` lets programs of the version before keep running (DB-28).
     pub upgrades: &'static [&'static str],
 }
 
@@ -51,8 +51,8 @@ impl Schema {
     }
 }
 
-/// Refuses a file of another program that has no tables of Esker, unless it is to be adopted. Returns whether the file has such
-/// tables.
+/// Returns `true` if the file is an Esker store, and `false` if it may become one, because it is empty or `adopt` is
+/// set. Fails for any other file.
 pub(crate) fn is_ours(conn: &Connection, path: &Path, adopt: bool) -> Result<bool, Error> {
     // The tables are read before the application id. If another process creates the store between the two queries, the
     // second one finds Esker's id, so the file is not mistaken for a foreign one.
@@ -74,7 +74,7 @@ pub(crate) fn is_ours(conn: &Connection, path: &Path, adopt: bool) -> Result<boo
     })
 }
 
-/// Fails if a component's tables are missing, old or too new for reading.
+/// Checks a file without upgrading it. Fails if a component's tables are missing, outdated or too new.
 pub(crate) fn check(conn: &Connection, schemas: &[Schema]) -> Result<(), Error> {
     match outdated(conn, schemas)?.first() {
         None => Ok(()),
@@ -111,7 +111,8 @@ pub(crate) fn migrate(
 
     let outdated = outdated(&tx, schemas)?;
     let is_upgrade = outdated.iter().any(|(_, version)| *version > 0);
-    // `oldest_user` is the oldest version whose programs can use the upgraded tables. Version 0 is a new component.
+    // `oldest_user` is the oldest version whose programs can use the upgraded tables, so an upgrade from an earlier
+    // version is breaking. The range starts at 1, because version 0 means that the component is only being created.
     let is_breaking = outdated
         .iter()
         .any(|(schema, version)| (1..versions::oldest_user(schema.upgrades)).contains(version));
@@ -143,14 +144,16 @@ pub(crate) fn migrate(
     }
     tx.pragma_update(None, "writable_schema", false)?;
 
-    // The epoch is a random number that distinguishes a store from its backups. A backup has retired the epoch of its
-    // original, and chooses a new one later, when it is recognised as restored (`history.rs`).
+    // A store gets its epoch, a random number that distinguishes it from its backups, unless it has one. A backup is
+    // skipped: it has retired its original's epoch, and gets a new one when it is recognised as restored
+    // (`history.rs`).
     if !epoch::is_retired(&tx)? {
         epoch::choose(&tx)?;
     }
     // The stamp is a row that shows which write-ahead log belongs to this file (`pairing.rs`).
     stamp::add(&tx, path)?;
     tx.commit().map_err(Error::of_commit)?;
+
     // Checkpoint, so that the database file has the tables even without its log. If the checkpoint is incomplete, the
     // writer thread repeats it later.
     checkpoint::try_copy(conn, path)?;
@@ -166,8 +169,10 @@ pub(crate) fn migrate(
     Ok(())
 }
 
-/// The reason why SQLite cannot resolve one of the file's indexes, views or triggers, such as an application's own
-/// collation or virtual table. Renaming any table would fail for it (DB-19).
+/// Returns SQLite's error if one of the file's indexes, views or triggers needs an application's own code, such as a
+/// collation or a virtual table.
+///
+/// Renaming any table fails in such a file (DB-19). So this renames a scratch table as a test, and then rolls back.
 fn unresolvable(tx: &Transaction<'_>) -> rusqlite::Result<Option<rusqlite::Error>> {
     tx.execute_batch("SAVEPOINT probe; CREATE TABLE esker_probe (a)")?;
     let cause = match tx.execute_batch("ALTER TABLE esker_probe RENAME TO esker_renamed_probe") {
@@ -183,7 +188,7 @@ fn outdated<'s>(conn: &Connection, schemas: &'s [Schema]) -> Result<Vec<(&'s Sch
     pending(&read_versions(conn)?, schemas)
 }
 
-/// The rows of the table of versions. There are none without it.
+/// Reads the rows of `esker_schema`. The result is empty if that table does not exist.
 pub fn read_versions(conn: &Connection) -> rusqlite::Result<Versions> {
     if !conn.table_exists(None, "esker_schema")? {
         return Ok(Versions::default());
@@ -212,9 +217,10 @@ fn pending<'s>(versions: &Versions, schemas: &'s [Schema]) -> Result<Vec<(&'s Sc
     Ok(outdated)
 }
 
-/// The SQL that brings a file with these versions up to date, for an application's own migrations (DB-29). It is empty if the file is.
+/// Returns the SQL that brings a file with these versions up to date, for an application's own migrations (DB-29). It
+/// is empty if there is nothing to do.
 pub fn script(versions: &Versions, schemas: &[Schema]) -> Result<String, Error> {
-    // Every store also has the two components of the database handle itself.
+    // Every store also has this crate's own components: `wakes` notifies other processes, `history` detects restores.
     let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
     let mut statements = Vec::new();
     for (schema, from) in pending(versions, &schemas)? {
@@ -269,6 +275,7 @@ fn has_tables(tx: &Transaction<'_>, schema: &Schema) -> rusqlite::Result<bool> {
     let mut exists = tx.prepare("SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ?1")?;
     let mut exists = |name: &str| exists.query_row([name], |row| row.get::<_, bool>(0));
 
+    // Look for the tables that the creation script names.
     for statement in schema.tables.split("CREATE TABLE ").skip(1) {
         let name = statement.split([' ', '(']).next().unwrap_or_default();
         if exists(name)? {
@@ -276,6 +283,7 @@ fn has_tables(tx: &Transaction<'_>, schema: &Schema) -> rusqlite::Result<bool> {
         }
     }
 
+    // Look for the names of version 1, which the first upgrade has in its `ALTER TABLE … RENAME TO` statements.
     let first = schema.upgrades.first().copied().unwrap_or_default();
     let mut renamed = first
         .split("ALTER TABLE ")

@@ -1,9 +1,10 @@
 //! Free space on the disk (DB-05).
 //!
-//! Deleting needs space too, because the log grows with every commit. So the database file stops growing before the disk is
-//! full: SQLite then refuses statements that need new pages, and accepts those that reuse free ones.
+//! Deleting needs space too, because the write-ahead log grows with every commit. So the database file stops growing
+//! before the disk is full: SQLite then refuses statements that need new pages, and accepts those that reuse free ones.
 //!
-//! Bulk data stops a little earlier still, so that the writes which free space, or which record a decision, always fit (DB-20).
+//! Bulk data stops a little earlier still, so that the writes which free space, or which record a moderator's decision,
+//! always fit (DB-20).
 //!
 //! `GrowthLimit` sets the file's limit for the writer thread. `Headroom` reserves the last pages below that limit,
 //! according to a write's `Priority`.
@@ -147,6 +148,7 @@ impl Headroom {
         };
         let (used, _) = pages(savepoint.connection())?;
         if used > before && limit.saturating_sub(used) < priority.reserved(limit) {
+            // This tells the writer thread of the refusal, even if the caller hides the error.
             savepoint.note_no_space();
             return Err(Error::DiskFull);
         }

@@ -61,8 +61,8 @@ pub(crate) struct Wakes {
 }
 
 impl Wakes {
-    /// Adds a channel, unless it is there already. The existing entry belongs to this savepoint or to an outer one, so
-    /// no rollback can drop it and keep the new one.
+    /// Adds a wake, unless it is a duplicate. The existing entry is older, so a rollback that drops it would drop the
+    /// duplicate too.
     pub(crate) fn push(&mut self, channel: &Channel, listeners: Listeners) {
         let wake = (channel.clone(), listeners);
         if self.known.insert(wake.clone()) {
@@ -94,7 +94,7 @@ impl Wakes {
         Ok(conn.last_insert_rowid())
     }
 
-    /// Wakes the listeners of this process.
+    /// Wakes this handle's own listeners, except for the wakes that are only for other handles.
     pub(crate) fn send(&self, hub: &WakeHub) {
         for (channel, listeners) in &self.order {
             if *listeners == Listeners::All {
@@ -119,7 +119,7 @@ pub(crate) fn newest(conn: &Connection) -> rusqlite::Result<i64> {
     conn.prepare_cached(NEWEST)?.query_one([], |row| row.get(0))
 }
 
-/// The rows after `last`, without those of the handle `own`.
+/// Reads the rows after the id `last`, except those with the origin `own`.
 pub(crate) fn since(conn: &Connection, last: i64, own: i64) -> rusqlite::Result<UnreadWakes> {
     let mut statement = conn.prepare_cached(SINCE)?;
     let mut rows = statement.query([last])?;

@@ -1,5 +1,9 @@
 //! Checkpoints, which keep the write-ahead log small and the database file complete.
 //!
+//! To *copy* the log is to run a passive checkpoint. To *restart* it is to make the next commit write from its
+//! beginning. The *writer* is the thread that commits for a *handle*, which is one open `Database`. `Shared` is the
+//! state that the handle's threads share. The log is restarted at a size limit, and copied when the store is idle.
+//!
 //! The writer checkpoints between two commits. A separate checkpointer cannot keep up with busy readers, and a
 //! checkpoint that never blocks cannot restart the log while a reader uses it. The writer first copies the whole log to
 //! the database, which blocks nobody. New readers then no longer need the log, so the restart waits only for the
@@ -10,12 +14,9 @@
 //! A read that takes long, such as a backup by another program, prevents the restart. Writes then continue, the log grows,
 //! and a warning names the reader (DB-03).
 //!
-//! To *copy* the log is to run a passive checkpoint. To *restart* it is to make the next commit write from its
-//! beginning. The *writer* is the thread that commits for a *handle*, which is one open `Database`.
-//!
-//! Two pieces of evidence keep a file and its log together (`pairing.rs`). The *stamp* is a row that is committed
-//! before a checkpoint, and shows which log belongs to the file. The *mark* is extra bytes at the end of the database
-//! file, which say that the log has commits that the file lacks.
+//! Two pieces of evidence let a later open detect a wrong or missing log (`pairing.rs`). The *stamp* is a row that is
+//! committed before a checkpoint, and shows which log belongs to the file. The *mark* is extra bytes at the end of the
+//! database file, which say that the log has commits that the file lacks.
 
 mod copier;
 mod other_writers;
@@ -84,6 +85,7 @@ pub(crate) struct Checkpoints {
     is_active: bool,
 }
 
+/// Why the log could not be restarted, and when the next attempt is due.
 struct FailedRestart {
     reason: Error,
     retry_at: Instant,
@@ -116,6 +118,7 @@ impl Checkpoints {
         self.copy_after(self.idle);
     }
 
+    /// Schedules the next idle checkpoint.
     fn copy_after(&mut self, copy_delay: Duration) {
         self.copy_delay = copy_delay;
         self.copy_at = Instant::now().checked_add(copy_delay);
@@ -142,6 +145,7 @@ impl Checkpoints {
         if self.until_copy() != Some(Duration::ZERO) {
             return;
         }
+        // The check fails if a file was replaced or removed, or if an earlier fault has stopped the handle.
         if shared.check_files().is_ok() {
             self.copy(db, shared);
         } else {
@@ -173,11 +177,14 @@ impl Checkpoints {
     /// Restarts the log if it has reached its limit and no reader prevents it. The limit is small while the disk has little
     /// space.
     pub(crate) fn run(&mut self, db: &WriterConnection, shared: &Arc<Shared>, little_space: bool) {
+        // A fault has stopped the handle.
         if shared.check_intact().is_err() {
             return;
         }
 
         let pages = shared.counters.wal_pages.get();
+        // `self.limit` is the configured limit, and `limit` the one in force. Background work asks for a short log,
+        // because writes wait for each checkpoint.
         let limit = if little_space {
             self.limit.min(LOW_SPACE_LIMIT)
         } else if let Some(bulk_limit) = bulk_load_limit(shared) {
@@ -239,6 +246,7 @@ impl Checkpoints {
         self.note_restart(shared);
     }
 
+    /// Resets the counters and the warning after a successful restart.
     fn note_restart(&mut self, shared: &Shared) {
         shared.counters.checkpoints.increment();
         shared.counters.wal_pages.set(0);
@@ -262,7 +270,7 @@ impl Checkpoints {
         db.busy_timeout.set(SAVE_WAIT.min(self.busy_timeout));
         match shared.check_intact() {
             Err(Error::Replaced(_)) if has_commits => Self::save_removed_log(db, shared),
-            // The next open would apply the old frames to the restored file.
+            // The file's content was replaced. Empty the log, or the next open would apply its old pages to that file.
             Err(Error::Restored(_)) => drop(shared.checkpoint(&db.conn, CheckpointMode::TRUNCATE)),
             _ => {}
         }

@@ -175,6 +175,7 @@ impl Watcher {
 
         self.shared.counters.watcher_reads.increment();
         // No listener needs the wakes up to `skipped`, which may have been pruned while the thread was parked.
+        // `origin` identifies this handle, whose own wakes the writer has already delivered.
         let after = self.newest.max(self.shared.watcher.skipped());
         let unread = wakes::since(&self.conn, after, self.shared.origin)?;
         self.newest = unread.newest;

@@ -1,6 +1,8 @@
 //! Lets a reader wait until what it has read is on the disk (DB-22).
 //!
 //! Readers see a commit before its flush. A power cut can take it back, and its offsets would then be used again.
+//!
+//! A *handle* is one open `Database`. Other processes can commit to the same file through their own handles.
 
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
@@ -51,6 +53,7 @@ impl SeenWake {
 
     /// Resolves when the wake's commit is durable.
     pub async fn flushed(self, database: &Database) -> Result<(), Error> {
+        // `wakes` is the handle's `Watermark` for the ids of wakes.
         database.shared().wakes.wait(database, self.0).await
     }
 }

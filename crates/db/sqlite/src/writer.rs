@@ -5,15 +5,21 @@
 //! commit. While the flusher syncs that commit to disk (`flusher.rs`), the next group forms. Groups therefore
 //! grow with the load, and a lone write waits for no timer.
 //!
-//! To *answer* a write is to send its result to its caller. A *wake* tells the listeners of a channel to read again.
-//! The *mark* and the *stamps* are evidence in the database file that shows whether it needs a write-ahead log, and
-//! which one (`pairing.rs`).
+//! To *answer* a write is to send its result to its caller. A *wake* is a row that tells the listeners of a channel,
+//! in any process, to read again. A write `is_alone` if it runs without a savepoint, and so needs its own transaction.
+//!
+//! The *log* is SQLite's write-ahead log, and a *checkpoint* copies it into the database file. SQLite does not notice
+//! a missing or wrong log, so the writer leaves evidence for the next open (`pairing.rs`). The *mark* is extra bytes
+//! at the file's end, which say that the file needs its log. A *stamp* is a row with a random id, which says which log.
+//!
+//! A *fault* stops the database for good: a file was replaced or restored, or a flush failed. `check_files` looks at
+//! the files to detect one, and `check_intact` only reports one that is already known.
 //!
 //! # Invariants
 //!
 //! - Writes run in the order of the queue. A held transaction, which a caller keeps open over several calls,
 //!   shares its commit with no other write.
-//! - Each write has its own savepoint, so its error or panic undoes only that write. If the transaction
+//! - Each write of a group has its own savepoint, so its error or panic undoes only that write. If the transaction
 //!   itself fails, every write of the group fails.
 //! - Wakes and after-commit hooks run in commit order, and only for writes that were committed. They do not
 //!   wait for the flush.
@@ -50,7 +56,7 @@ use crate::{
     write::Write,
 };
 
-/// How long the lock stays free after a commit while other processes write too. It is twice their pause
+/// How long the write lock stays free after a commit while other processes write too. It is twice their pause
 /// between two attempts, so that each of them has a chance to take the lock.
 const YIELD: Duration = LOCK_POLL.saturating_mul(2);
 
@@ -158,8 +164,9 @@ impl Writer {
         self.shared.readers.close(self.shared.options.readers);
         self.shared.watcher.join();
 
-        // SQLite's last connection checkpoints and removes the log when it closes. The two `spare_` functions prevent
-        // that if the database file would keep a mark that asks for the log.
+        // SQLite's last connection checkpoints and removes the log when it closes. The two `spare_` functions keep the
+        // log if the database file would still have a mark that asks for it. `lacks_log` means that the log was
+        // already missing at the open.
         let location = &self.shared.location;
         if self.shared.options.read_only {
             if !location.lacks_log {
@@ -167,6 +174,8 @@ impl Writer {
             }
             return;
         }
+        // Without a fault, a last checkpoint makes the database file complete by itself. After a fault, `end` winds
+        // the checkpoints down instead.
         if self.shared.check_files().is_ok()
             && self.restore_detector.update(&self.db.conn, &self.shared).is_ok()
         {
@@ -178,7 +187,8 @@ impl Writer {
         }
     }
 
-    /// The next request, or `None` if the queue is closed and empty. It moves the rest of a group to `pending`.
+    /// The next request, or `None` if the queue is closed and empty. When it takes one from the queue, it moves the
+    /// requests behind it to `pending`, up to the size of a group.
     fn next_request(&mut self) -> Option<Request> {
         self.pending.pop_front().or_else(|| {
             let request = self.wait_for_request()?;
@@ -249,8 +259,8 @@ impl Writer {
                 }
             }
 
-            // Rows of wakes are part of the version by which a restore is detected (DB-23). Losing one in a power cut
-            // would look like a restore, so they are always flushed.
+            // The restore detector measures the store's progress partly by the rows of wakes (DB-23). Losing one in a
+            // power cut would look like a restore, so a commit with wakes is always flushed.
             let needs_flush = after.wakes.len() > 0 || done.iter().any(|write| write.needs_flush());
             self.commit(&after, needs_flush)
         });
@@ -318,11 +328,13 @@ impl Writer {
                 then(result);
             }
             Some(flusher) => flusher.when_durable(then),
+            // No flush is needed, so only check that the commits went to files that are still in place.
             None => then(self.shared.confirm_commits()),
         }
     }
 
-    /// Leaves the next flushes to the flusher's thread if it is busy, or if a request is waiting.
+    /// Resets `lone_commits` if the flusher is busy or a request is waiting. The next flushes then run on the
+    /// flusher's thread, so that the writer can go on.
     fn note_overlap(&mut self) {
         let is_flushing = self.flusher.as_ref().is_some_and(Flusher::is_busy);
         if is_flushing || !self.pending.is_empty() || self.shared.writes.len() > 0 {
@@ -384,8 +396,8 @@ impl Writer {
             if version != self.data_version {
                 self.restore_detector.update(conn, &self.shared)?;
             }
-            // Except at the first transaction, that also means contention: yield the lock, and keep the log at its
-            // usual size.
+            // Except at the first transaction, that also means contention. Yield the lock after the next commits, and
+            // withdraw a bulk load's permission to let the log grow long.
             if version != self.data_version && self.data_version != 0 {
                 self.contended_until = Some(Instant::now() + CONTENDED);
                 self.shared.wants_long_log.store(false, Relaxed);
@@ -403,7 +415,8 @@ impl Writer {
         let conn = &self.db.conn;
         let committed = self.shared.check_files().and_then(|database_size| {
             let wake = after.wakes.write(conn, self.shared.origin)?;
-            // A commit hook turns any commit that was not allowed into a rollback, so that no closure can commit.
+            // The connection's commit hook turns a `COMMIT` into a rollback unless `allow_commit` has set `may_commit`.
+            // That keeps a caller's closure from committing.
             self.db.allow_commit();
             let commit = || execute(conn, "COMMIT");
             let committed = self.evidence.commit(conn, &self.shared, database_size, commit);
@@ -416,10 +429,11 @@ impl Writer {
                 }
             })?;
 
-            // Request a flush by taking a ticket, unless nothing has changed since the last request. A transaction that
-            // wrote nothing still needs a flush if it may have read another process's unflushed commit (DB-31).
-            // `other_changes` counts this connection's changed rows without the stamps, and `logged` is set if this
-            // commit has added pages to the log.
+            // Taking a ticket requests a flush. That is needed only if one of these happened since the last request:
+            // - Another connection has committed (`data_version`). Even a transaction that wrote nothing may have read
+            //   that commit before it was flushed (DB-31).
+            // - This connection has changed rows other than stamps (`other_changes`).
+            // - This commit has added pages to the log (`logged`).
             let state = (self.data_version, self.db.stamper.other_changes(conn));
             if needs_flush && (self.last_commit.replace(state) != Some(state) || self.db.logged.load(Relaxed))
             {

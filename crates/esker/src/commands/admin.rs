@@ -1,8 +1,8 @@
 //! `esker admin`: prints a link that signs an operator in to the relay's console.
 //!
 //! The *console* is the relay's web interface for operators. Without `--for`, the link signs in as `Operator::Local`,
-//! the operator that stands for the command line. The *leader* is the running relay process that leads those on this
-//! store.
+//! the operator that stands for the command line. Several relay processes may share a store, and they choose one
+//! of them as the *leader*. The *coordination store* is the part of the database that holds queues and locks.
 
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
@@ -74,6 +74,7 @@ pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::
     // The console is at the root, even if clients connect at another path.
     let pages = match (base_url, running.or_else(|| config.listen.parse().ok())) {
         (Some(url), _) => url.pages().to_string(),
+        // `reachable` replaces a wildcard address, such as `0.0.0.0`, with the loopback address.
         (None, Some(listen)) => format!("http://{}", reachable(listen)),
         (None, None) => format!("http://{}", config.listen),
     };

@@ -6,6 +6,9 @@
 //! A *change* has a `Subject`, which is the kind of target, an *entry*, which is the target as text, and a value. A
 //! value of `None` removes the operators' decision, so that the configuration applies again. An allowed author is a
 //! *member*.
+//!
+//! `settings.relay` reads and changes the settings in the store. `settings.report` waits until a change has taken
+//! effect, for example by hiding events, and prints what it did.
 
 use anyhow::bail;
 use esker_relay::internal::{Change, Effect, Subject, Value, author, event};
@@ -82,6 +85,7 @@ enum Who {
     Config,
 }
 
+// The arguments that `ban` and `allow` share.
 #[derive(Debug, clap::Args)]
 struct Decision {
     /// Authors (npub1… or hexadecimal), events (note1…), the hashes of files, or IP addresses and networks
@@ -109,6 +113,7 @@ struct Decision {
 
 /// Runs `ban`.
 pub(crate) async fn ban(context: Context, Ban { decision }: Ban) -> anyhow::Result<Exit> {
+    // A ban has no `--writers`, `--readers` or `--for`.
     decision.run(&context, false, Vec::new(), None).await
 }
 
@@ -150,6 +155,7 @@ impl Decision {
             return Err(Usage("name an author, an event, an address, a --kind or a --word".into()).into());
         }
 
+        // Listing and a dry run open the store only for reading.
         let access = Access::read_if(only_lists || self.dry_run);
         let work = async |settings: &Settings| {
             if only_lists {
@@ -186,7 +192,7 @@ impl Decision {
         administration::run(context, access, work).await
     }
 
-    /// A valid change for each target.
+    /// Builds a change for each target. Fails if a target is malformed.
     async fn changes(&self, settings: &Settings, allows: bool) -> anyhow::Result<Vec<Change>> {
         let decide = if allows { Value::Allowed } else { Value::Denied };
         let value = (!self.lift).then(|| decide(self.reason.clone().unwrap_or_default()));
@@ -239,7 +245,7 @@ async fn apply(
 async fn subject_of(settings: &Settings, target: &str) -> anyhow::Result<Subject> {
     let bare = target.trim_start_matches("nostr:");
     Ok(match (author(target), event(target)) {
-        // An id in hexadecimal looks like a key.
+        // In hexadecimal, an event's id looks like a public key. It counts as an event only if the relay knows it.
         (Ok(_), Ok(id)) if settings.relay.knows_event(id).await? => Subject::Event,
         _ if bare.starts_with("note1") || bare.starts_with("nevent1") => Subject::Event,
         _ if bare.parse::<u16>().is_ok() => {
@@ -248,6 +254,7 @@ async fn subject_of(settings: &Settings, target: &str) -> anyhow::Result<Subject
             ))
             .into());
         }
+        // An IP address has dots or colons, but so has a name such as `alice@example.com`.
         _ if bare.contains(['.', ':']) && !bare.contains('@') => Subject::Address,
         _ => Subject::Author,
     })
@@ -276,10 +283,13 @@ fn print_preview(change: &Change, hidden: u64, files: u64, json: bool) -> std::i
 async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyhow::Result<()> {
     for change in changes {
         let entry = shown(change.subject, &change.entry);
+        // The entry's history before this command, the newest change first. `relay.lift` returns the number of its
+        // change, or `None` if there was nothing to lift.
         let earlier = settings.relay.changes_of(change.subject, &change.entry);
         let number = match (settings.relay.lift(change, allowed).await?, earlier.first()) {
             (Some(number), _) => number,
-            // An earlier run has lifted the ban, but was interrupted before the events were back.
+            // An earlier run has lifted the ban, but was interrupted before the hidden events were back: `events` is
+            // `None` until then. Reporting that change waits for the rest of its work.
             (None, Some(lifted))
                 if matches!(lifted.effect, Some(Effect::Restore(_))) && lifted.events.is_none() =>
             {
@@ -292,7 +302,8 @@ async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyho
         };
         settings.report(number).await?;
 
-        // `earlier` has the newest change first. If the last one before the ban had a value, it had allowed the entry.
+        // Find the newest change that was not a ban. If it has a value, the entry was allowed before it was banned.
+        // Lifting the ban does not bring that back.
         let before = earlier
             .iter()
             .find(|made| !matches!(made.change.value, Some(Value::Denied(_))));
@@ -313,11 +324,14 @@ async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
         let listed = entries.filter(|(_, value)| matches!(value, Value::Allowed(_)) == allowed);
         found.extend(listed.map(|(entry, value)| (subject, entry, value)));
     }
+
+    // `allow` also lists the decisions of `--writers` and `--readers`.
     let access_rules = settings.relay.entries(Subject::Relay).into_iter();
     let access_rules =
         access_rules.filter(|(entry, _)| allowed && ["writers", "readers"].contains(&entry.as_str()));
     found.extend(access_rules.map(|(entry, value)| (Subject::Relay, entry, value)));
 
+    // The time at which an author's membership ends, if it has an end.
     let until = |subject: Subject, entry: &str| {
         settings
             .relay
@@ -345,6 +359,8 @@ async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
         let until = until(subject, &entry)
             .map(|at| format!("until {}", crate::table::time(at)))
             .unwrap_or_default();
+        // This change is not made. It only names the entry for the two calls below. A file is banned like an event, by
+        // its hash, and `files` shows whether the entry is one.
         let change = Change::new(subject, entry, None);
         let files = settings.files_named(&change).await?;
         output::line(

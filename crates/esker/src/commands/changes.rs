@@ -2,6 +2,10 @@
 //!
 //! A *change* is one numbered edit of the relay's settings, such as a ban. The *quarantine* keeps the events that a ban
 //! or a retention rule has hidden, until an undo restores them or a purge deletes them.
+//!
+//! A change sets the value of one *entry*, such as an author's key. It is in force as soon as it is stored, and is
+//! *carried out* afterwards, when its events are hidden, restored or deleted. `settings.relay` reads and makes changes
+//! directly in the store, whether or not a relay is running.
 
 use std::io::{self, IsTerminal as _};
 
@@ -86,6 +90,7 @@ pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow
                 Operator::Key(key) => nip19::npub(key),
                 Operator::Local => "local".to_owned(),
             };
+            // A change has an `effect` if it hides, restores or deletes events. Only then can it affect uploaded files.
             let files = match made.effect {
                 Some(_) => settings.files_named(&made.change).await?,
                 None => 0,
@@ -118,14 +123,15 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
             numbers.push(number);
         }
 
-        // The changes that will stay are found first, because the undo may push the action out of the history.
+        // `remaining` has the action's changes that will still be in effect after the undo. They are found first,
+        // because the history has a limited length, and the undo may push the action out of it.
         let mut remaining = action
             .first()
             .map_or_else(Vec::new, |first| relay.not_undone(first.action));
         remaining.retain(|number| !numbers.contains(number));
 
-        // The undo is a new action. `undone` is the number of its first change.
-        let undone = relay.undo_all(&numbers).await?;
+        // The undo is a new action. `first_new` is the number of its first change.
+        let first_new = relay.undo_all(&numbers).await?;
         if !args.action {
             if !remaining.is_empty() {
                 eprintln!(
@@ -133,11 +139,17 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
                     action.len()
                 );
             }
-            return settings.report(undone).await;
+            return settings.report(first_new).await;
         }
 
-        let undoing: Vec<_> = relay.action_of(undone).iter().map(|made| made.number).collect();
-        settings.report_all(&undoing).await?;
+        // Wait until the new changes are carried out, and print them. Then name the old ones that were spared, without
+        // counting their uploaded files.
+        let new_ones: Vec<_> = relay
+            .action_of(first_new)
+            .iter()
+            .map(|made| made.number)
+            .collect();
+        settings.report_all(&new_ones).await?;
         for made in action.iter().filter(|made| remaining.contains(&made.number)) {
             eprintln!(
                 "change {} was not undone, because its entry was changed since: {}",
@@ -158,7 +170,8 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
 /// Runs `purge`.
 pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit> {
     let work = async |settings: &Settings| {
-        // A purge is a change too: it denies the quarantined events of the earlier change. Its preview counts them.
+        // A purge is a change too: its entry is the number of the earlier change, and its value is a denial without a
+        // reason. `preview` counts the events that it would delete.
         let change = Change::new(
             Subject::Quarantine,
             args.change.to_string(),
@@ -178,7 +191,8 @@ pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit>
     administration::run(&context, Access::Change, work).await
 }
 
-/// Asks before `held` is deleted. Fails unless the user agrees, or if there is no terminal.
+/// Asks the user to confirm the deletion of `held`, a text such as "2 events and 1 file". Fails if the user declines,
+/// or if there is no terminal.
 async fn confirm(held: &str) -> anyhow::Result<()> {
     if !io::stdin().is_terminal() {
         return Err(Usage(format!("this deletes {held} forever; confirm with --yes")).into());

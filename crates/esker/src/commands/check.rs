@@ -5,6 +5,10 @@
 //!
 //! A finding is *mended* if this run has repaired it. To *set aside* a damaged event is to move it out of the store and
 //! keep its bytes. A *job database* is a store that has queues but no events.
+//!
+//! The parts include `File` (the database file), `Events` (their JSON, ids and signatures), `Index` and `Log`.
+//! `--repair` can rebuild all parts except `File`, `Events` and `Rules`. This command also reports the relay's problems
+//! under `Rules`, unless they concern derived data. A store's *coordination* side has its queues and streams.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -62,9 +66,10 @@ const MAX_FINDINGS_SHOWN: usize = 20;
 /// The findings so far.
 struct Findings {
     bar: ProgressBar,
+    /// True with `--json`.
     json: bool,
     parts: BTreeMap<Part, PartCounts>,
-    /// The findings for the JSON report. As text, they are printed at once.
+    /// The findings for the JSON report. Without `--json`, each finding is printed at once instead.
     shown: Vec<Finding>,
     /// The number of damaged events that were set aside.
     aside: usize,
@@ -120,7 +125,8 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
         stats => stats?.events,
     };
 
-    // This comes last, because an earlier finding about the file would end the other checks.
+    // Report a SQLite file whose write-ahead log is missing. This comes last, because a finding about the file would
+    // end the other checks.
     if let Some(Err(error)) = store.database().map(ensure_log_present) {
         findings.record(CheckReport::Found(Finding {
             part: Part::File,
@@ -227,7 +233,7 @@ async fn check_job_database(
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
     jobs_only::check(store, &mut |report| findings.record(report)).await?;
-    // Tables of an older release are not opened, because that would upgrade them.
+    // `coordination` fails for the tables of an older release. Stop then, because opening them would upgrade them.
     if store.coordination().is_err() || findings.parts.contains_key(&Part::File) {
         return Ok(());
     }
@@ -243,7 +249,7 @@ async fn check_job_database(
     checked
 }
 
-/// Checks the counters of jobs and streams (DB-33).
+/// Checks that no counter of job ids or stream offsets *lags*, which means that it is below a number in use (DB-33).
 async fn check_counters(store: &OpenStore, check: Check, report: Reporter<'_>) -> anyhow::Result<()> {
     let Ok(coordination) = store.coordination() else {
         return Ok(());
@@ -278,8 +284,9 @@ async fn check_relay(
         let (store, relay) = administration::open_for(&context.config, access).await?;
 
         let problems = relay.check(check.repair).await;
-        // The counters are checked after the relay. A lagging counter of the settings tells the relay's check that they
-        // are damaged, and a repair would erase that sign.
+        // The counters are checked after the relay. The settings are stored in a stream, whose lagging counter tells
+        // the relay's check that they are damaged. Repairing the counter first would erase that sign. All errors are
+        // returned only after the store is closed.
         let checked_counters = check_counters(&store, check, report).await;
         let checked_files = media::check(&context.config, &relay, check, sets_aside).await;
         store.close().await;
@@ -357,6 +364,7 @@ impl Findings {
         })
     }
 
+    /// Describes the number of findings in each part. `repair` is true if this run has had `--repair`.
     fn summary(&self, repair: bool) -> String {
         if self.parts.is_empty() {
             return "no problems found".to_owned();

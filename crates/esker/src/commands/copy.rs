@@ -6,6 +6,9 @@
 //!
 //! The *change log* lists a store's accepted events and removals in commit order. Its *epoch* is a random number that
 //! identifies the store. A *job database* is a store that has queues but no events.
+//!
+//! *Apps* are programs other than the relay that use the store's job queues and streams, which together are its
+//! *coordination* tables. The *quarantine* holds the events that a ban or a retention rule has hidden.
 
 use std::{
     fs::File,
@@ -81,8 +84,8 @@ const SAME_STORE: &str = "the source and destination are the same store, or one 
 pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     let to = location::parse(&args.to)?;
     let from = store::configured(&context.config)?;
-    // `copy` also compares the epochs of the two change logs. That does not work for a backup or a job database, and
-    // comes too late: opening one as the destination would change it.
+    // Compare the names before anything is opened, because opening a backup or a job database as the destination
+    // would change it. The function `copy` also compares epochs, but that cannot identify those two kinds of store.
     if store_name(&to).is_some_and(|name| Some(name) == store_name(&from)) {
         return Err(Usage(SAME_STORE.into()).into());
     }
@@ -96,6 +99,8 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
         Access::Inspect
     };
     let source = store::open(&context.config, Purpose::Administration, access).await?;
+    // `kind` decides where the position is saved. A job database and a temporary copy of a backup are identified by a
+    // hash: of the name, and of the file's content.
     let kind = match &from {
         _ if source.is_jobs_only => {
             CopySource::JobDatabase(hash(store_name(&from).unwrap_or_default().as_bytes())?)
@@ -124,9 +129,12 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
 /// Opens or creates the destination. If the source is a job database, only the tables for coordination are created, and
 /// none for events (RELAY-150).
 async fn open_target(config: &Config, to: &Location, kind: CopySource) -> anyhow::Result<OpenStore> {
+    // `Access::Announce` creates a missing store, and tells the user so.
     if !matches!(kind, CopySource::JobDatabase(_)) {
         return store::open_at(config, to, Purpose::Administration, Access::Announce).await;
     }
+
+    // Create the coordination tables, and then reopen the store as a job database. `Access::Inspect` adds no tables.
     let created = store::open_at(config, to, Purpose::Coordination, Access::Announce).await?;
     created.close().await;
     store::open_at(config, to, Purpose::Administration, Access::Inspect).await
@@ -172,18 +180,21 @@ async fn copy(
     let mut next_sweep = Instant::now() + sweep_period;
     let mut next_state_copy = Instant::now();
     loop {
-        // No relay serves the destination yet, so nothing else erases what has vanished or expired.
+        // Sweep the destination: no relay serves it yet, so nothing else erases the events that have expired, or whose
+        // authors have asked to vanish.
         if args.follow && next_sweep <= Instant::now() {
             let expired = target.events().delete_expired().await;
             copy.deleted += expired.context("cannot sweep the destination store")?;
             next_sweep = Instant::now() + sweep_period;
         }
 
+        // Copy one page of the change log. The *offset* is the copy's position in that log.
         let has_caught_up = copy.copy_events().await?;
         let offset = copy.offset().unsigned_abs();
         bar.set_length(bar.length().unwrap_or(0).max(offset));
         bar.set_position(offset);
 
+        // With `--follow`, Ctrl-C is the normal end once the copy has caught up. Before that, it is an interruption.
         if has_caught_up && (!args.follow || interrupt.is_set()) {
             break;
         }
@@ -233,6 +244,7 @@ async fn report_omissions(copy: &StoreCopy, target: &OpenStore, with_apps: bool)
         eprintln!("{}; --all copies them too", left_behind(kind, &names));
     }
 
+    // An *omission* is a message about something that should have been copied, but could not be.
     let omissions = copy.omissions();
     for omission in &omissions {
         eprintln!("{}", printable(omission));
@@ -270,7 +282,8 @@ async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Ex
         }
         problems
     } else {
-        // PostgreSQL has no folder of its own. Without sources, this only finds the files that are missing.
+        // PostgreSQL has no folder of its own, so the files stay. With no folders to copy from (`&[]`), `mirror` only
+        // checks that `folder` has the files that the destination lists.
         let files = mirror(&**target.events(), &[], &folder, None, Transfer::Copy).await?;
         if folder.is_dir() {
             eprintln!(

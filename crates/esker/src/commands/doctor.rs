@@ -90,6 +90,7 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     findings.extend(outbound_proxy::check(config).await);
 
     findings.extend(retention(config));
+    // Warn of each group of authors that lets everybody on a follow list read a closed relay or upload files.
     for (warning, remedy) in config.wide_group_warnings() {
         findings.push(Check("group").warning(warning).remedy(remedy));
     }

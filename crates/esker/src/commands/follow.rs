@@ -3,7 +3,8 @@
 //! It reads the store's change log. With `--consumer`, it saves its position in the store under that name.
 //!
 //! A *position* is an offset in that log together with the log's *epoch*, a number that changes when the store is
-//! restored.
+//! restored. A `LogTail` reads the log page by page from a position, and waits for new changes. The store has *gone
+//! back* if a fail-over or a restore has lost changes that were already read.
 //!
 //! # Invariants
 //!
@@ -177,9 +178,9 @@ impl Follower<'_> {
         let changes = match self.retrying(async || tail.read().await).await? {
             Tailed::Changes(changes) => changes,
             Tailed::Broken(gap) => {
-                // The log cannot continue from this position. If a dump was restored, the store has the position that
-                // was saved when the dump was made, with another epoch. Resume from that position, and otherwise give
-                // up.
+                // The log cannot continue from `before`. If a database dump was restored, the consumer's saved position
+                // is the one from that dump, and has another epoch than `before`. Resume from such a position. Without
+                // one, give up.
                 let saved = match &self.args.consumer {
                     Some(consumer) => {
                         self.retrying(async || self.log().position_of(consumer.clone()).await)
@@ -216,6 +217,8 @@ impl Follower<'_> {
             if self.handle(&accepted.event).await? == Handled::Stopped {
                 return Ok(Handled::Stopped);
             }
+
+            // Save within the page if a command has handled the event, or if the user stops the program.
             let is_stopping = self.context.interrupt.is_set();
             if let Some((before, offset)) = before.zip(accepted.offset)
                 && (is_stopping || self.args.exec.is_some())
@@ -228,6 +231,7 @@ impl Follower<'_> {
             }
         }
 
+        // The whole page is handled. Save its end, unless the tail has not moved.
         if let Some(next) = tail.position().filter(|next| before != Some(*next)) {
             self.save_position(next).await?;
         }

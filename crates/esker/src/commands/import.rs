@@ -56,6 +56,7 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
     let privacy = Privacy::new(&context.config);
     let mut report = Report::new(args.rejects.as_deref(), privacy, bar.clone())?;
 
+    // `Announce` creates a missing store and says so, because the path may be mistyped.
     let store = store::open(&context.config, Purpose::Events, Access::Announce).await?;
     // A room is a NIP-29 group, and may be private. On a relay with rooms, a reply whose parent is missing is *held*:
     // only its author can read it until the parent arrives. That applies even if no room is private yet, because a file

@@ -4,8 +4,9 @@
 //! that text has been checked as a configuration, and the user has agreed to replace an existing file. In this module,
 //! `before` is the configuration of the existing file with the flags applied, and `after` is the new one.
 //!
-//! A key is *chosen* if the user has set it, so that it does not have its default. *The package* is Esker's system
-//! package, which has a systemd service and `/etc/esker.toml`.
+//! A setting is *chosen* if the user has set it, so that it does not have its default. *The package* is Esker's system
+//! package, which has a systemd service and `/etc/esker.toml`. ACME is the protocol with which the relay gets its own
+//! TLS certificate, so that it needs no reverse proxy.
 
 mod file;
 mod lost_settings;
@@ -92,11 +93,13 @@ pub(crate) struct Init {
     replace: bool,
 }
 
-/// Runs the command.
+/// Runs the command. `sources` has the global options, such as `--config` and `--set`.
 pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::Result<Exit> {
     let path = sources.file.take().unwrap_or_else(|| "esker.toml".into());
     let exists = file::exists(&path)?;
-    // A relative `store` is made absolute with this folder. The path in an existing file keeps its meaning (RELAY-81).
+    // A relative `store` is made absolute with this folder (RELAY-81): the package's folder for the package's file, and
+    // otherwise the working folder. `None` leaves an existing file's path as it is, unless the command line names
+    // another store.
     let folder = match sources.sets_store() {
         false if exists => None,
         _ if package::is_configuration(&path) => Some(package::FOLDER.into()),
@@ -115,6 +118,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         .local_address()
         .filter(|_| !before.origins.listen.is_chosen());
     let listen = local.map_or_else(|| before.listen_address(), Ok)?;
+    // `store` is `Some` only if a relative path of a SQLite file was made absolute.
     let store = folder.and_then(|folder| location::anchored(&before.store, &folder));
     let text = recipe.to_toml(&before, store.as_deref().unwrap_or(&before.store), listen);
 
@@ -155,6 +159,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         );
     }
 
+    // Print the result, with sample configurations for a reverse proxy unless the relay serves TLS itself.
     let proxy = Proxy::new(&recipe.url, listen, &before.proxy.header).filter(|_| !after.tls.is_on());
     let start = || start_service::start(&path, listen, &recipe.url);
     if in_json {
@@ -185,6 +190,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     }
     losses.sentences().try_for_each(output::line)?;
 
+    // Start the service if `--start` demands it, or if the user of an interactive run agrees.
     let starts = args.start || can_start && recipe.is_asked && questions::start()?;
     let link = starts.then(start).transpose()?;
     let state = steps::SetupState {
@@ -208,8 +214,10 @@ fn warn_of_peers(config: &Config) {
     }
 }
 
-/// Loads the existing file, if any, and applies the flags. Variables are ignored, as they may hold passwords.
+/// Loads the existing file, if any, and applies the flags. Environment variables are ignored, as they may hold
+/// passwords.
 fn load_before(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Result<Config, Usage> {
+    // The new file keeps only some settings of `before` (`is_kept`), so a `--set` of any other would be lost.
     let mut names = sources.sets.iter().filter_map(|set| set.split('=').next());
     if let Some(name) = names.find(|name| !is_kept(name.trim())) {
         return Err(Usage(format!(
@@ -226,7 +234,7 @@ fn load_before(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Re
     sources.flags.extend(flags.into_iter().filter_map(given));
 
     sources.without_variables = true;
-    // Without a file, ./esker.toml would be read.
+    // The null device stands in for a missing file. With `None`, `Config::load` would read ./esker.toml.
     sources.file = Some(existing.map_or_else(|| PathBuf::from(crate::system::NULL_DEVICE), Path::to_owned));
     Config::load(&sources).map_err(|Usage(problems)| {
         let lines: Vec<_> = problems.lines().map(printable).collect();
@@ -267,7 +275,7 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
             _ => members,
         },
     };
-    // No certificate authority, not even a private one, can issue a certificate for other URLs.
+    // A certificate can be ordered only for a `wss://` URL whose host is a name, and not an IP address.
     if recipe.acme && !recipe.url.can_be_ordered() {
         return Err(invalid("--acme", "it needs a `wss://` URL with a host name".into()).into());
     }
@@ -275,6 +283,7 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
     if recipe.is_asked && args.name.is_none() {
         recipe.name = questions::name(&recipe.name)?;
     }
+    // Offer ACME if TLS is still off, and a public certificate authority would accept the URL.
     if recipe.is_asked
         && !recipe.acme
         && !before.tls.is_on()
@@ -297,7 +306,7 @@ fn url(text: &str) -> Result<PublicUrl, String> {
         _ if has_secret_key(text) => Err("it contains a secret key, which you should never share"),
         _ if url.path.split('/').nth(1) == Some("admin") => Err("`/admin` is the path of the console"),
         _ if url.host.starts_with("npub1") && !url.host.contains('.') => Err("it is a public key"),
-        // `localhost:7777` has no certificate.
+        // A local address without a scheme, such as `localhost:7777`, has no certificate, so it means `ws://`.
         _ if url.is_loopback() && url.port != 443 && !text.contains("://") => Ok(PublicUrl {
             is_encrypted: false,
             ..url

@@ -85,8 +85,8 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
             invite.role = role;
             invite.member_secs = membership.filter(|seconds| *seconds > 0);
 
-            // This command may create the store. A trial on an empty store in memory keeps a refused invite from doing
-            // so.
+            // This command may create the store. The invite is first tried on an empty store in memory, so that an
+            // invalid invite leaves no new store behind.
             let trial = async |empty: &Administration| Ok(empty.invite(invite.clone()).await?);
             let access = administration::access_after(&context.config, trial).await?;
             let work = async |settings: &Settings| create(settings, &invite, url.as_ref(), now).await;
@@ -102,7 +102,7 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
                 eprintln!("deleted the invite");
                 Ok(())
             };
-            // Unlike `run`, this adds no relay state to a database that has only jobs.
+            // Unlike `administration::run`, this adds no relay state to a database that has only jobs.
             administration::run_on_community(&context, Access::Change, work).await
         }
     }

@@ -45,6 +45,7 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
 
     // `by_rule` has one count for each `[[retention]]` rule, in order. `by_size` counts the removals for
     // `events.kept_bytes`. `restored` counts the events that an earlier run has hidden, and that the rules keep again.
+    // `changes` has the numbers under which the relay's history lists the removals that went into the quarantine.
     let Pruned {
         by_rule: removed,
         by_size,

@@ -29,6 +29,7 @@ pub(crate) struct QueryArgs {
 pub(crate) async fn run(context: Context, args: QueryArgs) -> anyhow::Result<Exit> {
     let filters = context.filters(&args.filters)?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
+    // The path `-` is standard output. Neither the progress nor the number of events is shown.
     let (_, exit) =
         event_lines::write(&context, store.events().as_ref(), filters, Path::new("-"), |_| ()).await?;
     store.close().await;

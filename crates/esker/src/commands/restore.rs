@@ -6,6 +6,9 @@
 //! - [`finish_in_place`] finishes a restore that another tool has made, such as `pg_restore`.
 //! - [`merge_from`] keeps the store, and only adds the events and uploaded files that it lacks.
 //!
+//! The *previous store* is the store as it was before the restore. A `Relay` in this file is not a server, but the
+//! open store of a relay with its configured rules.
+//!
 //! A *grant* is a membership or a role. A *job database* is a store that has queues but no events. *Offsets* are
 //! positions in streams and in the log of events, and *fences* are the fencing tokens of locks. Clients remember both,
 //! so their values must never be used twice.
@@ -92,7 +95,7 @@ pub(crate) struct Restore {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Restore) -> anyhow::Result<Exit> {
-    // The relay builds its search index again by itself.
+    // Leave the search index out, because the relay builds it again by itself.
     let mut config = context.config.clone();
     config.search.enabled = false;
     // A restore must work even if the store is at its size limit. Only a merge obeys that limit.
@@ -113,6 +116,7 @@ pub(crate) async fn run(context: Context, args: Restore) -> anyhow::Result<Exit>
         is_dry_run: args.dry_run,
     };
     let configured = store::configured(&config)?;
+    // The store to read from: the backup, or with `--in-place` the previous store. The two arguments conflict.
     let source = args.backup.or(args.previous);
     let source = source.as_deref().map(parse_source).transpose()?;
     if let Location::Sqlite { path, .. } = &configured
@@ -169,7 +173,8 @@ fn parse_source(text: &str) -> Result<Location, Usage> {
     }
 }
 
-/// `--accept-access`: ends the warning that the relay is more open than its backup (RELAY-164).
+/// `--accept-access`: restores nothing, and only ends the warning that the relay's access rules are more open than
+/// those of its backup (RELAY-164).
 async fn accept_access_rules(config: &Config, in_json: bool) -> anyhow::Result<Exit> {
     if JobDatabase::find(config, &store::configured(config)?)
         .await?
@@ -200,6 +205,7 @@ enum RestoreTarget {
 }
 
 impl RestoreTarget {
+    /// Opens the configured store for changes or, in a dry run, a temporary copy of it.
     async fn open(config: &Config, mode: RestoreMode) -> anyhow::Result<Self> {
         if !mode.is_dry_run {
             let store = store::open(config, Purpose::Administration, Access::Change).await?;
@@ -254,6 +260,7 @@ async fn merge_from(
     let files = merge_files(config, backup, &target).await;
     target.close().await;
 
+    // Errors are returned only here, after both stores are closed.
     let merged = merged?;
     let (files, problems) =
         files.with_context(|| format!("brought back {}, but not all files", events(merged.merged)))?;
@@ -268,6 +275,7 @@ async fn merge_files(
     backup: &Location,
     target: &RestoreTarget,
 ) -> anyhow::Result<(FileCounts, Vec<String>)> {
+    // Only a SQLite backup has a folder of uploaded files, and only a store with such a folder can take them.
     let (Location::Sqlite { path, .. }, Some(folder)) = (backup, config.media_folder()) else {
         return Ok(Default::default());
     };
@@ -285,6 +293,7 @@ async fn merge_files(
     let store = match target {
         RestoreTarget::Store(store) => store,
         RestoreTarget::DryRunCopy(copy) => {
+            // Only count the files that would be copied. `relay.0` is the store of events, and `None` sets no owner.
             let files = mirror(&*copy.relay.0, &[source], &folder, None, Transfer::DryRun).await?;
             return Ok((files, Vec::from_iter(files.problem())));
         }
@@ -307,6 +316,7 @@ async fn finish_in_place(
     previous: Option<&Location>,
     mode: RestoreMode,
 ) -> anyhow::Result<RestoreReport> {
+    // A file without its write-ahead log normally cannot be opened. A restore accepts the loss, and warns of it below.
     let mut config = config.clone();
     let lacks_log = lacks_write_ahead_log(&config).await?;
     config.sqlite.accept_missing_log |= lacks_log;
@@ -321,6 +331,7 @@ async fn finish_in_place(
     {
         if !mode.is_dry_run {
             let store = store::open(config, Purpose::Coordination, Access::Change).await?;
+            // Make offsets and fences jump, and sign all operators out.
             jump(store.coordination()?).await?;
             rotate_sessions(store.coordination()?).await?;
             store.close().await;
@@ -394,7 +405,8 @@ async fn replace(
     let options = options::database_at(config, backup, Purpose::Administration)?;
     let mut report = restorer.replace(path, &options).await?;
 
-    // If root runs the command, the new files must go to the relay's user.
+    // If root runs the command, the new files must go to the relay's user. `note_owner` records the store's owner,
+    // `restore_owners` gives the database files to that user, and `give_media` does so for the uploaded files.
     store::note_owner(&store::configured(config)?, None);
     store::restore_owners();
     if let Some(folder) = config.media_folder().filter(|_| !mode.is_dry_run) {

@@ -80,6 +80,7 @@ pub(crate) async fn run(context: Context, args: RoleArgs) -> anyhow::Result<Exit
             Change::new(Subject::Role, role, Some(Value::Text(description)))
         }
         Command::Delete { role } => Change::new(Subject::Role, role, None),
+        // The string is the reason for the grant, which this command leaves empty.
         Command::Grant(right) => right.change(Some(Value::Allowed(String::new()))),
         Command::Revoke(right) => right.change(None),
     };

@@ -2,7 +2,8 @@
 //!
 //! A *code* is an invite to one room. A room's *place* is its count towards `rooms.max`. A room that its admin has
 //! deleted in a client is only hidden: it can be brought back for some days, and keeps its place until an operator
-//! frees it. The id of a deleted room is never reused.
+//! frees it. The id of a deleted room is never reused. To *adopt* an id is to make a room for the stored events that
+//! name it.
 //!
 //! The functions work through `Settings`, which has the administration API of the open store (`relay`) and the
 //! `--json` flag. They only check arguments and print results.
@@ -138,8 +139,8 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
         Command::MoveIn(_) => Ok(()),
     };
 
-    // `Inspect` is for commands that only read. `run_on_community` opens the store for existing rooms: if it is an
-    // app's job database, the command runs on an empty relay in memory and adds no tables.
+    // `Inspect` is for commands that only read. If the store is an app's job database, which has no tables for events,
+    // `run_on_community` runs the command on an empty relay in memory. Unlike `run`, it thus adds no tables.
     let access = match args.command {
         Command::List { orphaned: false, .. } | Command::Codes { .. } | Command::Held => Access::Inspect,
         // `adopt --admin` makes a room even in a store that has no events yet, so it needs the real store.

@@ -123,22 +123,24 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         return Ok(Exit::Interrupted);
     };
 
-    // `Announce` creates a missing store and says so. `Inspect`, below, reads an existing store with a handle that
-    // can also take locks.
+    // A download creates a missing store, and says so (`Announce`). A run that only reads needs an existing store.
     let access = if only_reads {
         Access::Read
     } else {
         Access::Announce
     };
     if args.auth {
+        // The relay's key may have to be created. `Inspect` needs an existing store as `Read` does, but its handle is
+        // not read-only.
         keys = Some(relay_keys(&context, if only_reads { Access::Inspect } else { access }).await?);
     }
     let store = store::open(&context.config, Purpose::Events, access).await?;
     let (store, rules) = SyncRules::open(&context.config, store, &args, filters).await?;
 
     let report = Report::new(context.json);
-    // `connecting_with` says how to reconnect, `screening` checks each event in each direction, and `without` leaves
-    // out the private kinds unless a filter names kinds.
+    // `rules.events` is the store without the events that the other relay may not see. `connecting_with` says how to
+    // reconnect, `screening` may decline each download and upload, `without` leaves out the private kinds unless a
+    // filter names kinds, and `telling` receives the progress.
     let mut sync = Synchronisation::new(connection, rules.events, args.direction.into())
         .connecting_with(connect)
         .screening(rules.down, rules.up)
@@ -148,9 +150,12 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         sync = sync.only_compare();
     }
     if !only_reads {
+        // Save the progress in the store, so that the next run continues an interrupted download.
         sync = sync.resumable();
     }
     if let Some(rule) = rules.hold_rule {
+        // The rule selects the replies to hold. The other relay's information document (NIP-11) helps to tell whether
+        // that relay has rooms.
         let fetcher = document_fetcher(outbound::connector(&context.config), args.url.clone());
         sync = sync.holding_replies(rule).fetching_document_with(fetcher);
     }
@@ -204,6 +209,7 @@ fn explain_declined(status: &Status) {
             events(private.events)
         );
     }
+    // The keys of `declined` are the prefixes of the reasons, as in `blocked: …` (NIP-01).
     if status.declined.contains_key("blocked") {
         eprintln!(
             "note: a relay with rooms signs its own lists, so a sync never stores another relay's lists or moderation events; \

@@ -1,6 +1,7 @@
-//! Converts the values of keys to the types of their fields, for `#[serde(deserialize_with)]`.
+//! Converts the values of configuration keys to the types of their fields, for `#[serde(deserialize_with)]`.
 //!
-//! A list arrives here as one text with separators. Its key's check has already accepted it.
+//! A list arrives here as one text with separators. Each key has a *check*, a function in `checks` that
+//! validates its text, and that check has already accepted the value.
 
 use esker_nostr::PublicKey;
 use serde::{Deserialize, Deserializer, de::Error as _};
@@ -24,7 +25,7 @@ where
     Ok((value != T::default()).then_some(value))
 }
 
-/// JSON in a text, which may be empty.
+/// Parses a text as JSON. An empty text gives `None`.
 pub(super) fn json<'de, D: Deserializer<'de>>(from: D) -> Result<Option<serde_json::Value>, D::Error> {
     Ok(serde_json::from_str(&String::deserialize(from)?).ok())
 }
@@ -44,10 +45,12 @@ pub(super) fn entries<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>,
     Ok(spelled_entries(from)?.value)
 }
 
+/// A list of Nostr event kinds.
 pub(super) fn kinds<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u16>, D::Error> {
     Ok(spelled_kinds(from)?.value)
 }
 
+/// A list of public keys.
 pub(super) fn authors<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<PublicKey>, D::Error> {
     Ok(spelled(from, checks::parse_authors)?.value)
 }
@@ -62,6 +65,7 @@ pub(super) fn spelled_kinds<'de, D: Deserializer<'de>>(from: D) -> Result<Spelle
     spelled(from, checks::parse_kinds)
 }
 
+/// One public key, or `None` for an empty text.
 pub(super) fn spelled_author<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Spelled<Option<PublicKey>>, D::Error> {

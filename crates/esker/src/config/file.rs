@@ -3,6 +3,9 @@
 //! A *section*, such as `[relay]`, occurs once, and its keys are named `relay.url` and so on. A *repeated table*,
 //! such as `[[mirror]]`, may occur several times, and each occurrence gets `Values` of its own. An error is added to
 //! `Problems` and reading continues, so that the user sees all errors at once.
+//!
+//! `Values` has the known keys, and a setting for each that begins as the key's default. An `Origin` is the place that
+//! a value comes from, such as a line of the file.
 
 use std::path::Path;
 
@@ -103,7 +106,7 @@ impl TomlReader<'_> {
         match value.get_ref() {
             DeValue::Table(table) if is_section => self.table(name, table),
             DeValue::Table(table) if self.values.find(name).is_none() && !table.is_empty() => {
-                // The section is mistyped. Its keys suggest the right one.
+                // The section is unknown. Read its keys anyway, so that their errors can suggest the right names.
                 self.table(name, table);
             }
             _ if is_section => {
@@ -156,8 +159,8 @@ impl TomlReader<'_> {
             };
             reader.table("", table);
 
-            // A required key that is missing has an invalid default. It has no line, so the error names that of the table.
-            // A key is required exactly if its check refuses its default.
+            // Report the required keys that are missing. A key is required if its check refuses its default. A missing
+            // key has no line, so the error names the table's line.
             for (key, setting) in keys.iter().zip(&read.settings) {
                 if let (Kind::Text(_, check), Value::Text(text)) = (key.kind, &setting.value)
                     && !table.iter().any(|(name, _)| name.get_ref() == key.name)

@@ -5,11 +5,14 @@
 //!
 //! strfry's *router* is its tool that copies events between relays. A file that seems to belong to a third relay,
 //! such as rnostr or a fork, is translated as far as its names are known. Further methods of `Translator` are in
-//! `behaviour.rs` and `router.rs`. One of Esker's keys is *chosen* once the translation has set it.
+//! `behaviour.rs` and `router.rs`.
+//!
+//! A *setting* is a name in the other relay's file, and a *key* is a name in Esker's configuration. A key is *chosen*
+//! once the translation has set it. Its *origin* says where its value came from.
 //!
 //! # Invariants
 //!
-//! - The result is a valid configuration, and no more open than the original, apart from the differences that are listed.
+//! - The result is a valid configuration, and no more open than the original, apart from the listed differences.
 //! - Every value that the result does not keep is listed as a *difference*.
 //! - If a setting is unknown and may restrict access, only allowed authors may write and read.
 
@@ -47,7 +50,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// The value as a flag would spell it.
+    /// The value as on a command line: a string has no quotes, and a list is joined by commas.
     fn text(&self) -> String {
         let plain = |value: &Json| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         match &self.value {
@@ -56,7 +59,7 @@ impl Entry {
         }
     }
 
-    /// Returns `true` if the name of an unknown setting suggests access control, as a fork or a similar relay may have it.
+    /// Returns `true` if an unknown setting, such as that of a fork, may restrict access. It judges by the name.
     fn may_restrict(&self) -> bool {
         let name = self.name.to_lowercase().replace(['_', '-'], "");
         let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
@@ -180,17 +183,19 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
     })
 }
 
-/// The entry that suggests that a file belongs to a third relay, which only shares some names with `relay` (RELAY-153).
+/// Returns an entry that suggests that the file belongs to a third relay, which only shares some names with `relay`
+/// (RELAY-153). Returns `None` if the file seems to be that of `relay` itself.
 fn evidence_of_unknown_relay<'e>(
     relay: &ForeignRelay,
     entries: &'e [Entry],
     is_toml: bool,
 ) -> Option<&'e Entry> {
+    // A file can be doubtful even if `relay` knows all its settings.
     let is_doubtful = if relay.name == STRFRY.name {
-        // strfry's sections are not valid TOML.
+        // strfry's sections are not valid TOML, so a TOML file with sections is not strfry's.
         is_toml && entries.iter().any(|entry| entry.name.contains('.'))
     } else {
-        // rnostr has this name too, and another default address.
+        // A file with only this setting may be rnostr's, whose default address differs.
         entries.iter().all(|entry| entry.name == "network.port")
     };
     // The evidence is a setting that `relay` lacks, or else the first entry of a doubtful file.
@@ -208,13 +213,16 @@ impl Translator<'_> {
 
         self.add_defaults(entries, evidence.is_some());
         self.translate_entries(entries);
+        // Imitate the other relay's built-in behaviour, but only if that relay is identified.
         if evidence.is_none() {
             self.keep_behaviour(entries);
         }
+        // List the differences that follow from `relay.url`, or from its absence.
         self.check_url();
     }
 
-    /// Adds the other relay's defaults for the settings that the file leaves out. An unknown relay listens only on this machine.
+    /// Adds the other relay's defaults for the settings that the file leaves out. For an unknown relay, the default
+    /// address is 127.0.0.1.
     fn add_defaults(&self, entries: &mut Vec<Entry>, is_unknown_relay: bool) {
         // `dependent` names the settings for the address, the port and the operator's key.
         let [address_setting, ..] = self.relay.dependent;
@@ -237,7 +245,7 @@ impl Translator<'_> {
         }
     }
 
-    /// Lets only allowed authors write and read, because any setting or default of an unknown relay may restrict access.
+    /// Lets only allowed authors write and read, because an unknown relay may restrict access in any way.
     fn close_to_strangers(&mut self, evidence: &Entry) {
         self.set(evidence, "policy.writers", "allowed");
         self.set(evidence, "policy.readers", "allowed");
@@ -252,7 +260,8 @@ impl Translator<'_> {
     fn translate_entries(&mut self, entries: &[Entry]) {
         let find = |name: &str| entries.iter().rfind(|entry| entry.name == name);
         for entry in entries {
-            // The values of a section that is not enabled have no effect.
+            // An `optional` section has no effect unless its setting `enabled` is on. A `Dependent` entry is translated
+            // after this loop.
             let mut sections = self
                 .relay
                 .optional
@@ -265,6 +274,7 @@ impl Translator<'_> {
             }
         }
 
+        // The `Dependent` settings: the address, the port, and the public key of the relay's contact.
         let [host, port, contact] = self.relay.dependent.map(find);
         if let Some((host, port)) = host.zip(port) {
             // Join the address and the port into `listen`. An IPv6 address needs brackets.
@@ -302,6 +312,7 @@ impl Translator<'_> {
             }
         }
 
+        // Even with restricted writers, Esker accepts gift wraps (private messages, NIP-59) to an allowed author.
         if self.values.is_chosen("policy.allowed_authors") || self.values.is_chosen("policy.writers") {
             self.differences.0.push(format!(
                 "{}: strangers may send gift wraps to allowed authors; to refuse them, add 1059 and 21059 \
@@ -350,9 +361,11 @@ impl Translator<'_> {
                      `policy.writers` and `policy.readers`",
                 );
             }
+            // A setting without a value needs no translation.
             _ if matches!(&*text, "" | "unset") => {}
             Some(Mapping::Key(key)) => self.set(entry, key, &text),
             Some(Mapping::Limit(key, factor)) => self.set_limit(entry, key, factor),
+            // The other relay takes 0 in an `OptionalLimit` as no limit.
             Some(Mapping::OptionalLimit(key, factor)) if !entry.is_off() => {
                 self.set_limit(entry, key, factor);
             }
@@ -368,6 +381,7 @@ impl Translator<'_> {
                     "is believed only from this machine; add other proxies to `proxy.trusted`",
                 );
             }
+            // `off` and `on` are the key's values for the two states. `None` leaves the key unchanged.
             Some(Mapping::Switch(key, off, on)) => {
                 if let Some(value) = if entry.is_off() { off } else { on } {
                     self.set(entry, key, value);
@@ -377,7 +391,9 @@ impl Translator<'_> {
                 self.set(entry, "policy.writers", "allowed");
                 self.list_difference(entry, "has no equivalent, so only allowed authors may write; see `esker allow` and `policy.plugin`");
             }
+            // Esker needs no such setting, or the restriction is off.
             Some(Mapping::Nothing | Mapping::WriteRestriction) => self.unneeded.push(entry.name.clone()),
+            // These set no key. A `Remark` only has a message, which is listed below.
             Some(Mapping::Remark | Mapping::Allowed(..) | Mapping::List(_) | Mapping::Dependent) => {}
             // rnostr's name for the address.
             None if entry.name == "network.host" => {
@@ -386,6 +402,7 @@ impl Translator<'_> {
             None => self.list_difference(entry, "has no equivalent"),
         }
 
+        // If this entry decides which kinds are private, warn of the private messages that it leaves public.
         if matches!(
             self.relay.mapping_of(&entry.name),
             Some(Mapping::List(PRIVATE_KINDS_KEY) | Mapping::Switch(PRIVATE_KINDS_KEY, ..))
@@ -414,7 +431,8 @@ impl Translator<'_> {
         }
     }
 
-    /// Translates the contact's public key. The other relays only publish it, but in Esker it is an operator and may write.
+    /// Translates the contact's public key. The other relays only publish it, but in Esker it is an operator and may
+    /// write. So it is left out if writing is restricted, and the contact is not among the allowed authors.
     fn translate_contact(&mut self, entry: &Entry) {
         let allowed = self.values.authors("policy.allowed_authors");
         let is_closed = !allowed.is_empty() || self.values.is_chosen("policy.writers");
@@ -429,10 +447,11 @@ impl Translator<'_> {
         }
     }
 
-    /// Sets a list to the valid entries, and returns their number.
+    /// Sets the list `key` to the valid items of the entry's value, and returns their number.
     fn set_list(&mut self, entry: &Entry, key: &str) -> usize {
         let text = entry.text();
-        // The other relays compare the text, so any other spelling had no effect.
+        // An item is a public key in a list of authors, and otherwise a kind. The other relays compare public keys as
+        // text, so any spelling but lowercase hexadecimal had no effect.
         let is_valid = |value: &&str| match value.parse::<u16>() {
             _ if key.ends_with("authors") => {
                 value.len() == 64
@@ -457,7 +476,8 @@ impl Translator<'_> {
         valid.len()
     }
 
-    /// Sets a limit to the nearest value that its key accepts. The entry's number is multiplied by `factor` thousandths.
+    /// Sets a limit to the nearest value that its key accepts. `factor` converts the unit, in thousandths: 1,000 keeps
+    /// the number, and 1 turns microseconds into milliseconds.
     fn set_limit(&mut self, entry: &Entry, key: &str, factor: i64) {
         let kind = self.values.find(key).map(|(_, found)| found.kind);
         let (Ok(number), Some(Kind::Integer(least, most))) = (entry.text().parse::<i64>(), kind) else {

@@ -40,7 +40,7 @@ impl Key {
         })
     }
 
-    /// The values that it accepts, for error messages and the reference.
+    /// Describes the values that the key accepts, for error messages and the configuration reference.
     pub(super) fn describe(&self) -> String {
         let takes = self.kind.describe();
         match self.unit() {
@@ -51,7 +51,10 @@ impl Key {
         }
     }
 
-    /// Reads the text of a flag, a variable or a file. The error follows the key's name in a sentence.
+    /// Reads a value that is text: from a flag, an environment variable or a file. The error continues a sentence that
+    /// begins with the key's name.
+    ///
+    /// An unknown choice and a plain number out of range are returned as they are, for `Values::set` to reject.
     pub(super) fn read_text(&self, text: &str) -> Result<Value, String> {
         let trimmed = text.trim();
         let wrong = || format!("takes {}, not `{text}`", self.describe());
@@ -84,9 +87,10 @@ impl Key {
         }
     }
 
-    /// Converts a size or a duration to the key's unit. `None` if the text is neither.
+    /// Converts a size or a duration to the key's unit: `2GB` is 2048 for a key that ends in `_mib`. Returns `None` if
+    /// the text is neither, and an error if it is not a whole number of that unit.
     fn read_quantity(&self, text: &str) -> Option<Result<i64, String>> {
-        // `1,5GB` and `1.000` mean different things to different people.
+        // Refuse a comma, and a text without a unit: `1,5GB` and `1.000` mean different things to different people.
         let (unit, name) = self
             .unit()
             .filter(|_| !text.contains(',') && text.ends_with(char::is_alphabetic))?;
@@ -105,7 +109,8 @@ impl Key {
             ),
             Unit::Time(unit) => {
                 let time = parse_duration(text, "s").ok()?;
-                // Months and years are not whole numbers of days, so they are rounded up. Keeping events longer does no harm.
+                // Months and years are not whole numbers of days, so a duration of 28 days or more is rounded up. If it
+                // is the time for which events are kept, a little more does no harm.
                 (time.as_nanos(), unit.as_nanos(), time >= 28 * DAY)
             }
         };
@@ -118,7 +123,7 @@ impl Key {
         Some(Ok(i64::try_from(u128::div_ceil(amount, unit)).unwrap_or(i64::MAX)))
     }
 
-    /// Reads a value of a file. The error follows the key's name in a sentence.
+    /// Reads a TOML value. The error continues a sentence that begins with the key's name.
     pub(super) fn read_toml(&self, value: &DeValue<'_>) -> Result<Value, String> {
         let wrong = |value: &DeValue<'_>| {
             let article = if matches!(value, DeValue::Array(_)) {
@@ -151,13 +156,14 @@ impl Key {
     /// Converts one entry of a TOML array to its spelling in a list.
     fn list_entry(&self, entry: &Json) -> Result<String, String> {
         match entry {
-            // The entry would be split, and each of its words denied alone, which is more than the user meant.
+            // In `denied_words`, the entry would be split at the comma, and each piece denied alone. That would deny
+            // more than the user meant.
             Json::String(text) if self.name.ends_with("words") && text.contains([',', '\n']) => Err(format!(
                 "cannot have the entry {entry}: commas and line breaks separate entries"
             )),
             Json::String(text) => Ok(text.clone()),
             Json::Number(number) => Ok(number.to_string()),
-            // NIP-11 writes a range like this.
+            // NIP-11 writes a range as a pair, such as `[40, 49]`.
             Json::Array(range) if let [Json::Number(first), Json::Number(last)] = &range[..] => {
                 Ok(format!("{first}-{last}"))
             }
@@ -168,7 +174,8 @@ impl Key {
     }
 }
 
-/// A value of TOML as JSON. The error is a part that JSON cannot hold exactly.
+/// Converts a TOML value to JSON. The error is the part that is refused: a date, or a number that is not clearly an
+/// `i64`.
 pub(super) fn to_json<'v, 't>(value: &'v DeValue<'t>) -> Result<Json, &'v DeValue<'t>> {
     Ok(match value {
         DeValue::String(text) => text.as_ref().into(),

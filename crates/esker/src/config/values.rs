@@ -1,4 +1,5 @@
-//! The values by the names of their keys, for the code that reads, compares and prints them.
+//! The configuration's values by the names of their keys, for the code that reads, compares and prints them. A `Key`
+//! describes one option, with its name, type and default, and `KEYS` lists them all.
 //!
 //! `Values` starts with the defaults. The file, the variables and the flags then set keys in it, and `Config` is
 //! built from the result. A refused value adds an error to `Problems`, and leaves the earlier value in place. The
@@ -116,12 +117,12 @@ impl Values {
         }
     }
 
-    /// The public keys of a list.
+    /// The value of a text key that lists authors, as their public keys.
     pub(super) fn authors(&self, name: &str) -> Vec<PublicKey> {
         checks::parse_authors(self.text(name)).expect("the check of the key has accepted them")
     }
 
-    /// The kinds of a list.
+    /// The value of a text key that lists event kinds, as numbers.
     pub(super) fn kinds(&self, name: &str) -> Vec<u16> {
         checks::parse_kinds(self.text(name)).expect("the check of the key has accepted them")
     }
@@ -206,7 +207,7 @@ impl Values {
 
         let refusal = match (key.kind, &value) {
             (Kind::Text(_, check), Value::Text(text)) => check(text).err().map(|why| match name {
-                // Nobody can tell where the password is in a mistyped list of URLs.
+                // The error omits the value, because a password cannot be found and masked in a mistyped URL.
                 "postgres.read_urls" | "outbound.proxy" => format!("`{name}` is not valid: {why}"),
                 // The `url` of a repeated table, whose path or query may have a token.
                 "url" => format!("`{name}` cannot be `{}`: {why}", redact_url(text)),

@@ -1,6 +1,7 @@
 //! An app's job database: a store with the tables of coordination, but not those of events (RELAY-150).
 //!
-//! Commands see an empty event store in memory instead, so they add no tables.
+//! An application can use Esker for its jobs alone. If a relay's command opened that database as usual, it would
+//! create the tables of events there. So commands get an empty event store in memory instead.
 //!
 //! *Coordination* is the component with queues, streams, locks and schedules. A store records the version of each
 //! component's tables, under the names `coord` and `events`, and 0 means none. That record may be damaged, so a store
@@ -35,7 +36,7 @@ impl JobDatabase {
             Location::Sqlite { .. } => Ok(Self::find_in_file(config, location).await),
             #[cfg(feature = "postgres")]
             Location::Postgres(url) => match Self::find_on_postgres(url).await {
-                // A second attempt would double the wait.
+                // The server is unreachable. Report that now, because the ordinary open would wait as long again.
                 Err(error) if error.is_unavailable() => {
                     Err(anyhow::Error::new(error).context(super::cannot_open_postgres(url)))
                 }
@@ -47,17 +48,20 @@ impl JobDatabase {
 
     /// Looks at the tables of a SQLite file, without changing them.
     async fn find_in_file(config: &Config, location: &Location) -> Option<Self> {
-        // The next open repeats any warning.
+        // Logging is off, because the ordinary open logs the same warnings. `open_whole` opens the file as it is,
+        // without checking or upgrading its tables.
         let database = with_default(NoSubscriber::new(), || open_whole(config, location.clone())).ok()?;
         let versions = read_and_close(database, |connection| {
             let versions = read_versions(connection)?;
-            // A relay whose list of versions is damaged must not look empty. Only the first format has `tag_graves`.
+            // A relay whose list of versions is damaged must not look empty, so look for its tables too. `tag_graves`
+            // is a table of the event store's first file format.
             let has_events = versions.of("events") > 0
                 || connection.table_exists(None, "esker_events")?
                 || connection.table_exists(None, "tag_graves")?;
             Ok((!has_events && versions.of("coord") > 0).then_some(versions))
         })
         .await;
+        // The first `?` returns for an unreadable file, and the second for a store that is not a job database.
         Some(Self::new(&versions.ok()??, esker_coord::sqlite::SCHEMA.upgrades))
     }
 
@@ -82,6 +86,7 @@ impl JobDatabase {
         Ok(is_found.then(|| Self::new(&versions, schema.upgrades)))
     }
 
+    /// Compares the stored version of coordination's tables with `upgrades`, the migrations that this release has.
     fn new(versions: &Versions, upgrades: &[&str]) -> Self {
         Self {
             is_outdated: matches!(versions.need("coord", upgrades), Need::Upgrade(_)),
@@ -122,7 +127,8 @@ fn print_note() {
     NOTE.call_once(|| eprintln!("note: this store is a job database, and has no relay's events"));
 }
 
-/// A relay in memory that answers in place of a job database.
+/// Opens an empty relay in memory, on which commands about rooms and invites run instead of on a job database. A job
+/// database has neither, and looking for them there would store a relay key in it.
 pub(crate) async fn empty_relay(config: &Config) -> anyhow::Result<OpenStore> {
     print_note();
     let mut store = open_engine(config, &Location::Memory, Purpose::Administration, Access::Create).await?;
@@ -133,6 +139,7 @@ pub(crate) async fn empty_relay(config: &Config) -> anyhow::Result<OpenStore> {
 /// Checks the structure of every table of a SQLite file. On PostgreSQL, it checks that the tables can be read.
 pub(crate) async fn check(store: &OpenStore, report: Reporter<'_>) -> anyhow::Result<()> {
     const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY name";
+    // Only SQLite has a `database`. On PostgreSQL, `open` leaves `coordination` unset if the tables are outdated.
     let Some(database) = &store.database else {
         let Some(coordination) = &store.coordination else {
             anyhow::bail!(

@@ -1,4 +1,8 @@
 //! Divides `memory_mib` between the store's caches and buffers.
+//!
+//! `memory_mib` is the configured memory budget of the whole process. Fixed amounts go to the program and to the search
+//! index. On SQLite, the rest is shared by the page caches of the one writing connection and of the reading
+//! connections, by the buffer of the tag index (which finds events by their tags), and by the cache of events.
 
 use esker_events_sqlite::WAITING_ROW_BYTES;
 
@@ -10,7 +14,8 @@ const MIB: u64 = 1 << 20;
 /// The memory of the program itself, and of the small buffers that have limits of their own.
 const PROGRAM: u64 = 40 * MIB;
 
-/// The memory of the search index's two writers, and a fifth more for the documents that wait for them and for merges.
+/// The memory of the search index's two writers, and a fifth more for the documents that wait for them and for merging
+/// the index's segments.
 const SEARCH: u64 = esker_events::internal::SEARCH_MEMORY / 5 * 6;
 
 /// The largest page cache of SQLite's writer. SQLite walks through this whole cache after each commit, so a larger
@@ -21,10 +26,11 @@ const WRITER_CACHE: u64 = 16 * MIB;
 /// store's own cache. A small cache also stays in the processor's cache, which makes reading pages faster.
 const READER_CACHE: u64 = MIB / 2;
 
-/// The largest page cache of the writer in a command. It holds all pages that one batch of an import changes.
+/// The largest page cache of the writer in a command that works on events alone (`Purpose::Events`), such as an import.
+/// It holds all pages that one batch of an import changes.
 const BATCH_CACHE: u64 = 32 * MIB;
 
-/// The bytes of `memory_mib` that are left for caches.
+/// The bytes of `memory_mib` that are left for caches. The smallest allowed budget, 128 MiB, covers the fixed amounts.
 pub(super) fn caches(config: &Config) -> u64 {
     let search = if config.search.enabled { SEARCH } else { 0 };
     config.memory_mib * MIB - PROGRAM - search
@@ -37,9 +43,11 @@ pub(super) struct MemoryBudget {
     pub(super) writer_cache: u64,
     /// The page cache of each of SQLite's readers.
     pub(super) reader_cache: u64,
-    /// The number of rows of the tag index that may be buffered before they are written.
+    /// The number of rows of the tag index that may be buffered before they are written. Each takes
+    /// `WAITING_ROW_BYTES`.
     pub(super) waiting_rows: u64,
-    /// The event store's own cache: the events and index rows that queries have read last, and the tag index's directories.
+    /// The cache of events, which the event store keeps itself. It holds the events and index rows that queries have
+    /// read last, and the directories that locate the tag index's rows on disk.
     pub(super) events: u64,
 }
 
@@ -48,14 +56,16 @@ impl MemoryBudget {
     pub(super) fn of(config: &Config, readers: usize, purpose: Purpose) -> Self {
         let mut shares = Self::divide(caches(config), readers as u64, config.sqlite.waiting_tag_rows);
         if purpose == Purpose::Events {
-            // Commands read each event once, and write large batches.
+            // Such a command reads each event once, so it needs no cache of events. It writes large batches, so the
+            // writer gets that memory instead.
             shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events);
             shares.events = 0;
         }
         shares.with_chosen_page_caches(config, readers as u64)
     }
 
-    /// Applies the deprecated keys for the page caches. If they ask for more, the cache of events shrinks as far as it can.
+    /// Overrides the page caches with the deprecated configuration keys `sqlite.writer_cache_kib` and
+    /// `sqlite.reader_cache_kib`, if they are set. Any extra memory is taken from the cache of events, down to zero.
     fn with_chosen_page_caches(self, config: &Config, readers: u64) -> Self {
         let chosen = |kib: Option<u64>, share| kib.map_or(share, |kib| kib << 10);
         let writer_cache = chosen(config.sqlite.writer_cache_kib, self.writer_cache);

@@ -67,9 +67,10 @@ pub(crate) fn rows(config: &Config, purpose: Purpose) -> Settings {
     }
 }
 
-/// The database handle on SQLite: the section `[sqlite]`.
+/// The options for opening a SQLite database, from the section `[sqlite]`.
 pub(crate) fn database(config: &Config, purpose: Purpose) -> sqlite::Options {
     let shares = shares(config, purpose);
+    // The configuration limits `memory_mib`, so each cache's size in KiB fits.
     let kib = |bytes| u32::try_from(bytes >> 10).expect("the table of keys bounds it");
 
     let mut options = sqlite::Options {
@@ -103,6 +104,7 @@ pub(crate) fn database_at(
     Ok(configured)
 }
 
+/// The number of SQLite's read connections.
 fn readers(config: &Config) -> usize {
     config
         .sqlite

@@ -1,7 +1,8 @@
 //! Gives the files that root creates in another user's store to that user, whose relay needs them (RELAY-82).
 //!
-//! The command cannot become that user instead: systemd keeps the service's folder inside one that only root
-//! may enter. So each store is [noted](note) before it is opened, and [`restore_owners`] changes the owners afterwards.
+//! A command that runs with `sudo` creates files that belong to root. It cannot become the store's user instead:
+//! systemd keeps the service's folder inside one that only root may enter. So each store is [noted](note) before it is
+//! opened, and [`restore_owners`] changes the owners afterwards.
 //!
 //! "The service" is the systemd service of the installed package, which runs the relay as its own user. To *give* a
 //! file is to change its owner. Only files that belong to root are ever changed.
@@ -24,6 +25,7 @@ static OPENED: Mutex<Vec<StoreFiles>> = Mutex::new(Vec::new());
 /// The paths of one store.
 #[derive(PartialEq)]
 struct StoreFiles {
+    /// The SQLite file, or `None` for a store in PostgreSQL.
     database: Option<PathBuf>,
     /// The folder of the search index.
     index: Option<PathBuf>,
@@ -59,6 +61,7 @@ pub(crate) fn restore_owners() {
 }
 
 impl StoreFiles {
+    /// Gives root's files of this store to the user who needs them.
     fn restore(&self) {
         // Outside the service's folder, SQLite itself gives its two side files to the owner of the database.
         if let Some(database) = &self.database
@@ -71,7 +74,9 @@ impl StoreFiles {
             give_backups(&super::backup_folder(database), service);
         }
 
-        // A new search index goes to the owner of the database, and its files to the owner of its folder.
+        // The search index's folder goes to the service's user if it is in the service's folder. Otherwise it goes to
+        // the owner of the database, but only if this command has created it. The index's files then go to the owner of
+        // that folder.
         let Some(index) = &self.index else { return };
         let database = self.database.as_deref().filter(|_| self.is_index_new);
         if let Some(owner) = service_owner(index).or_else(|| owner_of(database?)) {
@@ -86,7 +91,8 @@ impl StoreFiles {
     }
 }
 
-/// Lets the service add and remove backups in a folder that root has copied back. For that, it needs only the folders.
+/// Lets the service add and remove backups in a folder that root has copied back. For that, it must own only the
+/// folders: this one, and each backup's `…-media` folder of uploaded files.
 fn give_backups(folder: &Path, service: Owner) {
     give(folder, service);
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
@@ -100,7 +106,8 @@ pub(crate) fn user_of(database: &Path) -> Option<u32> {
     Some(owner_of(database).or_else(|| service_owner(database))?.0)
 }
 
-/// Gives a folder of uploaded files that root has filled to the owner of its store. Returns the problem that remains, if any.
+/// Gives a folder of uploaded files that root has filled to the owner of the store. Returns a message if that user
+/// still cannot read some of the files.
 pub(crate) fn give_media(folder: &Path, database: &Path) -> Option<String> {
     let owner = owner_of(database).filter(|_| system::is_root())?;
     for path in media_paths(folder) {

@@ -37,8 +37,11 @@ pub(crate) fn avoid_huge_pages() {
     }
 }
 
-/// A *mark*, by which a relay shows itself to other processes: a name in the abstract socket namespace. It vanishes with
-/// its process, and is visible wherever that process's ports are.
+/// A *mark*, which tells other processes which store a relay serves on its port. A second relay shares a port that is
+/// in use only if it finds a mark whose prefix stands for the same address and store.
+///
+/// The mark is a name in the abstract socket namespace. It vanishes with its process, and is visible wherever that
+/// process's ports are.
 pub(crate) struct PortMark {
     _socket: UnixDatagram,
 }

@@ -9,13 +9,15 @@ pub(crate) fn notify_systemd(_state: ServiceState<'_>) {}
 /// Only Linux uses huge pages without being asked.
 pub(crate) fn avoid_huge_pages() {}
 
+/// On Linux, this loads part of a file into the system's cache. This version only logs that it cannot.
 #[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
 pub(crate) fn preload(_path: &Path, _most: u64) -> io::Result<()> {
     tracing::info!("`sqlite.preload_mib` has no effect, because preloading needs Linux");
     Ok(())
 }
 
-/// No port is shared, so none is marked.
+/// On Linux, a *mark* tells other processes which store a relay serves on its port, so that relays of the same store
+/// can share the port. Other systems share no ports, so this type has no values.
 pub(crate) enum PortMark {}
 
 impl PortMark {

@@ -48,7 +48,8 @@ fn load(path: &Path, max_bytes: u64) -> io::Result<u64> {
                 Advice::WillNeed,
             )?;
         }
-        // This waits for the disk. The file may have become shorter.
+        // `fadvise` does not wait for the disk, but reading the step's last byte does, which paces the requests. The
+        // read may return nothing, because the file may have become shorter.
         let _bytes = file.read_at(&mut [0], end - 1)?;
         end = start;
     }

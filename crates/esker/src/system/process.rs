@@ -80,7 +80,8 @@ impl Process {
         fs::read_link(self.0.join("cwd")).unwrap_or_default().join(path)
     }
 
-    /// The path at which other processes find a file as this one sees it. systemd hides some folders from a service.
+    /// Returns the path below `/proc/PID/root` that leads to the file which the process sees at `path`. Its view may
+    /// differ from this command's, because systemd hides some folders from a service.
     pub(crate) fn view(&self, path: &Path) -> PathBuf {
         let path = self.absolute(path);
         self.0.join("root").join(path.strip_prefix("/").unwrap_or(&path))
@@ -102,7 +103,8 @@ impl Process {
             user, group, mode, ..
         } = file_status(file);
 
-        // Root may read everything, and execute what anybody may. Others have the bits of their class.
+        // Root may read everything, and execute a file that has any execute bit. Other users get the owner's, the
+        // group's or the remaining three bits of the mode.
         let granted = if is_among("Uid:", 0) {
             if file.is_dir() || mode & 0o111 != 0 {
                 READ | EXECUTE

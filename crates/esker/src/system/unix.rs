@@ -35,7 +35,8 @@ pub(crate) fn raise_file_limit() {
     }
 }
 
-/// The number of connections that the limit leaves room for, beside the files that are open now.
+/// The number of connections that the limit of open files leaves room for. It subtracts the files that are open now,
+/// and `RESERVED_FILES` for the store's readers and temporary files.
 pub(crate) fn room_for_connections() -> u64 {
     let open = fs::read_dir("/dev/fd").map_or(0, Iterator::count) as u64;
     let limit = getrlimit(Resource::Nofile).current;
@@ -56,7 +57,8 @@ pub(crate) fn exec(command: &mut Command) -> io::Error {
     std::os::unix::process::CommandExt::exec(command)
 }
 
-/// Changes the owner of one of root's files.
+/// Gives the entry `name` of `folder` to `user` and `group`, if root owns it. This lets a store's owner use the files
+/// that a command has created there as root.
 ///
 /// The new owner could plant links, so this follows none, and acts only in that user's own folders. It does not open the
 /// file, as closing it would drop SQLite's locks.

@@ -31,8 +31,9 @@ pub enum Decision {
 pub struct Effects {
     /// The version that the event supersedes (STORE-W01, W02).
     pub replaced: Option<Position>,
-    /// The targets of a kind 5. An event named by id is removed if [`deletion::may_reach`] allows it
-    /// (STORE-D01, D05), a version at an address if the request [`deletion::blocks`] it (STORE-D02).
+    /// The ids and addresses that a deletion request (kind 5) names. An event named by id is removed if
+    /// [`deletion::may_reach`] allows it (STORE-D01, D05). A version at an address must also not be newer than the
+    /// request, which [`deletion::blocks`] tests (STORE-D02).
     pub deleted: Targets,
     /// The author of a vanish request and its `created_at`: all events that it [`vanish::removes`] are
     /// removed (STORE-D07). An engine may remove their rows later, if every answer leaves them out at once.
@@ -90,7 +91,8 @@ pub fn decide<F: Facts>(
     }
 
     let address = Address::of(event);
-    // Some kinds cannot be deleted even by their owner, and need no look-up.
+    // A stored deletion request of the owner blocks the event, unless the request is older. `may_reach` is asked about
+    // the owner's own requests, because some kinds cannot be deleted even by their owner, and need no lookup.
     if deletion::may_reach(owner, owner, event.kind(), options.revocable_deletions)
         && facts
             .deleted_at(owner, event.id(), address.as_ref())?

@@ -1,7 +1,9 @@
 //! Audiences: the room (NIP-29 group) to which an event belongs, as the store knows it (STORE-A01 to A06).
 //!
 //! An event names its room itself, or inherits the room of an event that it *answers* with a reply, a
-//! reaction, a zap or a report. An event without an audience is *public*.
+//! reaction, a zap or a report. The answered event is its *parent*. The store records the room as the event's
+//! *audience*, so that readers can be limited to their rooms. An event without an audience is *public*. To *move* a
+//! stored event is to store it again with another audience.
 //!
 //! - [`Assignment`] decides the audiences of a batch, in the commit that stores the batch.
 //! - [`held`] has the replies that wait for a missing parent.
@@ -14,9 +16,9 @@
 //! # Invariants
 //!
 //! - The audience is part of an event's stored bytes, so every cache, backup and copy has it.
-//! - The indexes have an event with an audience under an earlier time than any public event, so each index
-//!   has two [halves](Half). A reader who sees no room scans exactly the rows that a store without rooms has,
-//!   and the sums of ids cover only those rows.
+//! - An event with an audience is indexed under a time that is shifted far into the past, before all public events.
+//!   So each index has two [halves](Half): a public one, and one for rooms. A reader who sees no room scans exactly
+//!   the rows that a store without rooms has, and the sums of ids cover only those rows.
 
 mod answered;
 mod assignment;
@@ -40,19 +42,21 @@ use crate::{
     Address, BoxFuture, Detail, Error, EventStore, Outline, Page, Query, Reconcile, Targets, internal::Pager,
 };
 
-/// The name under which the tag index has audiences. No tag can have it.
+/// The pseudo tag name under which the tag index lists the events with an audience. Its values are the texts of `Name`.
+/// No real tag can have this name.
 pub const TAG: char = '\u{e001}';
 
-/// The kinds that a relay signs about the room in their `d` tag.
+/// The kinds of a room's *lists*, such as its metadata and its members. The relay signs them, and their `d` tag is the
+/// room's id.
 const LISTS: std::ops::RangeInclusive<u16> = 39000..=39005;
 /// The kind of the list with a room's name and flags.
 const METADATA: u16 = 39000;
 /// The kind of a relay's own records of its rooms.
 const RECORD: u16 = 9029;
-/// The kinds that concern a person's membership or reports. That person is the author, except for
-/// [`ABOUT_OTHERS`].
+/// The kinds that concern one person in a room: a report, the addition or removal of a user, an invite, and the
+/// requests to join and to leave. That person is the author, except for [`ABOUT_OTHERS`].
 const ABOUT_PERSON: [u16; 6] = [1984, 9000, 9001, 9009, 9021, 9022];
-/// The kinds that concern the keys in their `p` tags, and not their author.
+/// The kinds that add or remove users. They concern the keys in their `p` tags, and not their author.
 const ABOUT_OTHERS: [u16; 2] = [9000, 9001];
 /// The answer to a calendar's invitation. It is the only addressable kind that can answer an event.
 const RSVP: u16 = 31925;
@@ -65,8 +69,8 @@ pub type Counted = (u64, Option<Query>, i64);
 ///
 /// Each reading method takes a [`Reach`] for each filter. An empty list of reaches selects all events.
 pub trait Audiences: Send + Sync {
-    /// Makes the store assign audiences from now on, and assigns them to these stored events and their
-    /// answers.
+    /// Makes the store assign audiences from now on. It also assigns them to the stored events in `lacking`, and to
+    /// their answers.
     fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Compacts the public half of the indexes and the sums of ids, after many events have moved into rooms.
@@ -77,12 +81,12 @@ pub trait Audiences: Send + Sync {
     /// Returns `true` if the store assigns audiences.
     fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>>;
 
-    /// Returns the room of each of these events that was removed from one, while the change log has the
-    /// removal.
+    /// Returns the id and the former room of each of these events that was deleted from a room. The store knows that
+    /// only as long as its change log has the removal.
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>>;
 
-    /// Returns the ids of the events that were [public](is_public) when they were last removed, while the
-    /// change log has the removal.
+    /// Returns those of the ids whose events were [public](is_public) when they were last deleted. The store knows that
+    /// only as long as its change log has the removal.
     fn removed_in_public(&self, _ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
         Box::pin(async { Ok(Vec::new()) })
     }
@@ -90,7 +94,8 @@ pub trait Audiences: Send + Sync {
     /// Like [`EventStore::page`], with the events in their stored form.
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>>;
 
-    /// Like [`EventStore::outline`].
+    /// Like [`EventStore::outline`], which returns only some details of each event, such as its offset, instead of its
+    /// JSON.
     fn outline_within(
         &self,
         query: Query,
@@ -112,7 +117,8 @@ pub trait Audiences: Send + Sync {
         })
     }
 
-    /// Like [`EventStore::reconcile`], for the events without an audience and the items in `others`.
+    /// Like [`EventStore::reconcile`], for the events without an audience and the items in `others`. An item is the
+    /// time and id of an event, and the `Answer` is the reply to the peer's message.
     fn reconcile_public(
         &self,
         step: Reconcile,
@@ -125,7 +131,7 @@ pub trait Audiences: Send + Sync {
     }
 }
 
-/// The events among which a filter looks.
+/// The events that one filter may find: the public ones, those of some rooms, or both.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reach {
@@ -141,7 +147,7 @@ pub struct Reach {
 pub enum Among {
     /// None of them.
     Nothing,
-    /// At least those that the index has under one of these [names](Name). A store may find others too.
+    /// At least those that are indexed under one of these [names](Name). A store may find others too.
     Named(SortedList<Box<str>>),
     /// All of them.
     Everything,
@@ -166,7 +172,7 @@ impl Reach {
         vec![self.clone(); filters.len()].into()
     }
 
-    /// The reach of the filter at an index.
+    /// Returns the reach of the filter at this position in its query, or `ALL` if the list has none.
     pub fn at(reaches: &[Self], index: usize) -> Self {
         reaches.get(index).cloned().unwrap_or(Self::ALL)
     }
@@ -179,7 +185,8 @@ impl Reach {
         }
     }
 
-    /// Returns the halves to scan. `has_audiences` is called only if the result depends on it.
+    /// Returns the halves to scan. A store without audiences is scanned as one `Half::Whole`. `has_audiences` tells
+    /// whether the store has any, and is called only if the result depends on it.
     pub fn halves<E>(&self, has_audiences: impl FnOnce() -> Result<bool, E>) -> Result<&'static [Half], E> {
         Ok(match (self.public, self.has(Half::Rooms)) {
             (true, true) if has_audiences()? => &[Half::Public, Half::Rooms],
@@ -190,11 +197,11 @@ impl Reach {
         })
     }
 
-    /// Returns a filter with which a planner can scan the rooms' half by this reach's [names](Name), or
-    /// `None` if the reach has no names for `half`.
+    /// Returns a filter with which the query planner can scan the rooms' half by this reach's [names](Name), or `None`
+    /// if the reach has no names for `half`.
     ///
-    /// The result has the names as one more tag condition, and only the kinds that those names can have. Use
-    /// it only to choose index scans, never to match events.
+    /// The result has the names as one more tag condition, and only the kinds that those names can have. Use it only to
+    /// choose index scans, never to match events.
     pub fn narrowed(&self, filter: &Filter, half: Half) -> Option<Filter> {
         let (Half::Rooms, Among::Named(names)) = (half, &self.rooms) else {
             return None;
@@ -206,8 +213,8 @@ impl Reach {
             values: names.clone(),
         });
 
-        // A room's own name allows every kind, which leaves this list empty.
-        // If every name has a list of kinds, the scan needs only those kinds.
+        // If every name implies certain kinds, the scan needs only those that the filter also asks for. `Name::Room`
+        // allows any kind, which makes `of_names` `None`. If `kinds` ends up empty, the filter keeps its own kinds.
         let of_names: Option<Vec<_>> = names.iter().map(|name| Name::kinds_of(name)).collect();
         let mut kinds = of_names.unwrap_or_default().concat();
         kinds.retain(|kind| filter.kinds.as_ref().is_none_or(|asked| asked.contains(kind)));
@@ -217,7 +224,7 @@ impl Reach {
         Some(filter)
     }
 
-    /// Returns `true` if a store must find an event.
+    /// Returns `true` if an event is within this reach, so that a store must find it.
     pub fn contains(&self, event: &impl EventFields) -> bool {
         match (event.audience(), &self.rooms) {
             (None, _) => self.public,
@@ -227,7 +234,8 @@ impl Reach {
     }
 }
 
-/// A key under which the tag index has events with an audience. Its text is part of the stored format.
+/// An index name: a value of `TAG`, under which the tag index lists some of the events with an audience. One event can
+/// have several. Its text is part of the stored format.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum Name<'r> {
@@ -235,12 +243,12 @@ pub enum Name<'r> {
     Room(&'r str),
     /// The metadata of all rooms.
     Metadata,
-    /// The events of all rooms that concern the membership of a key, and its reports.
+    /// The events of all rooms that concern a key's membership, and the reports that the key has written.
     Person(PublicKey),
 }
 
 impl Name<'_> {
-    /// Returns `false` if no event of these kinds has this name.
+    /// Returns `false` if no event of these kinds can be indexed under this name.
     pub fn may_have(self, kinds: Option<&[u16]>) -> bool {
         // `None` on either side stands for all kinds.
         let own = Self::kinds_of(&Box::from(self));
@@ -293,13 +301,14 @@ pub fn names(event: &impl EventFields) -> Vec<Box<str>> {
     names
 }
 
-/// Returns the room that an event names itself. The relay's records of its rooms get the empty id, which no
-/// room can have.
+/// Returns the room that an event names itself, as opposed to one that it inherits. That is its first `h` tag, or the
+/// `d` tag of a room's list. The relay's records of its rooms get the empty id, which no room can have.
 pub fn own(event: &Event) -> Option<&str> {
     match event.kind() {
         // The rooms' half of an index covers only the times from 0 to 2^53 - 1.
         _ if !half::can_shift(event.created_at()) => None,
-        // Marmot's groups are known to no relay, and a request to vanish is meant for everybody.
+        // The `h` tag of a Marmot (end-to-end encrypted) group message names a group that no relay hosts. A request to
+        // vanish (NIP-62) is meant for everybody.
         kind::GROUP_MESSAGE | kind::VANISH => None,
         kind if kind::is_ephemeral(kind) => None,
         RECORD => Some(""),
@@ -315,20 +324,21 @@ pub fn is_reply(event: &Event) -> bool {
     parent_references(event).next().is_some()
 }
 
-/// Returns the tags with the ids and addresses that an event answers. An event that names a room itself has
-/// none.
+/// Returns the name and value of each tag with which an event names a parent, by id (`e`, `E`) or by address (`a`,
+/// `A`). An event that names a room itself has none.
 pub fn parent_references(event: &Event) -> impl Iterator<Item = (char, &str)> {
     let kind = event.kind();
     // These events never inherit a room (STORE-A01): replaceable and addressable events other than an RSVP, encrypted
     // messages, requests to delete or vanish, ephemeral events, and events whose time the rooms' half cannot hold.
-    let is_list = kind::is_replaceable(kind) || kind::is_addressable(kind) && kind != RSVP;
-    let is_apart = matches!(
+    let is_versioned = kind::is_replaceable(kind) || kind::is_addressable(kind) && kind != RSVP;
+    let is_exempt = matches!(
         kind,
         kind::DIRECT_MESSAGE | kind::GIFT_WRAP | kind::GROUP_MESSAGE | kind::DELETION | kind::VANISH
     );
-    let is_stored = !kind::is_ephemeral(kind) && half::can_shift(event.created_at());
-    let may_answer = !is_list && !is_apart && is_stored && own(event).is_none();
+    let is_indexable = !kind::is_ephemeral(kind) && half::can_shift(event.created_at());
+    let may_answer = !is_versioned && !is_exempt && is_indexable && own(event).is_none();
 
+    // This yields all tags or none, with one iterator type for both cases.
     let tags = event.tags().take_while(move |_| may_answer);
     // A tag with the marker `mention` (NIP-10) only cites an event.
     tags.filter(|tag| tag.get(3) != Some("mention"))
@@ -365,9 +375,9 @@ pub fn targets<'e>(events: impl IntoIterator<Item = &'e Event>) -> Targets {
     targets
 }
 
-/// Returns an event's *references*: the tags with which an answer may name it.
+/// Returns each tag, as a name and a value, with which another event can name this event as its parent.
 ///
-/// A room's lists and records have none, because a note about them does not belong to the room.
+/// A room's lists and records have none, because a post about them does not belong to the room.
 pub fn references(event: &Event) -> Vec<(char, String)> {
     if event.kind() == RECORD || LISTS.contains(&event.kind()) {
         return Vec::new();
@@ -381,8 +391,8 @@ pub fn references(event: &Event) -> Vec<(char, String)> {
     by_id.into_iter().chain(by_address).collect()
 }
 
-/// Returns the room that an event passes on to its answers. The change log keeps this room with the event's
-/// removal.
+/// Returns the room that an event passes on to its answers. When the event is deleted, the change log remembers this
+/// room, so that later answers still get it. A held reply passes on none.
 pub fn remembered(event: &Event) -> Option<&str> {
     event
         .room()
@@ -397,7 +407,7 @@ pub fn is_public(event: &Event) -> bool {
     event.room().is_none() && own(event).is_none()
 }
 
-/// Reads a page with the events in their stored form, from any store.
+/// Reads a page with the events in their stored form. A store that does not support audiences ignores `reach`.
 pub async fn page(store: &(impl EventStore + ?Sized), query: Query, reach: Reaches) -> Result<Page, Error> {
     match store.audiences() {
         Some(audiences) => audiences.page_within(query, reach).await,
@@ -413,7 +423,8 @@ pub fn without_audiences(mut page: Page) -> Page {
     page
 }
 
-/// Answers a step of a reconciliation that covers the events of rooms too.
+/// Answers one message of a reconciliation that covers the events of rooms too. The sums of ids omit those events, so
+/// they are read one by one.
 pub async fn reconcile(store: &dyn Audiences, step: Reconcile) -> Result<Answer, Error> {
     let of_rooms = if store.are_assigned().await? {
         items(store, step.filter(), Reach::new(false, Among::Everything)).await?

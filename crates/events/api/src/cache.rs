@@ -3,9 +3,9 @@
 //! New values are appended to the newest segment. A full cache reuses the oldest one, and keeps in it only
 //! the values that have been read (second-chance eviction).
 //!
-//! With an allocation for each value, the memory of evicted reactions could not hold articles, so the cache
-//! would outgrow its budget whenever the queries change. Readers copy what they need, so a slow client holds
-//! no segment.
+//! With an allocation for each value, the memory freed by small values (reactions) could not hold large ones
+//! (articles), so the cache would outgrow its budget whenever the queries change. Readers copy what they need, so a
+//! slow client holds no segment.
 //!
 //! The cache is split into *shards* by key. Each shard has its own ring, and a hash table from keys to locations in
 //! it. A segment is a sequence of entries: a key, a length, and the value. Dropping a value only removes its
@@ -70,14 +70,14 @@ impl Cache {
         read(shard.get(key)?)
     }
 
-    /// Keeps a value that consists of these parts, unless there is no free space. Either way, the key's
-    /// earlier value is dropped.
+    /// Stores the concatenation of `parts`, and evicts other values if necessary. The value is not stored if it is too
+    /// large, or if eviction frees too little space. Either way, the key's earlier value is dropped.
     pub fn keep(&self, key: i64, parts: &[&[u8]]) {
         lock(self.shard(key)).keep(key, parts);
     }
 
-    /// Like [`keep`](Self::keep), for a value that was missed. A full cache with a good hit rate admits a new
-    /// key only the second time.
+    /// Like [`keep`](Self::keep), for a value that a read did not find. The *admission policy* may decline it: a full
+    /// cache with a good hit rate admits a new key only when it is offered a second time.
     pub fn offer(&self, key: i64, parts: &[&[u8]]) {
         let mut shard = lock(self.shard(key));
         if !shard.is_full() || shard.locations.contains_key(&key) || shard.admission.admits(key) {
@@ -86,7 +86,7 @@ impl Cache {
     }
 
     /// Returns whether to offer a value that a scan has read. A full cache wants it only at its second
-    /// reading.
+    /// reading, so the call also records the key.
     pub(crate) fn wants_scanned(&self, key: i64) -> bool {
         let mut shard = lock(self.shard(key));
         !shard.is_full() || shard.admission.was_offered(key)

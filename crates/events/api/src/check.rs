@@ -6,13 +6,16 @@
 //! 2. It reads the index tables, and subtracts the hashes of the rows that they have.
 //! 3. Only for an event whose balance is not zero does it compare the rows themselves.
 //!
-//! In a healthy store, each table is read once, in its own order. Other writes continue between the slices, so step 3
-//! confirms each difference in a single transaction before it is reported.
+//! In a healthy store, each table is read once, in its own order. The check uses many short transactions, and other
+//! writes continue between them. So step 3 confirms each difference in a single transaction before it is reported.
 //!
-//! Each *engine* (a store's implementation) provides its tables through `Tables`, and works in *slices*: short
-//! transactions. An event's *offset*, or sequence number (`seq`), is its position in the change log. A *stray* row is
-//! an index row that no stored event should have. For reconciliations (NIP-77), a store keeps the *sum* of the ids of
-//! each *run* of consecutive events, and those sums are checked last.
+//! `RowBalance` holds the balances. Its method `needs` adds rows, and `has_all` subtracts them. `different` lists the
+//! events whose balance is not zero, and `ignore` keeps an event out of that list.
+//!
+//! Each *engine* (a store's implementation) provides its tables through `Tables`. An event's *offset*, or sequence
+//! number (`seq`), is its position in the change log. A *stray* or *extra* row is an index row that no stored event
+//! should have. For reconciliations (NIP-77), a store keeps the *sum* of the ids of each *run* of consecutive events,
+//! and those sums are checked last.
 
 mod event;
 mod row_balance;
@@ -42,7 +45,7 @@ pub enum Part {
     File,
     /// The events: their JSON, ids and signatures.
     Events,
-    /// The rules: no event is stored that a stored request or a newer version excludes.
+    /// The rules: no event is stored that a newer version, or a stored request such as a deletion, excludes.
     Rules,
     /// The index tables.
     Index,
@@ -243,7 +246,8 @@ impl IndexCursor {
 /// The number of events that are compared row by row at once.
 const AT_ONCE: usize = 100;
 
-/// Checks every event, and compares the index tables and the sums with the events. Events that are accepted meanwhile are left out.
+/// Checks every event, and compares the index tables and the sums with the events. Events that are accepted meanwhile
+/// are left out.
 pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) -> Result<(), Error> {
     let last = tables.newest().await?;
     let mut balance = RowBalance::new(last);
@@ -251,7 +255,7 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
     tables.prepare().await?;
     read_index(tables, check.repair, &mut balance, report).await?;
 
-    // Look for missing rows first. A balance that they do not explain shows stray rows.
+    // Step 3: look for missing rows first. A balance that they do not explain shows stray rows.
     let mut after = 0;
     loop {
         let different = balance.different(after, AT_ONCE);
@@ -267,7 +271,8 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
             balance.has_all(&event.missing);
         }
 
-        // An event that was removed meanwhile took its rows with it.
+        // An event that step 1 has seen (`is_known`), and that is gone, was removed meanwhile with its rows. Its
+        // balance means nothing.
         for seq in different {
             if balance.is_known(seq) && !stored.iter().any(|event| event.seq == seq) {
                 balance.ignore(seq);
@@ -303,8 +308,8 @@ async fn read_events<T: Tables>(
             }
             match event.rows {
                 Some(rows) => {
-                    // Note that the event is stored. `rows` includes the right value of the event's own row, so
-                    // subtracting the stored one checks that row too.
+                    // `know` notes that the event is stored. `event.own` is its row in the table of events, as
+                    // stored. `rows` includes the correct form of that row, so subtracting `own` checks it too.
                     balance.know(event.seq);
                     balance.needs(&rows);
                     balance.has_all([&event.own]);
@@ -350,7 +355,7 @@ async fn read_index<T: Tables>(
     Ok(())
 }
 
-/// Reads the tables again, because some rows belong to no event.
+/// Reads the index tables again, and reports the stray rows of each offset whose balance is still not zero.
 async fn find_extra<T: Tables>(
     tables: &T,
     repair: bool,
@@ -371,7 +376,7 @@ async fn compare_sums<T: Tables>(tables: &T, repair: bool, report: Reporter<'_>)
     while let Some(start) = next {
         let (problems, rest) = tables.sums(start, false).await?;
         if repair && !problems.is_empty() {
-            // The write looks again, because others may have written in between.
+            // The repair compares the sums again, because other writes may have committed since the read.
             tables.sums(start, true).await?;
         }
         for problem in problems {
@@ -379,6 +384,7 @@ async fn compare_sums<T: Tables>(tables: &T, repair: bool, report: Reporter<'_>)
         }
 
         next = rest;
+        // The progress of this part is not counted.
         report(CheckReport::Progress {
             part: Part::Sums,
             done: 0,

@@ -5,6 +5,9 @@
 //! implementation of the store. A *request* is a stored deletion request (kind 5) or request to vanish (kind 62), which
 //! keeps out the events that it covers. An event's *owner* is its author, or the recipient of a gift wrap. An *address*
 //! is the kind, author and `d` value that all versions of a replaceable or addressable event share.
+//!
+//! `Targets` are the ids and addresses that a deletion request names. `Effects` describe what storing an event removes.
+//! A `Position` is an event's `created_at` and id. A `FactsRequest` is a query to the store, and not a stored request.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -21,12 +24,12 @@ use crate::{
     vanish,
 };
 
-/// The store's answers to [`decide`], within the transaction of the insert (STORE-W09).
+/// The lookups that [`decide`] makes in the store, within the transaction of the insert (STORE-W09).
 ///
-/// An embedded engine implements this with a lookup for each fact. An engine for which every lookup is a
-/// round trip fetches a [`FactsRequest`] instead, and decides with [`BatchFacts`].
+/// An embedded engine implements this with a lookup for each fact. An engine for which every lookup is a round trip
+/// fetches a [`FactsRequest`] instead, and decides with [`BatchFacts`].
 ///
-/// Expired events count until the sweep removes them (STORE-W05).
+/// Expired events count as stored until the periodic sweep deletes them (STORE-W05).
 pub trait Facts {
     /// The error of a failed lookup.
     type Error;
@@ -34,7 +37,7 @@ pub trait Facts {
     /// True if the event is stored.
     fn holds(&mut self, event: &Event) -> Result<bool, Self::Error>;
 
-    /// `created_at` of the newest stored vanish request of this author that [`vanish::honours`] (STORE-D07).
+    /// `created_at` of the newest stored vanish request of this author that is addressed to this relay (STORE-D07).
     fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Self::Error>;
 
     /// `created_at` of the newest stored kind 5 of this author that names the id, or the address (STORE-D04).
@@ -56,8 +59,8 @@ pub struct FactsRequest {
     pub ids: HashSet<EventId>,
     /// The versions at these addresses: the batch's own, and those that its deletion requests name.
     pub addresses: HashSet<Address>,
-    /// The authors whose vanish requests are needed, and whose kind 5 events if they name one of the ids or
-    /// addresses.
+    /// The owners of the batch's events. The engine fetches their requests to vanish, and those of their deletion
+    /// requests that name one of `ids` or `addresses`.
     pub owners: HashSet<PublicKey>,
 }
 
@@ -106,17 +109,19 @@ pub struct BatchFacts<'o> {
     stored: HashMap<EventId, Arc<Event>>,
     /// The time and id of the current version at each address.
     versions: HashMap<Address, Position>,
-    /// The deletion and vanish requests of each author. Those that are no longer stored do not count.
+    /// The id and targets of each author's deletion and vanish requests. A removed request stays in this map, so
+    /// `newest` checks that it is still in `stored`.
     requests: HashMap<PublicKey, Vec<(EventId, Targets)>>,
     /// The requests that are known only from their index rows.
     unreadable: Vec<Unreadable>,
 }
 
 /// A request whose JSON cannot be used, for example because it is damaged (STORE-K13). Its index row still keeps events
-/// out. That row has only 64-bit keys, so an incoming event is hashed in the same way and compared with them.
+/// out. That row has only *index keys*, which are 64-bit digests of the author and the target. So the same digests are
+/// computed for an incoming event, and compared with the row's.
 #[derive(Debug, Clone, Copy)]
 pub struct Unreadable {
-    /// The store's hash key, with which `target` was computed.
+    /// The secret seed of the store's hash function, with which `target` was computed.
     secret: Secret,
     /// The index key of the request's author.
     author: i64,
@@ -127,7 +132,7 @@ pub struct Unreadable {
 }
 
 impl Unreadable {
-    /// Takes the keys of its author and of the event or address that it names, and its `created_at`. A
+    /// Takes the index keys of the request's author and of the event or address that it names, and its `created_at`. A
     /// request to vanish has no target.
     pub fn new(secret: Secret, author: i64, target: Option<i64>, time: i64) -> Self {
         Self {
@@ -207,6 +212,7 @@ impl<'o> BatchFacts<'o> {
             deleted,
             vanished,
         } = effects;
+        // The candidates are the replaced version, the current versions at the deleted addresses, and the deleted ids.
         let versions = deleted
             .addresses
             .iter()

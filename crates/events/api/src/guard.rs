@@ -74,9 +74,12 @@ async fn within_reach(
 
 /// Reads a page of a query without searches. Hidden events do not count against the limits of its filters.
 ///
-/// The store counts hidden events against a limit, but the reader must not. So each filter has two counters: `asked` is
-/// the number of events that the store may still return for this page, and `own.remaining` is the number that the
-/// reader may still get. The cursor of the next page holds `own`.
+/// The store does not know the guard, so it counts hidden events against a filter's limit. Each filter therefore has
+/// two counters: `asked` is the number of events that the store may still return for this page, and `own.remaining` is
+/// the number that the reader may still get.
+///
+/// Take a limit of 10, and a first page of 10 events of which 3 are hidden. `asked` drops to 0, so the store considers
+/// the filter finished. But `own.remaining` is 3, so a next page continues after the tenth event.
 ///
 /// If `with_public` is `false`, only the events of rooms are read.
 pub(crate) async fn read(
@@ -86,6 +89,8 @@ pub(crate) async fn read(
     with_public: bool,
 ) -> Result<Page, Error> {
     let began = Instant::now();
+    // The reader's progress, which becomes the cursor of the next page. `own.after` is the last event that was judged,
+    // and `own.is_open(index)` tells whether a filter can still return events.
     let mut own = Progress::of(&query)?;
 
     // The first page asks for no more than the limits, because most results have no hidden event. A later page asks for
@@ -100,6 +105,7 @@ pub(crate) async fn read(
     };
     let mut asked: Vec<u64> = (0..own.filters.len()).map(with_spare).collect();
 
+    // The store gets a cursor with the raised limits. The first page has no cursor, and uses the filters' own limits.
     let cursor = query.cursor.as_ref().map(|_| {
         Cursor::new(Progress {
             remaining: asked.clone(),
@@ -111,6 +117,8 @@ pub(crate) async fn read(
         ..query.clone()
     };
     let page = within_reach(store, wider, guard, with_public).await?;
+
+    // The query's working time so far. The store reports it only in a next query, so otherwise it is measured here.
     let spent = page
         .next
         .as_ref()
@@ -147,10 +155,12 @@ pub(crate) async fn read(
         }
     }
 
-    // The whole page was used, so continue at the store's own cursor, which may be beyond the page's last event.
+    // If the whole page was used, continue at the store's cursor, which may be beyond the page's last event.
     if let Some(next) = page.next.as_ref().filter(|_| !is_cut) {
         own.after = Progress::of(next)?.after;
     }
+
+    // A next page is needed if the store may have more events, and some filter still wants them.
     let has_more = (is_cut || page.next.is_some()) && (0..asked.len()).any(|index| own.is_open(index));
     let next = has_more.then(|| Query {
         cursor: Some(Cursor::new(own)),

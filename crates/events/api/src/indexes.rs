@@ -4,6 +4,10 @@
 //! adds further rows to it: for the tags with one long name, such as `title`, or for each tag together with its
 //! author. [`Indexes`] is what an app asks for, and [`IndexStates`] is what the store has.
 //!
+//! A row's *key* is a 64-bit hash of its tag. The hash is keyed with the store's random `Secret`, so that nobody can
+//! construct collisions. An event's *offset* is its position in the store's change log, so newer events have higher
+//! offsets.
+//!
 //! A new index covers new events at once. A *backfill* then adds the rows of the older events, from the newest to
 //! the oldest. Its *backfill offset* is the newest offset whose event it has yet to index, or 0 once it is complete.
 //!
@@ -63,7 +67,7 @@ impl Indexes {
         self
     }
 
-    /// Lets a filter match the tags that these indexes have (STORE-F04).
+    /// Returns the filter with its conditions on long tag names enabled, for the names that are indexed (STORE-F04).
     pub fn apply(&self, filter: Filter) -> Filter {
         filter.with_indexed_tags(|name| name != AUTHOR_TAGS && self.0.contains(name))
     }
@@ -131,8 +135,8 @@ impl IndexStates {
         self.backfill_offset(AUTHOR_TAGS) == Some(0)
     }
 
-    /// Removes a filter's conditions on long tag names that have no complete index. The query planner chooses its
-    /// index by the result.
+    /// Returns the part of a filter that the indexes cover, from which the query planner chooses an index. It lacks the
+    /// conditions on long tag names that have no complete index.
     pub fn covered<'f>(&self, filter: &'f Filter) -> Cow<'f, Filter> {
         let is_built = |name: &str| Indexes::is_tag_name(name) && self.backfill_offset(name) == Some(0);
         if filter.long_names().all(is_built) {
@@ -176,6 +180,7 @@ impl IndexStates {
         self.each_long_tag(secret, event, offset, each);
     }
 
+    /// Like `each_tag`, but only for the tags with long names.
     fn each_long_tag(&self, secret: Secret, event: &impl EventFields, offset: i64, each: EachTag<'_>) {
         if self.0.iter().any(|(name, _)| Indexes::is_tag_name(name)) {
             secret.each_long_tag(

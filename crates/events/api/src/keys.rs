@@ -1,9 +1,16 @@
-//! The 64-bit keys under which engines on a database find events: made from ids, authors, tag values and addresses.
-//! Different values may share a key, so an engine compares each candidate with the event itself (STORE-F06).
+//! The keys under which the SQLite and PostgreSQL engines index events. There are two sorts:
 //!
-//! The tags' keys are hashed with a `Secret` of the store. An event's *audience* is the room (NIP-29 group) that it
-//! belongs to. Such an event is indexed under a time that is shifted below all others, so each index has two *halves*:
-//! the events of rooms, and the rest. A *long* tag name is one that is not a single letter.
+//! - A *lookup key* is an `i64` that is made from an id, an author, a tag or an address. Different values may share
+//!   one, so an engine compares each candidate with the event itself (STORE-F06). The lookup keys of tags and addresses
+//!   are hashes, which are seeded with the store's random `Secret`. In this file, a plain "key" is a lookup key.
+//! - A *sort key* (`Key`) orders the events within an index.
+//!
+//! An event's *audience* is the room (NIP-29 group) that it belongs to. Such an event is indexed under a time that is
+//! shifted below all others, so each index has two *halves*: the events of rooms, and the rest.
+//!
+//! A `Position` is an event's `created_at` and whole id, which give its exact place in a result. An *address* is the
+//! kind, author and `d` tag under which a newer event replaces an older one. A *long* tag name is one that is not a
+//! single letter.
 
 use std::hash::Hasher;
 
@@ -25,14 +32,14 @@ pub struct Key {
 }
 
 impl Key {
-    /// The upper bound of all keys.
+    /// The upper bound of all sort keys.
     pub const TOP: Self = Self {
         time: i64::MAX,
         id_order: i64::MAX,
         seq: i64::MAX,
     };
 
-    /// The key of an event.
+    /// Returns the sort key of an event.
     pub fn of(event: &impl EventFields, seq: i64) -> Self {
         Self {
             time: audience::indexed_time(event),
@@ -41,15 +48,15 @@ impl Key {
         }
     }
 
-    /// Returns the key with the event's real `created_at`, so that keys from both halves of an index can be compared.
+    /// Returns the sort key with the event's real `created_at`, so that both halves of an index can be compared.
     #[must_use]
     pub fn in_order(self) -> Self {
         let time = audience::created_at(self.time);
         Self { time, ..self }
     }
 
-    /// The largest key that an event after `position` may have. Ids with the same first 64 bits are included; the
-    /// caller compares whole ids.
+    /// Returns the largest sort key that an event after `position` in a result may have. Ids with the same first 64
+    /// bits are included, so the caller must compare whole ids.
     pub fn after(position: Position) -> Self {
         Self {
             time: position.created_at,
@@ -58,7 +65,7 @@ impl Key {
         }
     }
 
-    /// The last position that an event with this sort key can have.
+    /// Returns the last position that an event with this sort key can have. The unknown bytes of the id are all `0xff`.
     pub fn position(self) -> Position {
         let mut id = [0xff; 32];
         id[..8].copy_from_slice(&id_prefix(self.id_order));
@@ -68,7 +75,8 @@ impl Key {
         }
     }
 
-    /// True if only the whole ids tell which of two events comes first.
+    /// Returns `true` if two events have the same `created_at` and `id_order`, so that only their whole ids tell which
+    /// comes first.
     pub fn same_sort_key(self, other: Self) -> bool {
         self.id_order == other.id_order && self.in_order().time == other.in_order().time
     }
@@ -83,12 +91,12 @@ fn first_eight(bytes: &[u8; 32]) -> u64 {
     u64::from_be_bytes(first)
 }
 
-/// An id's sort key, larger for lower ids.
+/// Returns the `id_order` of an id, which is larger for lower ids.
 pub fn id_order(id: EventId) -> i64 {
     (!first_eight(&id.0) ^ SIGN).cast_signed()
 }
 
-/// The first eight bytes of the ids with this sort key.
+/// Returns the first eight bytes of the ids with this `id_order`.
 pub(crate) fn id_prefix(id_order: i64) -> [u8; 8] {
     (!id_order.cast_unsigned() ^ SIGN).to_be_bytes()
 }
@@ -105,7 +113,7 @@ pub fn author(pubkey: PublicKey) -> i64 {
     first_eight(&pubkey.0).cast_signed()
 }
 
-/// The key of the store's hashes. It is secret, so that nobody can construct collisions (STORE-F06).
+/// The 128-bit seed of the store's hashes. It is secret, so that nobody can construct collisions (STORE-F06).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Secret(u64, u64);
 
@@ -127,12 +135,13 @@ impl Secret {
         hasher.finish().cast_signed()
     }
 
-    /// A tag by name and value.
+    /// Returns the key of a tag's name and value.
     pub fn tag(self, name: char, value: &str) -> i64 {
         self.hash(&[name.encode_utf8(&mut [0; 4]).as_bytes(), value.as_bytes()])
     }
 
-    /// A tag by name, value and the event's author, for conversations between two people.
+    /// Returns the *pair key* of a tag and the event's author. It serves filters that name both, such as those for a
+    /// conversation between two people.
     pub fn tag_of(self, name: char, value: &str, author: PublicKey) -> i64 {
         self.hash(&[
             name.encode_utf8(&mut [0; 4]).as_bytes(),
@@ -141,7 +150,7 @@ impl Secret {
         ])
     }
 
-    /// The address of a replaceable or addressable event.
+    /// Returns the key of an address.
     pub fn address(self, address: &Address) -> i64 {
         self.hash(&[
             b"address",
@@ -151,19 +160,19 @@ impl Secret {
         ])
     }
 
-    /// Sixteen secret bits of a whole public key, and never 0. They tell authors with the same [key](author) apart.
+    /// Returns a 16-bit hash of an author's whole public key, which is never 0. It tells apart authors whose lookup
+    /// keys are equal.
     pub fn author_mark(self, author: PublicKey) -> u16 {
         let [first, second, ..] = self.hash(&[b"author", &author.0]).to_be_bytes();
         u16::from_be_bytes([first, second]).max(1)
     }
 
-    /// The keys of an event's tags with one-letter names, sorted and distinct. They include the keys for tag and author
-    /// together.
+    /// Returns the keys of an event's tags with one-letter names, including the pair keys, sorted and distinct.
     pub fn tags(self, event: &impl EventFields) -> Vec<i64> {
         distinct(|each| self.letter_tags(event, true, each))
     }
 
-    /// The keys of an event's tags with some long names, each once, in order.
+    /// Returns the keys of an event's tags whose long names are wanted, sorted and distinct.
     pub fn long_tags(self, event: &impl EventFields, is_wanted: impl Fn(&str) -> bool) -> Vec<i64> {
         distinct(|each| self.each_long_tag(event, is_wanted, each))
     }
@@ -187,20 +196,23 @@ impl Secret {
         });
     }
 
-    /// Calls `each` for every key of a tag whose name is a letter, and of the names of the event's audience.
+    /// Calls `each` with the key and the value of each tag whose name is a letter. With `with_author`, it also passes
+    /// the tag's pair key, if `has_pair_keys` allows one.
     ///
-    /// With `with_author`, a tag also gets a key together with the event's author, if `has_pair_keys` allows it.
+    /// An event with an audience also gets pseudo tags (`audience::names`), under which the index lists it for its
+    /// room.
     pub(crate) fn letter_tags(self, event: &impl EventFields, with_author: bool, each: EachTag<'_>) {
         let kind = event.kind();
         let author = event.pubkey();
-        // The index by author finds an author's few events of a replaceable or addressable kind. Other kinds have a key
-        // for each tag and author together.
+        // An author has few events of a replaceable or addressable kind, and the index by author finds them. So only
+        // the other kinds need pair keys.
         let paired = with_author && has_pair_keys(kind);
         let replaceable = kind::is_replaceable(kind);
 
         // The closure returns `false`, so that `any_tag` visits every tag.
         let mut give = |name: char, value: &str| {
-            // Every replaceable event has an empty `d`, so the index by kind finds it.
+            // `any_tag` reports an empty `d` tag for every replaceable event. That tag needs no key, because the index
+            // by kind finds the same events.
             if replaceable && name == 'd' && value.is_empty() {
                 return false;
             }
@@ -217,7 +229,7 @@ impl Secret {
         }
     }
 
-    /// The keys of the events and addresses that a kind 5 names; none for other kinds.
+    /// Returns the keys of the events and addresses that a deletion request (kind 5) names. Other kinds have none.
     pub fn targets(self, event: &Event) -> Vec<i64> {
         let Targets { ids, addresses } = Targets::of(event);
         let ids = ids.iter().map(|id| self.deleted_id(*id));
@@ -225,12 +237,12 @@ impl Secret {
             .collect()
     }
 
-    /// An event by its id, as the target of a deletion request.
+    /// Returns the key under which the deletion requests for this id are found.
     pub fn deleted_id(self, id: EventId) -> i64 {
         self.hash(&[b"deleted id", &id.0])
     }
 
-    /// An address, as the target of a deletion request.
+    /// Returns the key under which the deletion requests for this address are found.
     pub fn deleted_address(self, address: &Address) -> i64 {
         self.hash(&[
             b"deleted",
@@ -241,7 +253,7 @@ impl Secret {
     }
 }
 
-/// Takes the key of a tag, and its value.
+/// A callback that takes the key of a tag, and its value.
 pub type EachTag<'e> = &'e mut dyn FnMut(i64, &str);
 
 /// Collects the keys that a function passes to its callback, sorted and without duplicates.

@@ -4,8 +4,12 @@
 //! An accepted event stays in the log while it is stored, but a removal only for a limited time. A *consumer* is a
 //! reader that saves its position in the store under a name.
 //!
-//! A database fail-over or a restore can lose the newest commits, which readers may have seen. The offsets then *jump*
-//! far ahead, so that none is used twice. The last offset before the jump is the *fork*, to which such readers go back.
+//! A store can lose changes that readers have seen. Readers notice that in one of two ways:
+//!
+//! - The *epoch* identifies a log. A backup gets a new one, so the original's positions are not valid in it.
+//! - A database fail-over, or a restore of a plain file copy, keeps the epoch but can lose the newest commits. The
+//!   offsets then *jump* far ahead, so that none is used twice. The last offset before the jump is the *fork*. A reader
+//!   whose position is among the lost commits goes back to the fork.
 
 use std::{fmt, str::FromStr};
 
@@ -43,8 +47,8 @@ impl LogPosition {
         }
     }
 
-    /// The number that identifies the log. A copy of a store has a different epoch, so readers cannot resume in the
-    /// copy.
+    /// The number that identifies the log. A backup of a store has a different epoch, so readers cannot resume in the
+    /// backup.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -67,7 +71,7 @@ impl LogPosition {
         self.epoch != earlier.epoch || self.offset > earlier.offset
     }
 
-    /// Returns this position for a reader that does not need the removals before the end of the log.
+    /// Returns this position for a reader that needs no removals up to `end`, the present end of the log.
     #[must_use]
     pub fn without_removals(self, end: Self) -> Self {
         Self {
@@ -185,6 +189,8 @@ pub trait ChangeLog: Send + Sync {
     /// Removed events are omitted (STORE-L07).
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
+            // This default reads one change from just before each offset. If the event at that offset was removed, the
+            // read finds a later change, which `retain` discards.
             let end = self.end().await?;
             let one = PageLimits {
                 events: 1,
@@ -226,20 +232,21 @@ pub trait ChangeLog: Send + Sync {
     /// Removes a consumer and returns whether it existed.
     fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>>;
 
-    /// Resolves when the change at this offset is durable. Observers and queries see a change earlier, so wait for this before you
-    /// save one of their offsets (STORE-L08).
+    /// Resolves when the change at this offset is durable (STORE-L08). Queries and observers (callbacks for commits)
+    /// see a change before that, so wait for this before you save an offset that they have reported.
     fn flushed(&self, _offset: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Lets the offsets jump if the log ends before a position that was saved outside the store (STORE-L05).
+    /// Tells the store of a position that a reader has saved elsewhere, such as in a search index. If the log ends
+    /// before that position, the store has lost commits, and makes its offsets jump (STORE-L05).
     #[doc(hidden)]
     fn resume_after(&self, _seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// If a reader at this position has seen commits that were lost in a fail-over or a restore, returns the position from which it
-    /// gets every change since (STORE-L05).
+    /// Returns the position at the fork if a reader at this position has seen lost commits, and otherwise `None`. From
+    /// the fork, the reader gets every later change (STORE-L05).
     fn fork(&self, _position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
         Box::pin(async { Ok(None) })
     }
@@ -255,8 +262,8 @@ pub trait ChangeLog: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns the next saved states whose names begin with the prefix and sort after `after`, in the engine's order of
-    /// names. The result is empty only at the end (STORE-L06).
+    /// Returns the next saved states whose names begin with the prefix and sort after `after`, in the database's order
+    /// of names. The result is empty only at the end (STORE-L06).
     #[doc(hidden)]
     fn states_after(&self, _prefix: String, _after: String) -> BoxFuture<'_, Result<States, Error>> {
         Box::pin(async { Ok(Vec::new()) })

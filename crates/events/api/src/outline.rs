@@ -1,7 +1,10 @@
 //! Index-only results: a query's matches without their text, for counts and reconciliation (STORE-C03).
 //!
-//! An *outline* identifies each match by its *offset*, its position in the store's change log. Like the pages of a
-//! query, it is read in parts. A *reconciliation* (NIP-77) compares two stores by the times and ids of their events.
+//! Such a result is an *outline*. A store can usually compute it from its indexes, without reading the events. It is
+//! read in parts, as a query is read in pages.
+//!
+//! An event's *offset* is its sequence number in the store's change log. Its *position* is its sort key in results:
+//! its time and id. A *reconciliation* (NIP-77) compares two stores by the positions of their events.
 
 use esker_nostr::{Canonical, DistinctAuthors, EventFields as _, Filter, negentropy::Item};
 
@@ -19,8 +22,10 @@ pub enum Detail {
     Authors,
 }
 
-/// A part of an index-only result, in the query's order. Behind a [`Guard`](crate::Guard), it is ordered only
-/// if it has positions.
+/// One part of an index-only result, in the query's order.
+///
+/// If a [`Guard`](crate::Guard) restricts the events that the reader may see, only [`Detail::Positions`] keeps that
+/// order.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Outline {
@@ -28,7 +33,8 @@ pub struct Outline {
     pub offsets: Vec<i64>,
     /// The position of each event, for [`Detail::Positions`].
     pub positions: Option<Vec<Position>>,
-    /// The authors, for [`Detail::Authors`] and a single filter for which NIP-45 defines a `HyperLogLog`.
+    /// An estimator of the number of distinct authors. It is set only for [`Detail::Authors`], and only if the query is
+    /// a single filter for which NIP-45 defines a `HyperLogLog`.
     pub authors: Option<DistinctAuthors>,
     /// The newest offset that the query's first part saw.
     pub as_of: i64,
@@ -37,7 +43,8 @@ pub struct Outline {
 }
 
 impl Outline {
-    /// A part has at most this many times the events of a page, unless its index can only be read as a whole.
+    /// The size of a part, in pages: it has at most `PAGES` times the query's limit of events for one page. A part from
+    /// an index that can only be read as a whole may be larger.
     pub const PAGES: usize = 32;
 
     /// An outline without events.
@@ -54,7 +61,7 @@ impl Outline {
         }
     }
 
-    /// Adds the next event.
+    /// Adds the next event, which is given as its canonical JSON.
     pub fn add(&mut self, offset: i64, event: Canonical<'_>) {
         self.offsets.push(offset);
         if let Some(positions) = &mut self.positions {

@@ -57,7 +57,8 @@ pub trait Quarantine: Send + Sync {
     /// Returns the events with these ids or addresses.
     fn find(&self, targets: Targets) -> BoxFuture<'_, Result<Vec<Held>, Error>>;
 
-    /// Returns `true` if the quarantine has an event of this owner whose `created_at` is at most `until`.
+    /// Returns `true` if the quarantine has an event of this owner whose `created_at` is at most `until`. An event's
+    /// *owner* is the key that may delete it: its author, or the recipient of a gift wrap.
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>>;
 
     /// Returns the damaged events that this handle's reads and checks have skipped, and that are still in the store: the offset and

@@ -52,7 +52,7 @@ pub struct PageLimits {
 impl Default for PageLimits {
     fn default() -> Self {
         Self {
-            // One more than the relay's default limit, and some to spare.
+            // The result of a filter with the relay's default limit of 500 events fits into one page.
             events: 512,
             bytes: 1 << 20,
             time: Duration::from_millis(10),
@@ -71,9 +71,10 @@ pub struct Query {
     pub filters: Filters,
     /// The bounds of each page.
     pub limits: PageLimits,
-    /// The position at which the query continues; `None` before the first page.
+    /// The store's opaque state from which the query continues; `None` before the first page.
     pub cursor: Option<Cursor>,
-    /// Events with a greater offset are not part of the result. Without one, the first page decides.
+    /// Events with a greater offset are not part of the result. If this is `None`, the first page sets it
+    /// to the newest offset.
     pub as_of: Option<i64>,
     /// The working time so far (STORE-K05).
     pub spent: Duration,

@@ -1,10 +1,13 @@
 //! The event cache, which keeps the JSON of the events that this process has recently read or written.
 //!
-//! An event never changes, but it may be removed. An engine either finds its key in the database before it
-//! asks here, or [forgets](Recent::forget) each removed event.
+//! An event never changes, but it may be removed, and the cache does not notice that by itself. So an *engine* (an
+//! implementation of the event store) either confirms in its database that an event exists before it asks the cache, or
+//! [forgets](Recent::forget) each removed event.
 //!
-//! An entry is a `Header` followed by the event's JSON. A `Key` identifies an event in the indexes by its time, its
-//! `id_order` (derived from the first 64 bits of the id) and its `seq` (its offset in the change log).
+//! A `Key` identifies an event in the engine's indexes by its time, its `id_order` (derived from the first 64 bits of
+//! the id) and its `seq` (its offset in the change log). The underlying `Cache` maps a *cache key*, which is an `i64`,
+//! to bytes. An event's cache key is its `id_order` without the sign bit, and its entry is a `Header` followed by its
+//! JSON.
 
 use bytes::Bytes;
 use esker_nostr::{Canonical, EventFields, EventId};
@@ -27,22 +30,22 @@ pub struct Stored {
 /// The numbers before an event's JSON: its time, its `seq`, whether it expires, and when.
 type Header = [[u8; 8]; 4];
 
-/// Events by the first bits of their ids. Of events that share these, one is kept.
+/// The cached events. If several events have the same cache key, only the one that was added last is kept.
 pub struct Recent(Cache);
 
 impl Recent {
-    /// Keeps events up to a number of bytes.
+    /// Creates a cache with a memory budget of `bytes`.
     pub fn new(bytes: u64) -> Self {
         Self(Cache::new(bytes))
     }
 
-    /// The underlying cache. Events use only its non-negative keys. An engine may keep other values under the negative
-    /// ones, so that both share one memory budget.
+    /// The underlying cache. Events use only the non-negative cache keys. An engine may keep other values under the
+    /// negative ones, so that both share one memory budget.
     pub fn cache(&self) -> Cache {
         self.0.clone()
     }
 
-    /// The event with this key.
+    /// Returns the event with this `Key`, if it is cached.
     pub fn get(&self, key: Key) -> Option<Stored> {
         self.read(key.id_order, |found, json, expires| {
             (found == key).then(|| Stored {
@@ -52,7 +55,7 @@ impl Recent {
         })
     }
 
-    /// The key of the event with this id.
+    /// Returns the `Key` of the event with this id, if it is cached.
     pub fn key_of(&self, id: EventId) -> Option<Key> {
         self.read(id_order(id), |key, json, _| {
             (Canonical::new(json).id() == id).then_some(key)
@@ -73,7 +76,7 @@ impl Recent {
         })
     }
 
-    /// Keeps an event, unless there is no free space. Others may be dropped for it.
+    /// Adds an event, which may evict older ones. The event is not added if the cache cannot make space for it.
     pub fn keep(&self, key: Key, Stored { json, expires }: Stored) {
         self.keep_copy(key, &json, expires);
     }
@@ -86,7 +89,8 @@ impl Recent {
         );
     }
 
-    /// Returns whether to [offer](Self::offer) an event that was read together with its neighbours.
+    /// Returns whether to [offer](Self::offer) an event that a scan has read together with its neighbours. A full cache
+    /// wants such an event only at its second reading, so that one long scan does not evict everything else.
     #[doc(hidden)]
     pub fn wants_scanned(&self, key: Key) -> bool {
         self.0.wants_scanned(cache_key(key.id_order))
@@ -100,7 +104,7 @@ impl Recent {
         );
     }
 
-    /// Keeps the events of changes, which subscribers are about to ask for.
+    /// Adds the events that these changes have stored, because subscribers are about to ask for them.
     pub fn keep_accepted(&self, changes: &[Change]) {
         for change in changes {
             if let Change::Accepted(Accepted {

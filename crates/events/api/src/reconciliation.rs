@@ -1,10 +1,15 @@
 //! Reconciliation of all events with another store (NIP-77).
 //!
 //! Two stores exchange messages with fingerprints of ranges of events, until they know which events differ. A *step*
-//! answers one message. A fingerprint is derived from the *sum* of the ids in its range. To avoid reading every event,
-//! a store keeps a sum for each *run* of about 750 consecutive events, and a second sum for the run's *private* events,
-//! the encrypted messages. The step's *set* is this store's side of the comparison, given as sums of runs and as single
-//! *items*, each a time and an id.
+//! answers one message, and `Reconcile` describes it. Storage engines use its methods to build the step's `Set`: this
+//! store's events as *items*, each a time and an id.
+//!
+//! A fingerprint is derived from the *sum* of the ids in its range. To avoid reading every event, a store keeps a sum
+//! for each *run* of about 750 consecutive events. A set begins with those sums, and *loads* the items of a run only
+//! when an answer needs them.
+//!
+//! Each run has a second sum for its *private* events: direct messages and gift wraps, the kinds in `PRIVATE`. A step
+//! that leaves out both kinds subtracts that sum.
 
 use esker_nostr::{
     Filter, Reader, SortedList,
@@ -22,9 +27,9 @@ use crate::{
 /// during the reconciliation may be missed, and is found by the next one.
 #[derive(Debug, Clone)]
 pub struct Reconcile {
-    /// The first second, if not the beginning of time.
+    /// The earliest `created_at` that is included, or `None` for no bound.
     pub since: Option<i64>,
-    /// The last second.
+    /// The latest `created_at` that is included, or `None` for no bound.
     pub until: Option<i64>,
     /// Whether this store began the reconciliation or answers it.
     pub role: Role,
@@ -52,7 +57,7 @@ impl Reconcile {
         !PRIVATE.iter().all(|kind| self.without.contains(kind))
     }
 
-    /// The sum of a run, for the set of this step.
+    /// The sum of a run, without its private events if this step leaves out all private kinds.
     pub fn sum(&self, run: &RunSum) -> Sum {
         if self.has_private() {
             run.all
@@ -61,7 +66,7 @@ impl Reconcile {
         }
     }
 
-    /// The events of a run, for the set of this step.
+    /// The items of a run, for the same events that `sum` covers.
     pub fn items(&self, run: RunEvents) -> Vec<Item> {
         let mut items = run.all;
         let mut private = run.private;
@@ -72,13 +77,13 @@ impl Reconcile {
         items
     }
 
-    /// Returns `true` if `sum` includes the events of this kind. If the step leaves out such a kind, the caller must
-    /// exclude its events from the set separately.
+    /// Returns `true` if `sum` and `items` include the events of this kind. They can leave out only the private kinds,
+    /// and only together. So if this is true for a kind in `without`, the caller must hide its events from the set.
     pub fn counts(&self, kind: u16) -> bool {
         self.has_private() || !PRIVATE.contains(&kind)
     }
 
-    /// The answer from this set, or the runs that must be loaded first.
+    /// Computes this store's next message from `set`, or returns the runs that must be loaded first.
     pub fn step(&self, set: &Set) -> Result<Step, NegentropyError> {
         match &self.message {
             None => Ok(set.begin(self.max)),
@@ -86,7 +91,7 @@ impl Reconcile {
         }
     }
 
-    /// The answer of a store that keeps no sums: it reads the position of every event.
+    /// The answer of a store that keeps no sums: it reads the *position*, the time and id, of every event.
     pub(crate) async fn with_all_positions(
         &self,
         store: &(impl EventStore + ?Sized),
@@ -107,12 +112,13 @@ impl Reconcile {
         }
     }
 
-    /// The filter for the events that it covers.
+    /// The filter for the events that this step covers.
     pub(crate) fn filter(&self) -> Filter {
         Filter {
             since: self.since,
             until: self.until,
-            // A reader without keys sees no event of its private kinds, so this excludes the kinds in `without`.
+            // A filter has no list of excluded kinds. But its `reader` hides the events of `private_kinds` from all
+            // except their parties, so a reader without keys excludes the kinds in `without`.
             reader: Some(Reader {
                 private_kinds: self.without.clone(),
                 keys: SortedList::default(),

@@ -125,7 +125,8 @@ impl Selection {
         events
     }
 
-    /// Names the filters of the selection in an error, not those of its query.
+    /// Makes the error for a query that took too long name the client's filters, instead of the rewritten ones that the
+    /// store has seen.
     fn explain(&self, error: Error) -> Error {
         match error {
             Error::OverBudget { budget, .. } => Error::over_budget(budget, &self.filters),

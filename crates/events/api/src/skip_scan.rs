@@ -7,6 +7,7 @@
 //! An *offset* is a position in the store's change log, and an *outline* is a query's result as offsets, without the
 //! events' text. `LogTail` drives the scan: it calls `next` first, and if that returns `None`, it reads a page of the
 //! log and passes it to `pick`. Once the outline is complete, `next` fetches the matches directly by their offsets.
+//! An outline is read from the store's indexes, in *parts* that each count as one page.
 
 use std::mem;
 
@@ -14,22 +15,22 @@ use esker_nostr::Filter;
 
 use crate::{Change, Detail, Error, EventStore, Filters, LogPosition, Outline, PageLimits, Query};
 
-/// The index is read next if fewer than one in this many events of a page of the log matched.
+/// A part of the outline is read next if fewer than one in this many events of a page of the log matched.
 const SPARSE: usize = 8;
 
 /// The events that a reader wants, and the offsets that the index has returned for them.
 pub(crate) struct SkipScan {
     /// The reader's filters, without their limits and searches.
     filters: Filters,
-    /// The outline that is being read, from its next part on.
+    /// The query for the outline's next part. It is `None` before the first part and after the last.
     query: Option<Query>,
     /// The offsets of matches, in descending order once the outline is complete.
     offsets: Vec<i64>,
-    /// The offset up to which the outline gives all matches.
+    /// The offset up to which the outline gives all matches. It is `i64::MAX` until the first part is read.
     up_to: i64,
     /// True once all parts of the outline are read, so that `offsets` has every match up to `up_to`.
     is_complete: bool,
-    /// True if the index is read next.
+    /// True if the next call of `next` reads a part of the outline.
     is_due: bool,
     /// True once an outline has exceeded the time budget of a query. From then on, only the log is read.
     is_too_slow: bool,
@@ -56,7 +57,6 @@ impl SkipScan {
     /// Forgets the outline.
     pub(crate) fn reset(&mut self) {
         self.query = None;
-        // Drop the offsets that the reader has passed. They are at the end, because the order is descending.
         self.offsets = Vec::new();
         self.up_to = i64::MAX;
         self.is_complete = false;
@@ -68,8 +68,8 @@ impl SkipScan {
         self.offsets.capacity() * size_of::<i64>()
     }
 
-    /// Keeps the wanted events of a page of the log, and decides whether the index is read next. `is_end` says that the
-    /// page has reached the newest change.
+    /// Keeps the wanted events of a page of the log, and decides whether a part of the outline is read next.
+    /// `is_end` says that the page has reached the newest change.
     pub(crate) fn pick(&mut self, changes: &mut Vec<Change>, is_end: bool) {
         let read = changes
             .iter()
@@ -86,8 +86,8 @@ impl SkipScan {
         self.is_due = !is_end && !self.is_too_slow && changes.len() * SPARSE < read;
     }
 
-    /// Returns the next wanted events, and the offset up to which no other event matches. Returns `None` if the
-    /// log is to be read next.
+    /// Returns the next wanted events after the reader's position, and the offset up to which no other event matches.
+    /// Returns `None` if the log is to be read next.
     pub(crate) async fn next(
         &mut self,
         store: &dyn EventStore,
@@ -101,13 +101,16 @@ impl SkipScan {
             return Ok(None);
         }
 
+        // Drop the offsets that the reader has passed. They are at the end, because the order is descending.
         self.offsets
             .truncate(self.offsets.partition_point(|offset| *offset > after.offset()));
+        // The outline is used up.
         if after.offset() >= self.up_to {
             self.reset();
             return Ok(None);
         }
 
+        // Fetch a page of the lowest offsets. `last_asked` is set only if further offsets remain.
         let asked: Vec<i64> = self
             .offsets
             .iter()
@@ -115,16 +118,17 @@ impl SkipScan {
             .take(limits.events.max(1))
             .copied()
             .collect();
-        let last = asked.last().copied().filter(|_| asked.len() < self.offsets.len());
+        let last_asked = asked.last().copied().filter(|_| asked.len() < self.offsets.len());
         let changes = store.log().accepted_at(asked, limits.bytes).await?;
 
-        // The page ends at its byte limit, or else at its last offset, or else where the outline does.
+        // If the byte limit has cut the page short, the reader advances to the last event that was returned. Otherwise
+        // it advances to `last_asked`, or to `up_to` if no offsets remain.
         let is_full = changes.iter().map(Change::json_bytes).sum::<usize>() >= limits.bytes;
         let last = changes
             .last()
             .and_then(Change::offset)
             .filter(|_| is_full)
-            .or(last);
+            .or(last_asked);
         Ok(Some((changes, last.unwrap_or(self.up_to))))
     }
 
@@ -148,20 +152,23 @@ impl SkipScan {
             part => part?,
         };
 
-        // Only a read of the log reports a fail-over to the reader, so the scan must not skip past one.
+        // `fork` is `Some` if the reader has seen commits that a fail-over has lost. Only a read of the log reports
+        // that to the reader, so the scan must not skip ahead.
         if part.next.is_none() && store.log().fork(after).await?.is_some() {
             self.reset();
             return Ok(());
         }
 
-        // A query may see commits that are not yet durable, but the reader may save its position.
+        // `as_of` is the newest offset that the query saw. The reader may save it as its position, so wait until that
+        // commit is durable.
         store.log().flushed(part.as_of).await?;
         self.up_to = self.up_to.min(part.as_of);
         self.offsets.extend(part.offsets);
         self.offsets
             .retain(|offset| *offset > after.offset() && *offset <= self.up_to);
 
-        // Only the lowest offsets are kept, to bound the memory. A later outline finds the others.
+        // Only the lowest offsets are kept, to bound the memory, and `up_to` becomes the highest of them. A later
+        // outline finds the others.
         let most = limits.events.max(1).saturating_mul(Outline::PAGES);
         if self.offsets.len() > most {
             self.up_to = *self.offsets.select_nth_unstable(most - 1).1;

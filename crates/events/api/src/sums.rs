@@ -6,7 +6,10 @@
 //!
 //! - A run begins at the bound that its row names, and ends at the next row's. The first begins at [`Item::START`].
 //! - A bound is a time and the first 64 bits of an id.
-//! - Events that belong to a room are in no run.
+//! - Events that belong to a room (a NIP-29 group) are in no run, because not every reader may see them.
+//!
+//! An `Item` is an event's time and id, and a `Sum` is a count of events with the sum of their ids. This module has the
+//! arithmetic that the *engines*, the implementations of the store, share. They read and write the rows themselves.
 
 use std::{collections::BTreeMap, ops::Add};
 
@@ -17,7 +20,8 @@ use esker_nostr::{
 
 use crate::keys::{id_order, id_prefix};
 
-/// The most events in a run. A larger run is cut into runs of at most `RUN` events.
+/// The most events in a run. A larger run is cut into runs of about `RUN` events. `RUN` is smaller, so that the pieces
+/// have space to grow.
 pub const RUN_MAX: u64 = 1000;
 
 /// The kinds of encrypted messages, which relays send to their parties only. A run has a sum of these alone, so that a
@@ -70,7 +74,8 @@ impl RunEvents {
     }
 }
 
-/// The bound at which a run begins, in the columns of a table. It orders as its [`Item`] does.
+/// A position in the order of events, as the columns of a table store it. It is the bound at which a run begins, or the
+/// position of one event. It orders as its [`Item`] does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunStart {
     /// Unix seconds.
@@ -83,7 +88,8 @@ impl From<Item> for RunStart {
     fn from(item: Item) -> Self {
         Self {
             time: item.time,
-            // `id_order` is greater for lower ids, so it is inverted.
+            // `id_order` maps an id's first 64 bits to a number that is greater for lower ids. Inverting its bits
+            // reverses that order.
             id_prefix: !id_order(item.id),
         }
     }
@@ -92,14 +98,16 @@ impl From<Item> for RunStart {
 impl From<RunStart> for Item {
     fn from(start: RunStart) -> Self {
         let mut item = Self::at(start.time);
+        // The function `id_prefix` is the inverse of `id_order`. The rest of the id stays zero.
         item.id.0[..8].copy_from_slice(&id_prefix(!start.id_prefix));
         item
     }
 }
 
-/// Merges adjacent runs for as long as they fit into one. Returns the runs that have grown, and the starts
-/// of those that are gone.
+/// Merges adjacent runs for as long as they fit into one. `runs` must be consecutive and in order. Returns the runs
+/// that have grown, and the starts of those that were merged into them.
 pub fn join(runs: impl IntoIterator<Item = (RunStart, RunSum)>) -> (Vec<(RunStart, RunSum)>, Vec<RunStart>) {
+    // The flag is true once a run has grown.
     let mut kept: Vec<(RunStart, RunSum, bool)> = Vec::new();
     let mut gone = Vec::new();
     for (start, sum) in runs {
@@ -117,8 +125,8 @@ pub fn join(runs: impl IntoIterator<Item = (RunStart, RunSum)>) -> (Vec<(RunStar
     (grown.map(|(start, sum, _)| (start, sum)).collect(), gone)
 }
 
-/// The changes that one write makes to the sums. They are keyed by each event's own time and id, and the engine adds
-/// each change to the run that contains its key.
+/// The changes that one write makes to the sums. Each is stored under the position of its event, and the engine adds it
+/// to the run that contains that position.
 #[derive(Debug, Default)]
 pub struct SumChanges(BTreeMap<RunStart, RunSum>);
 
@@ -141,21 +149,22 @@ impl SumChanges {
         }
     }
 
-    /// Adds up the changes from a sort key on, as one change at this key.
+    /// Combines all changes from `start` on into one change at `start`. An engine passes the start of the newest run,
+    /// so that it looks that run up only once.
     pub fn merge_from(&mut self, start: RunStart) {
         let later = self.0.split_off(&start).into_values();
         self.0
             .extend(later.reduce(|sum, change| sum + change).map(|sum| (start, sum)));
     }
 
-    /// The changes with the sort keys of their events, in ascending order.
+    /// Returns the changes with their positions, in ascending order, without those that have cancelled out.
     pub fn iter(&self) -> impl Iterator<Item = (RunStart, RunSum)> {
         let changes = self.0.iter().filter(|(_, change)| **change != RunSum::default());
         changes.map(|(key, change)| (*key, *change))
     }
 
-    /// Records the change for an event, unless the event is in no run: it has an audience (a room), or its time is
-    /// outside the range that the runs cover.
+    /// Records the change for an event, unless the event is in no run: it belongs to a room (its `audience`), or its
+    /// time is outside the range that the runs cover.
     fn note(&mut self, event: &impl EventFields, change: Sum) {
         let item = Item::of(event);
         if (Item::START..Item::END).contains(&item) && event.audience().is_none() {
@@ -178,7 +187,8 @@ pub fn cut_run(start: RunStart, mut events: RunEvents, is_newest: bool) -> Vec<(
     let size = if is_newest {
         RUN
     } else {
-        // Use the fewest runs of at most `RUN` events, and spread the events evenly over them.
+        // Use the fewest runs of at most `RUN` events, and spread the events evenly over them. For example, 1,001
+        // events become runs of 501 and 500. Each `max(1)` handles a run without events.
         count.div_ceil(count.div_ceil(RUN).max(1)).max(1)
     };
 
@@ -216,7 +226,7 @@ pub const FIRST: RunStart = RunStart {
     id_prefix: i64::MIN,
 };
 
-/// An id from the columns of an index: its [`id_order`] and its last 24 bytes.
+/// Reassembles an id from the two columns in which an index stores it: its [`id_order`] and its last 24 bytes.
 pub fn id(id_order: i64, rest: &[u8]) -> EventId {
     let mut id = [0; 32];
     id[..8].copy_from_slice(&id_prefix(id_order));

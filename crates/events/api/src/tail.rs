@@ -74,8 +74,8 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
         self
     }
 
-    /// For a reader that needs only the accepted events that match a filter, whatever its limit and its search. If they are few, an
-    /// index finds them (STORE-L07).
+    /// Restricts the reader to the accepted events that match one of the filters, ignoring their `limit` and `search`.
+    /// If few events match, an index finds them, so that the others need not be read (STORE-L07).
     #[must_use]
     pub fn only(mut self, filters: &[Filter]) -> Self {
         self.skip_scan = Some(SkipScan::new(filters));
@@ -107,6 +107,7 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
     /// Reads the next page, without waiting for new changes.
     pub async fn read(&mut self) -> Result<Tailed, Error> {
         self.is_at_end = false;
+        // A filtered reader first tries the index. If that returns `None`, it reads the log like any other reader.
         if let Some((skip_scan, position)) = self.skip_scan.as_mut().zip(self.position)
             && let Some((changes, up_to)) = skip_scan.next(&*self.store, position, self.limits).await?
         {
@@ -136,6 +137,7 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
         let Some(position) = self.position else {
             return Ok(Tailed::Broken(gap));
         };
+        // If the reader has seen commits that were lost, the fork is the last position that has survived.
         if let Some(fork) = log.fork(position).await? {
             self.position = Some(fork);
             return Ok(Tailed::WentBack);

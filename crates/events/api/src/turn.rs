@@ -5,7 +5,7 @@
 //!
 //! The *coordination store* holds the job queues and streams, in the same database. It owns the turn's transaction, and
 //! *lends* it to the event store's engine for each call, as the parameter `held`. The transaction's type is erased,
-//! because it differs between databases.
+//! because it differs between databases. An *engine* is an event store's backend for one kind of database.
 
 use std::{any::Any, sync::Arc};
 
@@ -32,7 +32,7 @@ pub trait EngineTurn: Send {
     /// Removes events, including those that this turn has inserted, and returns how many there were.
     fn delete<'t>(&'t mut self, held: Lent<'t>, ids: Vec<EventId>) -> BoxFuture<'t, Result<u64, Error>>;
 
-    /// Saves a state, as [`save_state`](crate::ChangeLog::save_state) does.
+    /// Saves a caller's own bytes under `name`, as [`save_state`](crate::ChangeLog::save_state) does.
     fn save_state<'t>(
         &'t mut self,
         held: Lent<'t>,
@@ -43,7 +43,7 @@ pub trait EngineTurn: Send {
     /// Gives the turn the time limits of an application's own transaction (CT-05), instead of those of Esker's.
     fn hold_longer(&mut self, _held: Lent<'_>) {}
 
-    /// Tells the observers, after the transaction has committed.
+    /// Passes the turn's changes to the store's observers (its callbacks for changes). Call it after the commit.
     fn committed(&mut self) -> BoxFuture<'_, ()>;
 }
 

@@ -196,7 +196,7 @@ impl Events {
     /// It compares the events that match each filter with those on the relay, and transfers the events that only
     /// one side has. With no filters, it compares all events, even private ones, and logs a warning.
     ///
-    /// It fails if the relay may have withheld events, or if some still wait for it. Those that were
+    /// It fails if the relay may have withheld events, or has yet to accept some uploads. The events that were
     /// transferred are kept. [`synchronisation`](Self::synchronisation) has more options.
     #[cfg(feature = "sync")]
     pub async fn sync(

@@ -12,7 +12,7 @@ use crate::{ClientMirrorBuilder, Direction, Events, Filter, Status, Synchronisat
 #[must_use = "dropping a mirror stops it"]
 pub struct Mirror {
     status: watch::Receiver<Status>,
-    /// A set aborts its tasks when it is dropped.
+    /// The one background task. It is kept in a `JoinSet`, which aborts it when the mirror is dropped.
     task: JoinSet<Infallible>,
 }
 

@@ -1,7 +1,8 @@
-//! Opens a store on the engine that a URL names.
+//! Opens an event store on the engine that a URL names: SQLite, PostgreSQL or memory.
 //!
-//! A *preset* holds the settings, optional indexes and resource sizes of an app or a relay. The parameter `of_url` is
-//! the text of the options in a SQLite URL, such as `adopt=true`.
+//! A `Preset` holds the settings, optional indexes and resource sizes of a store. The preset of an app (`client`) has
+//! `is_small` set, and gets fewer threads and smaller caches than that of a relay. The parameter `of_url` is the text
+//! of the options in a SQLite URL, such as `adopt=true`. A *budget* is the time limit of a query.
 
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
@@ -15,8 +16,10 @@ use crate::{
     internal::{build_indexes, open_postgres, postgres_name, with_search},
 };
 
-/// Opens the events of an app. The store is a path or `sqlite:PATH`, which is created if it is missing, `memory:`, or
-/// `postgres://user@host/database`. A URL takes the same options as in `esker-coord`, such as `sqlite:app.db?adopt=true`. Call this on a tokio runtime.
+/// Opens the events of an app. Call this on a tokio runtime.
+///
+/// `store` is a path, `sqlite:PATH`, `memory:` or `postgres://user@host/database`. A missing file is created. A URL
+/// takes the same options as in `esker-coord`, such as `sqlite:app.db?adopt=true`.
 pub async fn open(store: &str) -> Result<Events, Error> {
     open_with(store, Settings::client()).await
 }
@@ -51,6 +54,7 @@ impl Preset {
             // `true` creates the schema if it is missing.
             Location::Postgres(url) => open_postgres(url, options, true).await?,
             Location::Sqlite(path, of_url) => open_sqlite(path.clone(), of_url, &self).await?,
+            // This is `Location::Memory`. The enum is non-exhaustive.
             _ => Arc::new(esker_events_memory::MemoryStore::open(options)),
         };
         self.complete(events, &location).await
@@ -62,12 +66,14 @@ impl Preset {
         mut events: Arc<dyn EventStore>,
         location: &Location,
     ) -> Result<Events, Error> {
+        // The folder of the search index. A store in memory keeps its index in memory too.
         let folder = match location {
             Location::Postgres(url) => Some(search_folder(postgres_name(url))),
             Location::Sqlite(path, _) => Some(search_folder(path)),
             _ => None,
         };
 
+        // Declare the optional indexes. A background task then builds the missing ones.
         events.set_indexes(self.indexes.clone()).await?;
         build_indexes(Arc::clone(&events));
 
@@ -96,6 +102,7 @@ fn with_client_search(
     )?)
 }
 
+/// Returns the store unchanged, because this build has no search.
 #[cfg(not(feature = "search"))]
 #[expect(
     clippy::unnecessary_wraps,
@@ -112,7 +119,8 @@ fn with_client_search(
 /// Parses the path or URL of a store, and refuses an unknown scheme.
 pub(crate) fn locate(store: &str) -> Result<Location, Error> {
     match (store.strip_prefix("sqlite:"), store.split_once("://")) {
-        // Earlier releases did not decode the path, so an existing file with exactly this name comes first.
+        // `Location::of` decodes `%` escapes and splits off options, which earlier releases did not. So an existing
+        // file with exactly this name takes precedence.
         (Some(path), _) if Path::new(path).is_file() => Ok(Location::Sqlite(path.into(), String::new())),
         (None, Some((scheme, _))) if !matches!(scheme, "postgres" | "postgresql") => {
             Err(Error::Url(scheme.into()))
@@ -128,6 +136,7 @@ pub fn search_folder(store: impl AsRef<Path>) -> PathBuf {
     folder.into()
 }
 
+/// Creates or migrates the schema of a SQLite file, and opens its store.
 #[cfg(feature = "sqlite")]
 async fn open_sqlite(path: PathBuf, of_url: &str, preset: &Preset) -> Result<Arc<dyn EventStore>, Error> {
     let url = of_url.to_owned();
@@ -139,7 +148,8 @@ async fn open_sqlite(path: PathBuf, of_url: &str, preset: &Preset) -> Result<Arc
     Ok(Arc::new(on_sqlite(of_url, preset, open).await?))
 }
 
-/// Runs `open` on a thread of its own, with the options of a preset and a URL.
+/// Combines the preset with the URL's options, which take precedence, and passes the result to `open` on a blocking
+/// thread.
 #[cfg(feature = "sqlite")]
 pub(crate) async fn on_sqlite<T: Send + 'static>(
     of_url: &str,

@@ -53,7 +53,8 @@ impl<'a> BatchWriter<'a> {
     /// Passes the collected events to the store, and waits for the previous batch.
     pub(crate) async fn send(&mut self) -> Result<(), ImportError> {
         let mut outcomes = self.store.insert_batch(take(&mut self.events));
-        // The first poll puts the batch into the queue.
+        // A future does nothing until it is polled, so poll it once to put the batch into the store's queue. If it
+        // completes at once, keep its result for `finish`.
         if let Some(done) = (&mut outcomes).now_or_never() {
             outcomes = Box::pin(ready(done));
         }

@@ -26,7 +26,7 @@ pub(super) struct Block {
     pub(super) source: Arc<str>,
     /// The texts of the entries, joined.
     pub(super) text: Vec<u8>,
-    /// The line of each entry, with its end in `text` or the reason why it is not an event.
+    /// The line number of each entry, with the index in `text` at which it ends, or the reason why it is not an event.
     pub(super) lines: Vec<(u64, Result<usize, String>)>,
 }
 

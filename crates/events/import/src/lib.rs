@@ -74,7 +74,8 @@ pub fn import<'a>(
 
             let next = match deadline.receive(&mut blocks).await {
                 Err(TryRecvError::Empty) => {
-                    // The gathered events have waited long enough for more.
+                    // No block has arrived before the batch's deadline. Commit the events so far, and then wait for
+                    // input without a deadline.
                     batch.commit().await?;
                     deadline = BatchDeadline::new();
                     tokio::select! {

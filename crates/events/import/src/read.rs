@@ -21,7 +21,8 @@ pub(super) type PendingBlock = Result<oneshot::Receiver<CheckedBlock>, ImportErr
 const BLOCK_LINES: usize = 500;
 /// The size in bytes at which a block is full.
 const BLOCK_BYTES: usize = 1 << 19;
-/// The number of blocks that are checked while a batch is written. This is more than the next batch needs.
+/// The number of blocks that are checked ahead while the import writes a batch of events to the store. This is more
+/// than the next batch needs.
 const BLOCKS_AHEAD: usize = 16;
 
 /// Starts reading the files, one after the other. Closing the receiver ends the thread at its next block.
@@ -66,6 +67,7 @@ impl EntrySink for BlockBuilder {
 
     fn add(&mut self, line: u64, entry: Result<&[u8], String>) -> io::Result<()> {
         let Block { text, lines, .. } = &mut self.block;
+        // A block joins the texts of its entries. `lines` has the end of each in `text`, or the entry's error.
         let end = entry.map(|entry| {
             text.extend_from_slice(entry);
             text.len()

@@ -3,6 +3,12 @@
 //! An *entry* is what the sink receives: the text of an event, or a report of something invalid. An object with
 //! the keys of an event is an entry. Any other object or array is a *wrapper*, and is searched for entries.
 //!
+//! The `Window` is a sliding buffer over the text. Its `peek`, `ahead` and `parse` consume nothing, `next(length)` is
+//! the range of the next bytes, and only the `skip` methods advance. A method that may read input takes the sink to
+//! flush it first, because a read may block.
+//!
+//! The splitter guarantees the following:
+//!
 //! - Nothing is dropped silently. Text that stands where an event is expected is reported, once for each line.
 //! - Malformed JSON (*damage*) costs no other event, because the search resumes behind it.
 //! - The work is bounded: the search ends after [`GAP_MAX`] bytes without an event.
@@ -30,8 +36,8 @@ const INVALID_COST: u64 = 256;
 /// The longest text before the JSON of a line, such as `< ` or `const data = `.
 const PREFIX_MAX: usize = 200;
 
-/// The beginnings of comments, and of the lines that command-line clients and event streams print between
-/// messages. The first two begin comments.
+/// The beginnings of lines that are skipped without a report: comments, and what command-line clients and event streams
+/// print between messages. The two that begin comments must stay first, because `word` relies on that.
 const CHATTER: &[&str] = &[
     "#",
     "//",
@@ -104,8 +110,8 @@ struct Splitter<'s, R, S> {
     reported: u64,
     /// The line of the damage, until the next event or the next line that is not indented.
     damaged: Option<u64>,
-    /// The value of `Window::work` at the last event, less `INVALID_COST` for each invalid entry since. The difference
-    /// from the current value is the effort that `GAP_MAX` limits.
+    /// The value of `Window::work` at the last event, less `INVALID_COST` for each invalid entry since. `work` counts
+    /// the bytes that were skipped or parsed without success. Its distance from this field is what `GAP_MAX` limits.
     gap_start: i128,
 }
 
@@ -162,6 +168,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
                 // Separators are skipped without checking the syntax. `0x1e` is the record separator of RFC 7464.
                 b' ' | b'\t' | b'\r' | b'\n' | b',' | b':' | b';' | 0x1e => self.window.skip(1),
                 b'{' => self.object()?,
+                // Outside a wrapper, a bracket may also begin a log line's prefix, which `word` handles.
                 b'[' if !self.wrappers.is_empty()
                     || begins_json(self.window.ahead(PREFIX_MAX, self.sink)?) =>
                 {
@@ -187,6 +194,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         match self.window.parse::<EventKeys>(self.sink)? {
             Parsed::Value(keys, length) if keys.is_event() => self.event(length),
             Parsed::Value(_, length) => self.open(WrapperKind::Object, Some(self.window.next(length))),
+            // An object that does not fit into the window can still be searched as a wrapper.
             Parsed::TooLong if !self.window.begins_like_event() => self.open(WrapperKind::Object, None),
             Parsed::TooLong => self.damage(&format!("the event is longer than {} MiB", ENTRY_MAX >> 20)),
             Parsed::Cut => self.damage("the text ends in the middle of an object, so the file is incomplete"),
@@ -239,7 +247,8 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         Ok(())
     }
 
-    /// Marks the innermost wrapper as not empty. Returns it if it is an array, and this is its first value.
+    /// Marks the innermost wrapper as not empty. Returns it if it is an array and the next value is its first, because
+    /// that value decides whether the array is a message.
     fn note_value(&mut self) -> Option<&mut Wrapper> {
         let wrapper = self.wrappers.last_mut()?;
         let is_first = std::mem::take(&mut wrapper.is_empty) && wrapper.entries == self.entries;
@@ -254,6 +263,8 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     }
 
     /// Leaves the innermost wrapper. If it had no entry, and stands where an event is expected, it is reported.
+    ///
+    /// For example, `{"a":1}` and `[1]` are reported at the top level, but `[]` and `["EOSE","x"]` are not.
     fn close_last(&mut self) -> io::Result<()> {
         let Some(wrapper) = self
             .wrappers
@@ -348,7 +359,8 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             .iter()
             .any(|start| text.starts_with(start.as_bytes()));
         let is_chatter = CHATTER.iter().any(|start| text.starts_with(start.as_bytes()));
-        // Skip to the JSON on this line, unless a quote or a NUL byte comes first.
+        // Skip to the JSON on this line, unless a quote or a NUL byte comes first. A line without such JSON is damage,
+        // unless it is in `CHATTER`.
         match (0..text.len()).find(|at| matches!(text[*at], b'"' | 0) || begins_json(&text[*at..])) {
             Some(json) if begins_json(&text[json..]) && !is_comment => self.window.skip(json),
             _ if is_chatter => self.window.skip_line(self.sink, ENTRY_MAX)?,
@@ -365,7 +377,10 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         self.report(line, reason)
     }
 
-    /// Skips some damaged text. The damage ends at the next event, or the next line that is not indented.
+    /// Skips some damaged text. `byte` is the next byte, and `line` is the line on which the damage began.
+    ///
+    /// The damage ends at the next event, or at the next line that begins with neither white space nor a closing
+    /// bracket. Lines that do begin so probably continue the damaged, pretty-printed value.
     fn recover(&mut self, byte: u8, line: u64) -> io::Result<()> {
         if self.window.is_at_line_start() && !matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b'}' | b']') {
             // The wrappers that began on the damaged line or later are abandoned.

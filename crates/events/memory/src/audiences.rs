@@ -1,11 +1,13 @@
-//! Audiences, the rooms of events (STORE-A01 to A04). This engine has no indexes, so each lookup scans all
-//! rows.
+//! Files events under their rooms in the in-memory store (STORE-A01 to A04). This store has no indexes, so each lookup
+//! scans all rows.
 //!
-//! An event's *audience* is the room (NIP-29 group) that it names, or that it inherits from an event that it *answers*
-//! with a reply, reaction, zap or report. An event without one is *public*. A stored event can get its audience later,
-//! for example when its parent arrives. It is then *moved*: removed, and stored again with the audience.
+//! An event's *audience* is the room (NIP-29 group) that it names, or that it inherits from its *parent*: an event that
+//! it *answers* with a reply, reaction, zap or report. An event without an audience is *public*. A stored event can get
+//! its audience later, for example when its parent arrives. It is then *moved*: removed, and stored again with the
+//! audience, under a new offset in the change log.
 //!
-//! `Assignment` makes all decisions. This file supplies the stored events that it asks for, and carries out the moves.
+//! `Assignment`, which all stores share, makes the decisions. This file supplies the stored events that it asks for,
+//! and carries out the moves.
 
 use std::sync::Arc;
 
@@ -22,15 +24,18 @@ use crate::{
 };
 
 impl MemoryStore {
-    /// Assigns the audiences of a batch, and returns the batch. It also moves the stored events that get an
-    /// audience: those in `lacking`, and the answers to the batch.
+    /// Returns the events of `batch` with their audiences, for the caller to insert.
+    ///
+    /// It also moves the stored events that get an audience, and appends those moves to `changes`. These are the events
+    /// that `lacking` names as still lacking their audience, and the stored answers to them or to the batch.
     pub(crate) fn assign_in(
         &self,
         rows: &mut Rows,
         (batch, lacking): (Vec<Arc<Event>>, &PendingMoves),
         changes: &mut Vec<Change>,
     ) -> Vec<Arc<Event>> {
-        // The store assigns no audiences until the first batch needs them, and always does from then on.
+        // The store assigns no audiences until `assign` is called, or a batch has an event that already carries a room.
+        // From then on, it always does.
         rows.has_audiences |= Assignment::is_needed(&batch);
         if !rows.has_audiences {
             return batch;
@@ -44,15 +49,20 @@ impl MemoryStore {
         let is_missing = |id: &&EventId| stored.iter().all(|event| event.id() != **id);
         let missing: Vec<_> = targets.ids.iter().filter(is_missing).copied().collect();
         assignment.add_targets(&stored, rows.rooms_of_removed(&missing));
+        // A reply may be hidden until its missing parent arrives. That is not needed if the parent was public and has
+        // been removed.
         assignment.add_removed_public_targets(rows.removed_in_public(&missing));
 
-        // Each pass of the loop follows the stored answers one level deeper.
-        let having =
+        // `stored_where` returns the stored events that pass a test, with their offsets.
+        let stored_where =
             |test: &dyn Fn(&Event) -> bool| all.iter().filter(|(_, event)| test(event)).cloned().collect();
-        assignment.plan_moves(having(&|event| lacking.ids().contains(&event.id())));
+        assignment.plan_moves(stored_where(&|event| lacking.ids().contains(&event.id())));
+
+        // An answer names its parent in a tag. Each pass finds the events with such tags, and so follows the answers
+        // one level deeper, until no tags are left.
         while let tags @ [_, ..] = &assignment.next_answer_tags()[..] {
-            let is_named = &|name, value: &str| tags.iter().any(|tag| (tag.0, &*tag.1) == (name, value));
-            assignment.plan_moves(having(&|event| event.any_tag(&mut &is_named)));
+            let is_answer_tag = &|name, value: &str| tags.iter().any(|tag| (tag.0, &*tag.1) == (name, value));
+            assignment.plan_moves(stored_where(&|event| event.any_tag(&mut &is_answer_tag)));
         }
 
         let (moved, batch) = assignment.finish();
@@ -67,6 +77,7 @@ impl MemoryStore {
 }
 
 impl Audiences for MemoryStore {
+    /// Turns the assignment of audiences on, and moves the events in `lacking` and their answers.
     fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
         self.write(move |rows, changes| {
             rows.has_audiences = true;
@@ -78,14 +89,17 @@ impl Audiences for MemoryStore {
         done(self.read(|rows| rows.has_audiences))
     }
 
+    /// Returns the former room of each of these events that was removed from one.
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
         done(self.read(|rows| rows.rooms_of_removed(&ids)))
     }
 
+    /// Returns those of the ids whose events were public when they were removed.
     fn removed_in_public(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
         done(self.read(|rows| rows.removed_in_public(&ids)))
     }
 
+    /// Reads a page of a query. `reach` says for each filter which audiences it covers.
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {
         done(self.read(|rows| self.page_of(rows, query, &reach)).flatten())
     }

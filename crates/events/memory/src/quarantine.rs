@@ -3,6 +3,12 @@
 //! The quarantine keeps events that were taken out of the store, such as those of a banned author, until they are
 //! restored or deleted. A *case* is the number of a group of events that were removed together. Each event also has a
 //! *cursor*, an increasing number by which a case is read in pages.
+//!
+//! A *request* is an event that removes others: a deletion request (NIP-09), or a request to *vanish* (NIP-62), which
+//! removes its author's events. `quarantine::takes` is false for requests. They stay in the store, which would
+//! otherwise accept the events that they block.
+//!
+//! `rows` is the store's data, with the quarantine in `rows.cases`. `done` wraps a result in a ready future.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -31,6 +37,7 @@ impl Cases {
         self.held.insert(self.last_cursor, (case, event));
     }
 
+    /// Removes the events with these ids from their cases, and returns them.
     fn take(&mut self, ids: &[EventId]) -> Vec<Arc<Event>> {
         let taken = self
             .held
@@ -39,7 +46,8 @@ impl Cases {
     }
 
     /// Drops the events that a newly stored request to delete or vanish covers (STORE-Q03). A newer version of a
-    /// replaceable event drops nothing.
+    /// replaceable event drops nothing. `effects.remove` returns the reason for which `request` removes an event, if
+    /// it does.
     pub(crate) fn withdraw(&mut self, request: &Event, effects: &Effects, options: &Options) {
         let is_withdrawn = |held: &Event| {
             effects
@@ -60,6 +68,7 @@ impl Cases {
 }
 
 impl Quarantine for MemoryStore {
+    /// Moves stored events into a case, and returns how many it moved.
     fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>> {
         self.write(move |rows, changes| {
             let is_held = |event: &Event| ids.contains(&event.id()) && quarantine::takes(event);
@@ -72,6 +81,7 @@ impl Quarantine for MemoryStore {
         })
     }
 
+    /// Adds the events of another store's quarantine to a case.
     fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
         self.write(move |rows, _| {
             for event in events.into_iter().filter(|event| quarantine::takes(&**event)) {
@@ -80,6 +90,7 @@ impl Quarantine for MemoryStore {
         })
     }
 
+    /// Takes events out of their cases, and returns how many reached the destination. The store may refuse some.
     fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
         self.write(move |rows, changes| {
             let events = rows.cases.take(&ids);
@@ -93,6 +104,7 @@ impl Quarantine for MemoryStore {
                         .count() as u64;
                 }
                 Destination::Case(case) => events.into_iter().for_each(|event| rows.cases.put(case, event)),
+                // `Destination::Nowhere` deletes the events.
                 _ => {}
             }
             taken
@@ -112,6 +124,7 @@ impl Quarantine for MemoryStore {
         }))
     }
 
+    /// Returns the events in the store, not in the quarantine, that expire by `until` and that `hold` would move.
     fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
         let is_expired =
             |event: &&Event| event.expiration().is_some_and(|at| at <= until) && quarantine::takes(*event);
@@ -124,6 +137,7 @@ impl Quarantine for MemoryStore {
 
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
         done(self.read(|rows| {
+            // The event that crosses the byte limit is still included, so a page is empty only at the end.
             let mut bytes = 0;
             let fits = |held: &Held| {
                 let fits = bytes < limits.bytes.max(1);
@@ -146,11 +160,13 @@ impl Quarantine for MemoryStore {
         done(self.read(|rows| rows.cases.select(is_named).collect()))
     }
 
+    /// Returns `true` if the quarantine has an event that a request to vanish by `owner`, dated `until`, would remove.
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>> {
         let is_owned = |_, event: &Event| vanish::removes((owner, until), event.owner(), event.created_at());
         done(self.read(|rows| rows.cases.select(is_owned).next().is_some()))
     }
 
+    /// Returns the change log's offsets of the stored requests to vanish that name this relay or all relays.
     fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
         let is_honoured = |event: &Event| vanish::honours(event, self.options.relay_url.as_deref());
         done(self.read(|rows| {

@@ -1,9 +1,11 @@
-//! The stored events in the order of results, with the lookups that admission and queries need.
+//! The whole state of the in-memory event store, with the lookups that inserts and queries need.
 //!
-//! This is the whole state of the store in memory. *Admission* decides whether an incoming event is stored. Each insert
-//! and each removal gets the next *offset*, or sequence number, and the *change log* is the stored events and the
-//! removals in that order. An event's *audience* is the room (NIP-29 group) that it belongs to, and an event without
-//! one is *public*. A removal remembers which of the two applied, so that later replies to the event are treated alike.
+//! Each insert and each removal gets the next *offset*, or sequence number. The *change log* is the stored events and
+//! the removals in that order, and a `LogPosition` is a reader's place in it. A `Position`, in contrast, is an event's
+//! sort key in query results: the newest first, and then by id.
+//!
+//! An event's *audience* is the room (NIP-29 group) that it belongs to, and an event without one is *public*. A removal
+//! remembers which of the two applied, so that later replies to the event get the same audience.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -37,7 +39,7 @@ pub(crate) struct Rows {
     removals: BTreeMap<i64, (i64, Removal, Option<String>)>,
     /// The offsets of the removals whose events were known to be public.
     public_removals: BTreeSet<i64>,
-    /// Removals up to this offset are forgotten.
+    /// The removals up to this offset were dropped from the change log. A reader that needs them must start again.
     forgotten_to: i64,
     /// The saved position of each named reader of the change log.
     pub(crate) consumers: HashMap<String, LogPosition>,
@@ -65,7 +67,7 @@ impl Rows {
         rows.map(|row| (row.offset, Arc::clone(&row.event))).collect()
     }
 
-    /// The room of each of these events that was removed from one.
+    /// Returns each of these events that was removed from a room, with the latest such room.
     pub(crate) fn rooms_of_removed(&self, ids: &[EventId]) -> Vec<(EventId, String)> {
         let room = |id: &EventId| {
             let mut own = self
@@ -103,7 +105,7 @@ impl Rows {
         self.last_offset
     }
 
-    /// Removes an event, and logs the removal. The returned copy, for observers, also has the event's JSON.
+    /// Removes an event, and logs the removal. Returns the removal for the store's observers, with the event's JSON.
     pub(crate) fn remove(&mut self, position: &Position, reason: Reason, now: i64) -> Option<Removal> {
         let Row { event, .. } = self.stored.remove(position)?;
         self.last_offset += 1;
@@ -141,10 +143,12 @@ impl Rows {
         }
     }
 
-    /// The changes after a position, in order.
-    /// `epoch` identifies this store's log.
+    /// Returns a page of the change log, after a reader's position or from the beginning. `epoch` identifies this
+    /// store's log.
     pub(crate) fn changes(&self, epoch: u64, after: Option<LogPosition>, limits: PageLimits) -> LogPage {
         let start = after.unwrap_or_else(|| LogPosition::start(epoch, self.last_offset));
+        // The reader needs only the removals after `removals_after`, because it never saw the events that were removed
+        // before it began. It must start again if its position is not in this log, or if such a removal was dropped.
         if start.epoch() != epoch || start.removals_after() > self.last_offset {
             return LogPage::StartAgain(Gap::OtherLog);
         }
@@ -166,6 +170,7 @@ impl Rows {
             .collect();
         changes.sort_unstable_by_key(Change::offset);
 
+        // The page ends after the change that reaches a limit, so it has at least one change if any exists.
         let mut bytes = 0;
         let fitting = changes.iter().take(limits.events.max(1)).take_while(|change| {
             let fits = bytes < limits.bytes.max(1);
@@ -186,13 +191,13 @@ impl Rows {
         }
     }
 
-    /// The positions of the events that are to be removed, each with the reason.
+    /// Returns the positions of the events for which `reason` gives a reason to remove them, each with that reason.
     pub(crate) fn removable(&self, reason: impl Fn(&Event) -> Option<Reason>) -> Vec<(Position, Reason)> {
         let found = |(position, row): (&Position, &Row)| Some((*position, reason(&row.event)?));
         self.stored.iter().filter_map(found).collect()
     }
 
-    /// The stored events that the decisions about a batch depend on.
+    /// Returns the stored events that are needed to decide which events of an incoming batch to store.
     pub(crate) fn facts(&self, request: &FactsRequest) -> Vec<Arc<Event>> {
         let rows = self.stored.values();
         let included = rows.filter(|row| request.includes(&row.event));
@@ -202,6 +207,7 @@ impl Rows {
     /// Returns the next row of a query's result, and advances the progress to it. An event counts against the
     /// limit of every unfinished filter that it matches (STORE-F07). Events that have expired by `expired_by`
     /// are left out.
+    ///
     /// `reach` limits each filter to public events or certain rooms, and an empty list limits nothing.
     pub(crate) fn next(
         &self,
@@ -218,6 +224,7 @@ impl Rows {
 
         let after = progress.after.map_or(Bound::Unbounded, Bound::Excluded);
         for (position, row) in self.stored.range((after, Bound::Unbounded)) {
+            // `as_of` is the newest offset when the query began, so that all its pages see the same events.
             let accepted_later = progress.as_of.is_some_and(|as_of| row.offset > as_of);
             let hidden = expired_by.is_some_and(|now| is_expired(row.event.expiration(), now));
             if accepted_later || hidden {

@@ -1,9 +1,17 @@
 //! `MemoryStore`, the event store that keeps its rows in memory behind a lock.
 //!
-//! Changes run one at a time, and *observers*, the callbacks that receive each commit's changes, are called in that
-//! order. A *write turn* is a transaction that excludes other writers until it ends. An event's *audience* is the room
-//! (NIP-29 group) that it belongs to, which `assign_in` determines before the event is stored. The locks are taken in
-//! the order `turns`, `writing`, `rows`.
+//! `Rows` holds all data. The traits `EventStore` and `ChangeLog` document the methods that this file implements.
+//!
+//! - The *change log* lists the stored and removed events in commit order, and an *offset* is a position in it. A
+//!   *consumer* is a named reader of that log, whose position the store keeps.
+//! - *Observers* are callbacks that receive each commit's changes. Writes run one at a time, and the observers are
+//!   called in that order.
+//! - A *write turn* is a caller's transaction, which excludes other writers until it ends.
+//! - An event's *audience* is the room (NIP-29 group) that it belongs to. `assign_in` attaches the audiences to a batch
+//!   before it is stored. Its `PendingMoves` names stored events that need an audience too, and is empty for an insert.
+//! - The *quarantine* (`rows.cases`) holds removed events that can be restored.
+//!
+//! The locks are taken in the order `turns`, `writing`, `rows`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -93,7 +101,7 @@ impl MemoryStore {
         Ok(result)
     }
 
-    /// Decides about each event in order, carries out the decision, and returns the outcomes.
+    /// Decides for each event in order whether it is stored, carries out the decision, and returns the outcomes.
     pub(crate) fn insert_all(
         &self,
         rows: &mut Rows,
@@ -102,11 +110,14 @@ impl MemoryStore {
     ) -> Vec<Outcome> {
         let now = self.options.clock.now();
         let events = self.assign_in(rows, (events, &audience::PendingMoves::default()), changes);
+        // The facts are the stored events on which the decisions depend: duplicates, other versions, and requests to
+        // delete or vanish. `BatchFacts` also takes the batch's earlier events into account.
         let stored = rows.facts(&FactsRequest::of(&events));
         let mut facts = BatchFacts::new(stored, &self.options);
 
         let mut insert = |event| {
-            // The list of removed events is incomplete for a request to vanish, so `apply` finds them itself.
+            // `decide` also lists the events that this one removes, but only those among the facts. A request to vanish
+            // (NIP-62) removes others too, so `apply` searches all rows instead.
             let (decision, _) = facts.decide(&event, now);
             self.apply(rows, event, decision, changes)
         };
@@ -128,6 +139,7 @@ impl MemoryStore {
                 Outcome::Ephemeral
             }
             Decision::Keep(effects) => {
+                // `effects.remove` changes nothing. It returns the reason why `event` removes `stored`, if it does.
                 let removed = rows.removable(|stored| effects.remove(&event, stored, &self.options));
                 self.remove(rows, removed, changes);
                 // A request to delete or vanish also applies to the events in the quarantine.
@@ -155,7 +167,8 @@ impl MemoryStore {
         (changes.len() - before) as u64
     }
 
-    /// The time by which expired events are hidden from queries, if they are (STORE-W05).
+    /// Returns the present time if queries hide the events that have expired by then, and `None` if they show expired
+    /// events (STORE-W05).
     fn expired_by(&self) -> Option<i64> {
         self.options.hide_expired.then(|| self.options.clock.now())
     }
@@ -165,6 +178,7 @@ impl MemoryStore {
     pub(crate) fn page_of(&self, rows: &Rows, query: Query, reach: &[Reach]) -> Result<Page, Error> {
         let expired_by = self.expired_by();
         let mut progress = Progress::of(&query)?;
+        // The first page fixes the newest offset of the result, so later pages do not see newer events.
         let as_of = *progress.as_of.get_or_insert(rows.last_offset());
 
         let mut events = Vec::new();
@@ -221,12 +235,13 @@ impl EventStore for MemoryStore {
             let stored = rows.facts(&FactsRequest::of(&events));
             let mut facts = BatchFacts::new(stored, &self.options);
             let decisions: Vec<_> = events.iter().map(|event| facts.decide(event, now).0).collect();
-            let refusals = decisions.iter().map(|decision| match decision {
+            let outcomes = decisions.iter().map(|decision| match decision {
                 Decision::Refuse(outcome) => outcome.clone(),
                 Decision::Broadcast => Outcome::Ephemeral,
                 Decision::Keep(_) => Outcome::Stored,
             });
-            Refused::check(&refusals.collect::<Vec<_>>())?;
+            // This fails for the first event that would not be accepted. A duplicate counts as accepted.
+            Refused::check(&outcomes.collect::<Vec<_>>())?;
 
             let events = self.assign_in(rows, (events, &audience::PendingMoves::default()), changes);
             for (event, decision) in events.into_iter().zip(decisions) {
@@ -266,6 +281,7 @@ impl EventStore for MemoryStore {
     }
 
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
+        // One position more than `max` tells the caller that the result is too large.
         done(self.read(|rows| {
             select(
                 rows,
@@ -278,6 +294,8 @@ impl EventStore for MemoryStore {
 
     fn delete(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
         let mut progress = Progress::new(filters);
+        // `remaining` is the number of events that a filter may still select. A filter without a condition must delete
+        // nothing, so it gets 0.
         for (filter, remaining) in progress.filters.iter().zip(&mut progress.remaining) {
             if !Query::may_delete(filter) {
                 *remaining = 0;
@@ -297,6 +315,7 @@ impl EventStore for MemoryStore {
         self.write(move |rows, changes| {
             let is_expired = |event: &Event| is_expired(event.expiration(), now);
             let expired = rows.removable(|event| is_expired(event).then_some(Reason::Expired));
+            // This periodic call also drops old removals from the change log.
             rows.forget_removals(self.options.forgets_before(now));
             self.remove(rows, expired, changes)
         })
@@ -310,6 +329,7 @@ impl EventStore for MemoryStore {
                     .map(Event::pubkey)
                     .collect()
             };
+            // An author's outbox is their relay list (NIP-65). A gift wrap has a throwaway author, who does not count.
             let with_outbox = authors(|kind| kind == kind::RELAY_LIST);
             authors(|kind| kind != kind::GIFT_WRAP)
                 .difference(&with_outbox)
@@ -399,6 +419,7 @@ impl ChangeLog for MemoryStore {
     fn save(&self, consumer: String, position: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
         done(self.read(|rows| {
             let saved = rows.consumers.entry(consumer).or_insert(position);
+            // Within one log, a saved position never moves back.
             if position.continues(saved) {
                 *saved = position;
             }

@@ -2,6 +2,7 @@
 //!
 //! A *write turn* is a transaction in which a caller reads, decides and writes while other writers wait. Dropping it
 //! discards the copy, which rolls it back. This store has no database transaction, so it ignores the `Lent` parameters.
+//! Every method does its work at once, and `done` wraps the result in a ready future.
 
 use std::{mem::take, sync::Arc};
 
@@ -23,7 +24,7 @@ struct Turn<'s> {
     rows: Rows,
     /// The changes so far, for the observers at the commit.
     changes: Vec<Change>,
-    /// The readers' states to save at the commit, by name. `None` removes a state.
+    /// The named blobs to save at the commit, in which readers of the change log keep their state. `None` removes one.
     states: Vec<(String, Option<Vec<u8>>)>,
     /// Keeps other writers waiting.
     _permit: SemaphorePermit<'s>,
@@ -75,7 +76,8 @@ impl EngineTurn for Turn<'_> {
     fn committed(&mut self) -> BoxFuture<'_, ()> {
         // A closed store has no rows left to change.
         let _ = self.store.change(|rows, changes| {
-            // Consumers save their positions and states without waiting for a turn, so the copy may be out of date.
+            // Readers of the change log save their positions and states without waiting for a turn. The copy of those
+            // may be out of date, so the store's are kept.
             self.rows.consumers = take(&mut rows.consumers);
             self.rows.reader_states = take(&mut rows.reader_states);
             *rows = take(&mut self.rows);

@@ -1,13 +1,13 @@
-//! Reads that respect the audiences of events (STORE-A04). An event's audience is its NIP-29 room, and is set
-//! in `writing/audience_assignment.rs`.
+//! Reads that respect the audiences of events (STORE-A04).
 //!
-//! Audiences split each index into two ranges. A handle scans each index as one range until it learns that
-//! the store has audiences. Every statement that reads index keys also reports that fact, and a query that
-//! learns it repeats its round.
+//! An event's *audience* is its room (NIP-29 group), and an event without one is *public*.
+//! `writing/audience_assignment.rs` sets it. A *reach* says which audiences a filter of a query may see. The removal of
+//! an event records its room, or that it was public, so that later replies to the event get the same audience.
 //!
-//! An event without an audience is *public*. A *handle* is one process's open store, whose shared state is the
-//! `Writer`, and a *round* is one batch of statements of a query. A removal records the event's room, or that it was
-//! public, so that later replies to the event are treated alike.
+//! Once a store has audiences, each index has two ranges of keys: one for public events, and one for events of rooms. A
+//! *handle*, which is one process's open store, scans each index as one range until it learns that the store has
+//! audiences. It keeps that knowledge in its `Writer`. Every statement that reads index keys also reports whether the
+//! store has audiences, and a query that learns it that way repeats its latest batch of statements.
 
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 
@@ -24,8 +24,9 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{PostgresStore, log, store::error, sums, writing::Writer};
 
-/// The newest removal from a room of each of the ids `$1`.
-/// Ordering by `seq + 0` keeps PostgreSQL from scanning the index on `seq` instead of looking up the id.
+/// Selects each of the ids `$1` that was removed from a room, with the room of its newest such removal. `seq` is a
+/// removal's position in the change log. Ordering by `seq + 0` keeps PostgreSQL from scanning the index on `seq`
+/// instead of looking up the id.
 pub(crate) const REMOVED: &str = "SELECT p.id, r.room FROM unnest($1) p (id) CROSS JOIN LATERAL (\
     SELECT room FROM {schema}.event_removals x WHERE x.id = p.id AND x.room IS NOT NULL ORDER BY x.seq + 0 DESC LIMIT 1) r";
 
@@ -72,19 +73,24 @@ impl Writer {
 }
 
 impl Audiences for PostgresStore {
+    /// Makes the store assign audiences from now on, and moves the stored events that lack theirs into their rooms.
     fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
         self.write(move |writer| async move { writer.assign(&lacking).await })
     }
 
+    /// Cleans up after many events have moved into rooms.
     fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
-        // Events that moved into rooms have left the sums for reconciliations, so merge the runs that became short.
+        // For reconciliations (NIP-77), the store keeps a sum of the ids of each *run* of consecutive public events.
+        // The moved events have left their runs, so merge the runs that became short.
         self.write(move |writer| async move { writer.join_sums().await })
     }
 
+    /// Returns `true` if the store assigns audiences.
     fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move { self.writer.read_audiences().await.map_err(error) })
     }
 
+    /// Returns the room of each of these events that was removed from one.
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
         Box::pin(async move {
             let ids: Vec<&[u8]> = ids.iter().map(|id| &id.0[..]).collect();
@@ -120,6 +126,8 @@ impl Audiences for PostgresStore {
         Box::pin(self.read_outline(query, reach, detail))
     }
 
+    /// Counts the public matches. Also returns the query for the rest, if any, and the position in the change log as of
+    /// which the count holds.
     fn count_public(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>, i64), Error>> {
         Box::pin(async move {
             // `false` leaves out the events of rooms. The count is complete, so no query continues it.
@@ -128,9 +136,11 @@ impl Audiences for PostgresStore {
         })
     }
 
+    /// Answers one message of a reconciliation (NIP-77), for the set of the public events plus the items in `others`.
     fn reconcile_public(&self, step: Reconcile, others: Vec<Item>) -> BoxFuture<'_, Result<Answer, Error>> {
         Box::pin(async move {
             let answer = sums::answer(self.database(), &step, others, self.expired_by()).await;
+            // The outer error is the database's, and the inner one is the reconciliation's.
             Ok(answer.map_err(error)??)
         })
     }

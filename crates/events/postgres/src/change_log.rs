@@ -1,9 +1,12 @@
 //! The store's implementation of [`ChangeLog`] (STORE-L02, L03). The statements are in `log.rs`.
 //!
-//! The *change log* lists accepted events and removals in commit order, each at an *offset*. A *consumer* is a reader
-//! that saves its position under a name. A position's *epoch* identifies the log that it belongs to. After a fail-over
-//! or a restore has lost commits, the offsets jump ahead, so that none is used twice. `fork` then returns the position
-//! before the jump to a reader that has seen lost commits.
+//! The *change log* lists accepted events and removals in commit order, each at an increasing *offset*. A *position* is
+//! an offset together with the *epoch*, a number that identifies the log. A *consumer* is a reader that saves its
+//! position under a name, and a *state* is a named blob that a reader saves.
+//!
+//! A fail-over or a restore can lose the newest commits after readers have seen their offsets. New offsets then *jump*:
+//! they continue far ahead, so that no offset is used for two different changes. The *fork* is the last position before
+//! the jump.
 
 use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
 use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};
@@ -11,8 +14,8 @@ use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition
 use crate::{PostgresStore, fail_over, log, store::error};
 
 impl PostgresStore {
-    /// Saves the position of a consumer within the caller's transaction (STORE-L03). It commits together with the work that the
-    /// consumer did for the changes up to there, or not at all.
+    /// Saves the position of a consumer within the caller's transaction (STORE-L03). It commits together with the work
+    /// that the consumer did for the changes up to there, or not at all.
     pub async fn save_position_in(
         transaction: &mut HeldTransaction,
         consumer: &str,
@@ -31,6 +34,7 @@ impl ChangeLog for PostgresStore {
         Box::pin(async move { log::page(&self.writer, after, limits).await.map_err(error) })
     }
 
+    /// Reads the accepted events at these offsets, until their JSON reaches `bytes`.
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
             log::accepted_at(&self.writer, offsets, bytes)
@@ -66,6 +70,7 @@ impl ChangeLog for PostgresStore {
         })
     }
 
+    /// Makes the offsets jump if the log ends before `seen`, a position that a reader has saved outside the store.
     fn resume_after(&self, seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let end = self.end().await?;
@@ -80,6 +85,8 @@ impl ChangeLog for PostgresStore {
         })
     }
 
+    /// Returns the fork from which a reader must continue, if its `position` is among the offsets that a jump has
+    /// skipped. Returns `None` for any other position, including one of another log.
     fn fork(&self, position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
         Box::pin(async move {
             if self.end().await?.epoch() != position.epoch() {
@@ -93,6 +100,7 @@ impl ChangeLog for PostgresStore {
         Box::pin(async move { log::state_of(self.database(), &name).await.map_err(error) })
     }
 
+    /// Returns a page of the states whose names begin with `prefix`, and sort after `after`.
     fn states_after(
         &self,
         prefix: String,

@@ -5,6 +5,9 @@
 //! The *sums* of event ids serve reconciliations (NIP-77), and the *figures* are the statistics for each kind. A check
 //! reads in snapshots, which block nobody. A repair takes the *write lock*, the row lock that serialises all writes to
 //! the store. `BY_INDEX` has the planner settings that favour index scans.
+//!
+//! The *change log* records the store's changes in order, and an *offset* is a position in it. `Writer` has the store's
+//! database handle. Each part of the check passes its findings to `report`.
 
 mod figures;
 mod index;

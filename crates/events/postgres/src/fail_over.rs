@@ -66,6 +66,8 @@ impl Writer {
 }
 
 /// The position at which a reader continues, if its position in this log was skipped by a jump.
+///
+/// `removals_after` is the highest offset that the position refers to.
 pub(crate) async fn fork(database: &Database, position: LogPosition) -> Result<Option<LogPosition>, Error> {
     let rows = database
         .read(FORK, &[(&position.removals_after(), Type::INT8)])

@@ -2,9 +2,13 @@
 //!
 //! The *figures* are the number and size of the events of each kind, which each write updates in `event_kinds`.
 //!
-//! `has_audiences` is true once the store has events of *rooms* (NIP-29 groups). Their `time` is shifted below that of
-//! all other, *public* events, which splits each index into two *halves*. `created_at` undoes the shift. In SQL,
-//! `time + 0` selects the index by time alone, which is defined on that expression.
+//! An event's *offset* (column `seq`) is its position in the store's change log. The table `event_log` has one row,
+//! with the newest offset and other facts about the whole store.
+//!
+//! Its column `has_audiences` is true once the store has events of *rooms* (NIP-29 groups). The `time` of those events
+//! is their `created_at`, shifted below the times of all other, *public* events. That splits each index into two
+//! *halves*. `Half::times` translates a range of `created_at` for one half, and the function `created_at` undoes the
+//! shift. In SQL, `time + 0` makes Postgres use the index by time alone, which is defined on that expression.
 
 use std::{collections::HashSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -33,8 +37,8 @@ const AWAIT_STANDBY: &str = "SELECT FROM {schema}.events WHERE seq = $1 FOR KEY 
 
 const KINDS: &str = "SELECT kind, events, bytes FROM {schema}.event_kinds WHERE events > 0 ORDER BY kind";
 
-/// The first and the last time in each half of the time index, and the size on disk. One half has the events of rooms.
-/// The other has the public events, and begins at `$2`.
+/// An array of the first and the last time in each half of the time index, and the size on disk of the event tables in
+/// the schema `$1`. The public half begins at the time `$2`.
 const TIMES_AND_SIZE: &str = "SELECT ARRAY[(SELECT min(time + 0) FROM {schema}.events), (SELECT max(time + 0) FROM {schema}.events), \
     (SELECT min(time + 0) FROM {schema}.events WHERE time + 0 >= $2), (SELECT max(time + 0) FROM {schema}.events WHERE time + 0 < $2)], \
     (SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
@@ -43,7 +47,7 @@ const TIMES_AND_SIZE: &str = "SELECT ARRAY[(SELECT min(time + 0) FROM {schema}.e
     ('events', 'event_tags', 'event_lists', 'event_requests', 'event_kinds', 'event_log', 'event_removals', 'event_sums'))";
 
 /// The start of one event's JSON for each author who has an event other than a gift wrap, but no relay list. A skip
-/// scan finds the authors by the first 64 bits of their keys, and the JSON supplies the whole key.
+/// scan finds the authors by the first 64 bits of their keys, and the first 200 bytes of the JSON supply the whole key.
 /// Kind 1059 is a gift wrap, and kind 10002 a relay list.
 const WITHOUT_OUTBOX: &str = "
     WITH RECURSIVE authors AS (
@@ -56,7 +60,7 @@ const WITHOUT_OUTBOX: &str = "
         SELECT substring(json FOR 200) AS json FROM {schema}.events e WHERE e.author = a.author AND e.kind <> 1059 LIMIT 1
     ) found WHERE NOT EXISTS (SELECT FROM {schema}.events e WHERE e.author = a.author AND e.kind = 10002)";
 
-/// The secret key of the hashes in the indexes.
+/// Reads the store's secret, with which the values in its indexes are hashed.
 pub(crate) async fn secret(database: &Database) -> Result<Secret, Error> {
     let rows = database.read(SECRET, &[]).await?;
     let secret = rows
@@ -85,6 +89,8 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
         replicated,
         ..
     } = writer;
+
+    // `WITH_ID` is a subquery for the events whose `id_order`, a number made from an id's first 64 bits, is `p.value`.
     let sql = format!(
         "SELECT x.seq, x.json, x.checksum, {{schema}}.waits_for_standby() FROM unnest($1) p (value) CROSS JOIN LATERAL {WITH_ID} x"
     );
@@ -107,6 +113,7 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
         replicated.fetch_max(newest, Relaxed);
     }
 
+    // `intact` verifies the checksum of a row, and records a failure in `damage`.
     let intact = rows.iter().filter_map(|row| stored::intact(row, damage));
     Ok(intact.map(|json| Canonical::new(&json).id()).collect())
 }
@@ -114,15 +121,15 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
 /// Events and bytes by kind, the oldest and newest time, and the size on disk.
 pub(crate) async fn stats(database: &Database) -> Result<Stats, Error> {
     let kinds = database.read(KINDS, &[]).await?;
-    let (public, _) = Half::Public.times(i64::MIN, i64::MAX);
-    let whole = database
+    let (public_start, _) = Half::Public.times(i64::MIN, i64::MAX);
+    let totals = database
         .read(
             TIMES_AND_SIZE,
-            &[(&database.schema(), Type::TEXT), (&public, Type::INT8)],
+            &[(&database.schema(), Type::TEXT), (&public_start, Type::INT8)],
         )
         .await?;
 
-    let ends: Vec<Option<i64>> = whole.first().map_or_else(Vec::new, |row| row.get(0));
+    let ends: Vec<Option<i64>> = totals.first().map_or_else(Vec::new, |row| row.get(0));
     let times = || ends.iter().flatten().copied().map(created_at);
 
     let number = |row: &Row, column: usize| u64::try_from(row.get::<_, i64>(column)).unwrap_or_default();
@@ -138,7 +145,7 @@ pub(crate) async fn stats(database: &Database) -> Result<Stats, Error> {
     Ok(Stats {
         events: kinds.iter().map(|kind| kind.events).sum(),
         json_bytes: kinds.iter().map(|kind| kind.json_bytes).sum(),
-        disk_bytes: whole.first().map_or(0, |row| number(row, 1)),
+        disk_bytes: totals.first().map_or(0, |row| number(row, 1)),
         kinds,
         oldest: times().min(),
         newest: times().max(),
@@ -149,6 +156,7 @@ pub(crate) async fn stats(database: &Database) -> Result<Stats, Error> {
 pub(crate) fn add(changes: &KindChanges, parameters: &mut Parameters<'_>) -> Option<String> {
     changes.iter().next()?;
     let kinds = parameters.kinds(changes.iter().map(|(kind, _)| kind));
+    // Each kind has three figures in this order. Each figure becomes one array parameter, parallel to `kinds`.
     let [events, bytes, of_rooms] = [0, 1, 2]
         .map(|figure| parameters.bigints(changes.iter().map(|(_, figures)| figures[figure]).collect()));
     Some(format!(
@@ -172,9 +180,8 @@ pub(crate) async fn authors_missing_outbox(database: &Database) -> Result<Vec<Pu
 /// Counts the events of some kinds and times from an index (STORE-C01). Also returns the newest offset that the count
 /// includes.
 ///
-/// Events that expire by `expired_by` are hidden. An index would count them, so this returns `None` while such an
-/// event waits for the sweep.
-/// The sweep is the periodic removal of expired events.
+/// Events that expire by `expired_by` must not count, but stay in the index until a periodic sweep removes them. So
+/// this returns `None` while such an event is stored.
 ///
 /// `with_rooms` includes the events of rooms, and `limit` is the statement's time limit.
 pub(crate) async fn count(
@@ -199,7 +206,7 @@ pub(crate) async fn count(
         };
         format!("(SELECT coalesce(sum({events}), 0)::bigint FROM {{schema}}.event_kinds WHERE {of_kind})")
     } else {
-        // The expression selects the index: `time` that by kind, and `time + 0` that by time alone.
+        // With `time`, Postgres uses the index by kind and time. With `time + 0`, it uses the index by time alone.
         let time = if kinds.is_some() { "time" } else { "time + 0" };
         let [whole, public, rooms] = [Half::Whole, Half::Public, Half::Rooms].map(|half| {
             let (since, until) = half.times(filter.since.unwrap_or(i64::MIN), filter.until.unwrap_or(i64::MAX));
@@ -211,6 +218,7 @@ pub(crate) async fn count(
         format!("CASE WHEN has_audiences THEN {public} + {rooms} ELSE {whole} END")
     };
 
+    // The statement returns no row if an expired event is stored.
     let unless = expired_by.map(|now| {
         let now = parameters.bigint(now);
         format!("WHERE NOT EXISTS (SELECT FROM {{schema}}.events WHERE expires <= {now})")

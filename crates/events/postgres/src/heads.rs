@@ -6,13 +6,21 @@
 //! Writes do not update heads. Instead, the cache follows the change log, which has the writes of all relays,
 //! and records when each path last changed. A head is used only if:
 //!
-//! - it was read in the current generation, and the log has been followed at least up to that read;
+//! - it was read in the current generation (see `StoreVersion`), and the log has been followed up to that read;
 //! - its path has had no new event since;
 //! - none of the events taken from it has been removed since.
 //!
-//! An *offset* is a position in the change log. A *value* is the 64-bit key of an id, an author or a tag. A `Key`
-//! identifies an event in an index, and a greater key is newer. Scans run from the newest key down, so a head's *end*
-//! is its lower bound.
+//! An *offset* is a position in the change log. A *value* is a 64-bit number that stands for an id, an author or a
+//! tag. Tags are hashed with the store's `Secret`, so that nobody can construct collisions. A *key* (`Key`) is an
+//! event's row in an index: its `SortKey` and its offset. A greater key is newer.
+//!
+//! Scans run from the newest key down. A request begins at `from`, and a head is complete only above its `end`. For
+//! example, with times as keys, take a head with the keys 90, 80 and 70, and the end 60:
+//!
+//! - A request for 2 keys from 85 gets 80 and 70.
+//! - A request for 3 keys from 85 needs rows that the head may lack. The miss is `Short`, with a `depth` of 4: the one
+//!   key above `from`, and the 3 that are wanted.
+//! - A request from 50 begins below the head's end. The miss is `Unsuited`.
 
 use std::{
     collections::{BinaryHeap, binary_heap::PeekMut},
@@ -95,7 +103,7 @@ impl StoreVersion {
 /// results.
 pub(crate) type SortKey = (i64, i64);
 
-/// The end of a scan that has found everything.
+/// The lowest sort key. As a head's `end`, it means that the path has no further rows.
 pub(crate) const EXHAUSTED: SortKey = (i64::MIN, i64::MIN);
 
 pub(crate) fn sort_key(key: Key) -> SortKey {
@@ -126,7 +134,7 @@ pub(crate) struct HeadRequest {
     /// The most keys to return. It is at least 1.
     pub(crate) limit: usize,
     /// True if each path has at most one event, and neither the limit nor `since` leaves one out.
-    /// The loader then fetches the events' JSON together with the heads.
+    /// The code that loads missing heads then fetches the events' JSON together with them.
     pub(crate) wants_every_event: bool,
 }
 
@@ -149,7 +157,8 @@ impl HeadRequest {
 pub(crate) enum CacheMiss {
     /// These paths have no valid head.
     Unknown(Vec<Path>),
-    /// These heads may end too early. They need at most `depth` keys, and none below `end`.
+    /// The heads of these paths may end too early. Reading each again is enough, down to `end` or for `depth` keys,
+    /// whichever comes first.
     Short {
         paths: Vec<Path>,
         depth: usize,
@@ -185,14 +194,14 @@ impl LastChanges {
 struct Invalidations {
     /// The version up to which the log was followed.
     to: StoreVersion,
-    /// The new events of paths, for each index.
+    /// The offset of each path's last new event, in one table for each `HeadIndex`.
     added: [LastChanges; 4],
-    /// The removals, by id.
+    /// The offset at which each event was removed, by its `id_order`.
     removed: LastChanges,
 }
 
 impl Invalidations {
-    /// Begins at a version. Anything may have changed before.
+    /// Begins at a version. Earlier changes are unknown, so every bucket counts as changed at that version.
     fn new(to: StoreVersion, buckets: usize) -> Self {
         let changes = || LastChanges(vec![to.offset; buckets].into());
         Self {
@@ -213,6 +222,7 @@ impl Invalidations {
                     self.added[path.index as usize].note(path.number(), *offset);
                 }
             }
+            // An event without an offset is ephemeral, and is in no index.
             Change::Accepted(_) => {}
         }
     }
@@ -276,7 +286,7 @@ impl Invalidations {
 }
 
 impl Head {
-    /// The number of keys that come before `from`.
+    /// The number of keys above `from`, which a request skips.
     fn newer_than(&self, from: SortKey) -> usize {
         self.keys.partition_point(|key| sort_key(*key) > from)
     }
@@ -286,14 +296,14 @@ impl Head {
 /// heads, so the requests' limits do not bound that number.
 const MAX_STEPS: usize = 20_000;
 
-/// The bytes that a value takes beside its heads.
+/// The fixed overhead of one cache entry, in bytes.
 const ENTRY_BYTES: u64 = 140;
 
 /// A value with more heads than this loses them when it gets another, so that clients cannot grow an entry
 /// without bound.
 const MAX_KINDS: usize = 64;
 
-/// The heads of one value, in the order of their kinds. A feed finds those of an author with one look-up.
+/// The heads of one value, sorted by kind. A query for several kinds of an author finds them with one look-up.
 type HeadsByKind = Arc<[(Option<u16>, Head)]>;
 
 #[derive(Clone)]
@@ -310,7 +320,7 @@ impl Weighter<(HeadIndex, i64), HeadsByKind> for HeadWeighter {
     }
 }
 
-/// The heads of one handle.
+/// The head cache of one open store.
 pub(crate) struct HeadCache {
     /// The heads of each index and value. Outdated ones stay until they are replaced or evicted.
     known: Cache<(HeadIndex, i64), HeadsByKind, HeadWeighter>,
@@ -391,8 +401,8 @@ impl HeadCache {
         )
     }
 
-    /// Revalidates keys that were merged at `then`, which is cheaper than merging again. Returns the cache's
-    /// current version if no change since concerns them.
+    /// Checks that `found`, which `merge` returned at version `then`, still answers `requests`. If so, returns the
+    /// cache's current version. This is cheaper than merging again.
     pub(crate) fn confirm(
         &self,
         requests: &[HeadRequest],

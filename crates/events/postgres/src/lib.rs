@@ -1,10 +1,13 @@
 //! Internal to Esker. Applications use `esker-events`.
 //!
-//! The event store on a PostgreSQL handle: many relays share one database, 14 or newer. Every decision is
-//! made by `esker_events_api`.
+//! The event store on a PostgreSQL handle: many relays share one database, 14 or newer. The rules that
+//! decide whether an event is stored, replaced or deleted are in `esker_events_api`.
 //!
-//! Relays race: two versions of one address, a deletion against its event, a request to vanish against
-//! everything. So writes are serialised. A write holds the lock of one row, the log's counter, from its first
+//! The *log* lists the store's changes, and an *offset* numbers each of them.
+//!
+//! The writes of different relays can conflict: two versions of a replaceable event, an event and its deletion, or a
+//! request to vanish (NIP-62) and any event of its author.
+//! So writes are serialised. A write holds the lock of one row, the log's counter, from its first
 //! read of the stored events to its commit. Every decision therefore sees all that is committed, and offsets
 //! follow the order of commits.
 //!
@@ -14,12 +17,13 @@
 //!
 //! - `writing.rs`: the write lock and the commit. `writing/`: a batch's facts, its decisions, and the one
 //!   statement that writes it.
-//! - `queries.rs` finds the candidates of all filters in the cached first rows of scans (`heads.rs`), or with
-//!   one statement. It takes their texts from memory if it can.
+//! - `queries.rs` finds the candidates of all filters with one statement, or in the *heads*: the cached first rows of
+//!   index scans (`heads.rs`). It takes the events' *texts* (their JSON) from memory if it can.
 //! - `observers.rs`: the events that other relays commit.
-//! - `fail_over.rs`: the jump of the offsets. `replicas.rs`: the standbys that take queries.
+//! - `fail_over.rs`: skips the offsets of commits that were lost when a standby took over.
+//! - `replicas.rs`: the standbys that take queries.
 //! - `rows.rs` and `lists.rs`: the tables that index tags and requests.
-//! - `sums.rs`: the sums of ids for reconciliations. `check.rs`: the store's check and repair.
+//! - `sums.rs`: the sums of ids for reconciliations (NIP-77). `check.rs`: the store's check and repair.
 //!
 //! In `queries/`:
 //!

@@ -11,6 +11,8 @@ use esker_nostr::{Event, EventFields as _, kind};
 use crate::parameters::{Parameters, rows_of};
 
 /// The key of each tag of a replaceable event, combined with the kind. Other events have no entries.
+///
+/// `secret` seeds the hash, and `secret.tags` returns the keys of the event's tags.
 pub(crate) fn entries(event: &Event, secret: Secret) -> Vec<i64> {
     if !kind::is_replaceable(event.kind()) {
         return Vec::new();

@@ -1,12 +1,15 @@
 //! The change log: the events themselves, and a row for each removal. One counter numbers both.
 //!
 //! That number is the change's *offset*, in the column `seq`. The counter is in the only row of `event_log`. The
-//! *epoch* identifies the log, so that a position from another store is recognised. Old removals are *forgotten*, and a
-//! reader that still needs them must start again. After a fail-over, the log is *resumed*: its offsets *jump* ahead,
-//! past any that were lost (`fail_over.rs`).
+//! *epoch* identifies the log, and a `LogPosition` is an epoch with an offset, so that a position from another store is
+//! recognised. Old removals are *forgotten*, and a reader that still needs them must start again.
 //!
-//! A *consumer* is a reader that saves its position under a name. *Observers* are the callbacks in this process that
-//! receive each commit's changes.
+//! A *fail-over* replaces the server by a standby, which may lack the last commits. The log is then *resumed*: its
+//! offsets *jump* ahead, past any that were lost, so that none is used twice (`fail_over.rs`).
+//!
+//! A *consumer* is a reader that saves its position under a name. A reader can also save a *state*: opaque bytes under
+//! a name, which are unrelated to `LogState`. *Observers* are the callbacks in this process that receive each commit's
+//! changes.
 
 use std::time::Duration;
 
@@ -22,12 +25,15 @@ use crate::{
     writing::{Writer, stored},
 };
 
-/// Selects the columns of a [`LogState`], and whether the server has failed over since the log was last resumed.
-/// The epoch includes the table's OID, which changes when a dump is restored.
+/// Selects the columns of a [`LogState`], and whether the server has failed over since the log was last resumed. A
+/// fail-over changes the server's `timeline()`.
+///
+/// The stored epoch is combined by XOR (`#`) with the table's OID, so that a restored dump gets a new epoch.
 const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to, resumed_at, \
     (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log";
 
-/// A fragment for [`next_changes`], in which `l` is the log's row. A null `$2` selects no removals.
+/// The events and the removals, as a fragment for [`next_changes`], which explains the parameters. `l` is the row of
+/// `event_log`. A null `$2` selects no removals.
 ///
 /// Each part has a limit of its own. Otherwise the server would sort the whole rest of the log for each page.
 const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text AS reason, json, checksum FROM {schema}.events \
@@ -86,6 +92,8 @@ pub(crate) struct LogState {
 }
 
 impl LogState {
+    /// Decodes the first row of `STATE` or `next_changes`. Both begin with the epoch, the last offset and
+    /// `forgotten_to`.
     fn of(rows: &[Row]) -> Result<Self, Error> {
         let row = only_row(rows)?;
         Ok(Self {
@@ -110,7 +118,8 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
 /// Reads the log's state. After a fail-over, it first resumes the log, so that no reader is ahead of its end.
 pub(crate) async fn state(database: &Database) -> Result<LogState, Error> {
     let mut rows = read_row(database, STATE).await?;
-    // Column 4 reports a fail-over. Resuming fails for a role that may only read, and the next write then does it.
+    // Column 4 reports a fail-over. The 0 says that this caller has seen no offset that the log might have lost.
+    // Resuming fails for a database role that may only read, and the next write then does it.
     if only_row(&rows)?.get(4) && fail_over::resume(database, 0).await.is_ok() {
         rows = read_row(database, STATE).await?;
     }
@@ -126,7 +135,7 @@ pub(crate) async fn end(database: &Database) -> Result<LogPosition, Error> {
 pub(crate) struct ChangePage {
     pub(crate) state: LogState,
     pub(crate) changes: Vec<Change>,
-    /// The offset after which no change is missing. Earlier removals may be forgotten.
+    /// The offset after which no change is missing. It is later than the requested one if removals were forgotten.
     pub(crate) after: i64,
     /// The offset up to which `changes` is complete.
     pub(crate) up_to: i64,
@@ -134,6 +143,8 @@ pub(crate) struct ChangePage {
 
 /// Reads the events after the offset `after` and the removals after `removals_after`, up to `until`. Without
 /// `removals_after`, removals are left out. `changes_sql` is the fragment for `next_changes`.
+///
+/// Events that fail their checksum are skipped, and recorded in `damage`.
 async fn read_changes(
     Writer { database, damage, .. }: &Writer,
     changes_sql: &str,
@@ -186,10 +197,10 @@ fn json_bytes(rows: &[Row]) -> usize {
         .sum()
 }
 
-/// Decodes a change, or returns `None` if it is damaged. Reporting a removal's damaged id or unknown reason
-/// is left to the store's check.
+/// Decodes a change, or returns `None` if it is damaged. A removal with an unknown reason counts as erased. This
+/// function reports neither that nor a damaged id, which the store's integrity check finds.
 fn change(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
-    // The columns are those of `next_changes`. Only a removal has a reason.
+    // The columns are those of `next_changes`: 3 is `seq`, 4 is `id`, and 5 is `reason`, which only a removal has.
     let Some(reason) = row.get(5) else {
         return accepted(row, damage);
     };
@@ -225,12 +236,14 @@ pub(crate) async fn changes_for_observers(
     read_changes(writer, &changes, after, Some(after), until, PageLimits::default()).await
 }
 
-/// Reads a page of the log for a reader at this position.
+/// Reads a page of the log for a reader at the position `after`, or from the beginning if that is `None`.
 pub(crate) async fn page(
     writer: &Writer,
     after: Option<LogPosition>,
     limits: PageLimits,
 ) -> Result<LogPage, Error> {
+    // A reader needs no removals from before it began, because it never saw their events. So `removals_after` can be
+    // ahead of `offset`, and the first page has no removals.
     let (offset, removals_after) =
         after.map_or((0, None), |after| (after.offset(), Some(after.removals_after())));
     let next = read_changes(
@@ -253,6 +266,7 @@ pub(crate) async fn page(
     } = next.await?;
 
     // The position is from another log if its epoch differs, if it is beyond the end, or if a jump has skipped it.
+    // `fork` returns `Some` for a skipped position, and only one before the latest jump needs that query.
     let position = after.unwrap_or_else(|| LogPosition::start(end.epoch(), end.offset()));
     if position.epoch() != end.epoch()
         || position.removals_after() > end.offset()
@@ -292,7 +306,7 @@ pub(crate) async fn accepted_at(
 
         // Damaged events do not count towards `bytes`, so another query makes up for them.
         bytes_left = bytes_left.saturating_sub(intact.iter().map(Change::json_bytes).sum());
-        // `last` is `None`, which ends the loop, unless some event was damaged and bytes are left.
+        // The loop continues after the last row only if some event was damaged and bytes are left.
         let last = rows
             .last()
             .filter(|_| intact.len() < rows.len() && bytes_left > 0);
@@ -310,8 +324,8 @@ pub(crate) async fn position_of(database: &Database, consumer: &str) -> Result<O
     let saved: Option<LogPosition> = rows.first().map(parse).transpose().map_err(damaged)?;
     let Some(saved) = saved else { return Ok(None) };
 
-    // A position that was restored from a dump is valid for the restored log. Their epochs differ only by the
-    // table's OID, which is in the low 32 bits.
+    // A position that was restored from a dump is valid for the restored log, so it gets that log's epoch. The two
+    // epochs then differ only by the table's OID, which is in the low 32 bits.
     let epoch = end(database).await?.epoch();
     Ok(Some(if (saved.epoch() ^ epoch) >> u32::BITS == 0 {
         saved.in_copy(epoch)

@@ -2,11 +2,13 @@
 //!
 //! Several relays share one database, and each follows its change log, in which an *offset* numbers each change.
 //! *Observers* are callbacks that receive the changes. A *wake* is a notification without data that says to read the
-//! log again. The *head cache* (`heads`) has index rows, which new changes invalidate. After a fail-over, the offsets
-//! jump ahead to `resumed_at`, past any that were lost.
+//! log again. The *head cache* (`heads`) has index rows, which new changes invalidate.
 //!
-//! The *known offset* is the newest one that was delivered. This process's own writes hold its lock too, which keeps
-//! all deliveries in order.
+//! A *fail-over* promotes a standby server, which may lack the newest commits. The log then skips ahead to the offset
+//! `resumed_at`, so that the offsets of lost commits are never used again. This is the *jump*.
+//!
+//! The *known offset* is the newest one that was delivered. A mutex guards it. This process's own writes take that
+//! mutex too, which keeps all deliveries in order.
 
 use std::{sync::Weak, time::Duration};
 
@@ -34,7 +36,8 @@ impl Writer {
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let seen = *self.lock_known_offset().await;
         let mut state = log::state(&self.database).await?;
-        // The log ends before an offset that it once had, so commits were lost.
+        // The log ends before an offset that it once had, so commits were lost, and `resume` makes the jump. A
+        // standby is exempt, because it may only be lagging.
         if state.end.offset() < seen && !self.database.is_standby() {
             fail_over::resume(&self.database, seen).await?;
             state = log::state(&self.database).await?;
@@ -58,6 +61,7 @@ impl Writer {
 
     /// Delivers the next page of changes up to `until`, and advances `known`, the newest delivered offset.
     pub(crate) async fn deliver_next(&self, known: &mut i64, until: i64) -> Result<(), Error> {
+        // `followed` is `None` until a query has started the head cache.
         if !self.has_observers() && self.heads.followed().is_none() {
             // Nobody needs the changes, so they are skipped. If a query has started the head cache just now, the empty
             // range at `until` shows the cache that it has missed changes.
@@ -67,7 +71,7 @@ impl Writer {
         }
 
         let next = log::changes_for_observers(self, *known, until).await?;
-        // This page crosses the jump of a fail-over, which an empty list announces.
+        // This page crosses the jump of a fail-over, which an empty list of changes announces to the observers.
         if (*known + 1..=next.up_to).contains(&next.state.resumed_at) {
             self.call_observers_with(&[]);
         }

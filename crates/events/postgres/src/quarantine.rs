@@ -1,12 +1,18 @@
 //! The quarantine, and the events that are set aside as damaged (STORE-Q01 to Q03).
 //!
-//! The quarantine keeps the events of bans and sudden removals until they are restored or deleted. It is one table
-//! that no query reads, and its events are grouped into numbered *cases*. `writing/quarantine_rows.rs` changes it.
+//! The *quarantine* makes removals reversible: it keeps removed events in a table that no client's query reads, until
+//! they are restored or deleted. Its events are grouped into numbered *cases*. A case has the events of one ban, or of
+//! one removal that may be due to a wrong retention setting or clock. A *cursor* numbers the quarantined events, for
+//! reading a case in pages.
 //!
-//! A *sudden removal* is one that ageing does not explain, so a setting or the clock may be wrong. A *cursor* numbers
-//! the quarantined events, for reading a case in pages, and `seq` is an event's offset in the change log. A request to
-//! vanish is *honoured* if the store applies it. `check::begin` with `true` begins a transaction that holds the store's
-//! write lock.
+//! The `Quarantine` trait has two further duties, which use other tables:
+//!
+//! - An event is *damaged* if its JSON fails its checksum. `stored::intact` returns `None` for such a
+//!   row, and records it in `writer.damage`. *Setting it aside* moves it to the table `damaged_events`.
+//! - A request to vanish (NIP-62) is *honoured* if this store applies it, and so blocks its author's events.
+//!
+//! `seq` is an event's offset in the store's change log. `check::begin(_, true)` begins a transaction that holds the
+//! store's write lock.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,14 +36,16 @@ const CASES: &str = "SELECT case_number, count(*) FROM {schema}.event_quarantine
 
 const SIZE: &str = "SELECT count(*) FROM {schema}.event_quarantine WHERE case_number = $1";
 
-/// The events that expire by `$1`, except deletion requests and requests to vanish.
+/// The events that expire by `$1`, which the caller may quarantine before they are deleted. Deletion requests and
+/// requests to vanish (kinds 5 and 62) are left out, because they are never quarantined.
 const EXPIRED: &str = "SELECT seq, json, checksum FROM {schema}.events WHERE expires <= $1 AND kind NOT IN (5, 62) \
     ORDER BY expires, seq LIMIT $2";
 
-/// The requests to vanish that this store has honoured. Only they have a row whose target is [`EVERYTHING`].
+/// The requests to vanish that this store has honoured. Only they have a row whose target is [`EVERYTHING`], which
+/// stands for all events that the request's author owns.
 const HONOURED: &str = "SELECT seq FROM {schema}.event_requests WHERE target = $1";
 
-/// Adds that row for the request to vanish at the offset `$4`, if the request is still stored.
+/// Adds a row with the target `EVERYTHING` for the request to vanish at the offset `$4`, if that is still stored.
 const HONOUR: &str = "INSERT INTO {schema}.event_requests (author, target, time, seq) \
     SELECT $1, $2, $3, seq FROM {schema}.events WHERE seq = $4 ON CONFLICT DO NOTHING";
 
@@ -61,6 +69,8 @@ const FIND: &str = "SELECT DISTINCT ON (cursor) cursor, id, json FROM (\
     SELECT * FROM {schema}.event_quarantine WHERE id = ANY ($1) \
     UNION ALL SELECT * FROM {schema}.event_quarantine WHERE address = ANY ($1)) found ORDER BY cursor";
 
+/// Finds a quarantined event of the owner `$1` that was created by the time `$2`. An event's *owner* is the key that
+/// may delete it.
 const HAS_EVENTS: &str = "SELECT FROM {schema}.event_quarantine WHERE owner = $1 AND time <= $2 LIMIT 1";
 
 impl PostgresStore {
@@ -74,14 +84,17 @@ impl PostgresStore {
 }
 
 impl Quarantine for PostgresStore {
+    /// Moves stored events into a case, and returns how many it moved.
     fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>> {
         self.write(move |writer| async move { writer.hold(case, ids).await })
     }
 
+    /// Adds the events of another store's quarantine to a case.
     fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
         self.write(move |writer| async move { writer.put(case, &events).await })
     }
 
+    /// Takes events out of their cases, to restore, move or delete them. Returns how many reached the destination.
     fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
         self.write(move |writer| async move { writer.release(&ids, to).await })
     }
@@ -140,6 +153,7 @@ impl Quarantine for PostgresStore {
         })
     }
 
+    /// Returns the offset and the first bytes of each known damaged event that is not set aside yet.
     fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
         Box::pin(async move {
             // `damage` has the damaged events that this process has met. Drop those that any process has set aside

@@ -1,24 +1,36 @@
-//! Executes queries. A page is read in one or more rounds, each with three steps:
+//! Executes queries on PostgreSQL. A page of results is read in one or more *rounds*, each with three steps:
 //!
-//! 1. Find the index keys of each filter's newest candidates, in the [head cache](crate::heads) or with one
-//!    statement.
-//! 2. Fetch the candidates' JSON, from the event cache or from the server.
+//! 1. Scan the indexes for each filter's newest *candidates*: the events that may match. The scans run in the
+//!    [head cache](crate::heads), or in one statement on the server.
+//! 2. Fetch the candidates' JSON (their *texts*), from the event cache or from the server.
 //! 3. Compare each candidate with the filters, because a scan covers only some of a filter's conditions, and
-//!    different values can share a key.
+//!    different authors or tags can have the same 64-bit value in an index.
 //!
-//! The statements share no snapshot. Instead, the first round fixes an offset (`as_of`), and all rounds
-//! ignore the events after it.
+//! # Order
+//!
+//! An event's *sort key* is its time and a number made from the first 64 bits of its id. Scans run from the greatest
+//! sort key down, so the newest event comes first. A `Key` is a sort key with the event's *offset* (`seq`) in the
+//! change log. The query's cursor holds a *position*, which is a time and a whole id.
 //!
 //! Every scan has a limit, so the scans of a round stop at different sort keys. A round returns events only
-//! as far as the scans of all unfinished filters have read. Otherwise the cursor could skip an event.
+//! as far as the scans of all unfinished filters have read. Otherwise the cursor could skip an event. For example, if
+//! one scan stops at time 90 and another at 70, the events from 90 down wait for the next round.
 //!
-//! An *offset* (`seq`) is a position in the change log. A *plan* is a set of index scans that together find all matches
-//! of a filter. A *path* is the range of an index under one author, tag or id and one kind, and its *head* is its
-//! newest rows, which are cached. A *feed scan* serves a filter with many authors by reading the newest events of each
-//! kind, instead of seeking to each author. Each index has two *halves*: one for the events of rooms (NIP-29 groups),
-//! which are said to have an *audience*, and one for the other, *public* events.
+//! The statements share no snapshot. Instead, the first round fixes an offset (`as_of`), and all rounds
+//! ignore the events that were stored after it.
 //!
-//! Scans run from the greatest sort key down. A `Source` runs the statements, and its result columns count from 1.
+//! # Scans
+//!
+//! - A *plan* is a set of index scans that together find all matches of a filter.
+//! - A *path* is the range of an index under one author, tag or id and one kind. Its *head* is its newest rows, which
+//!   the head cache keeps in memory.
+//! - A *feed scan* serves a filter with many authors by reading the newest events of each kind, instead of seeking to
+//!   each author. It gives up early if too few of those events are by the authors.
+//! - Each index has two *halves*: one for the events of rooms (NIP-29 groups), which are said to have an *audience*,
+//!   and one for the other, *public* events. The rooms' half stores times shifted below all public ones.
+//!   `Key::in_order` and `created_at` undo that shift.
+//!
+//! A `Source` is the connection that runs the statements. Its result columns count from 1.
 
 mod counting;
 mod head_loader;
@@ -99,7 +111,7 @@ pub(crate) struct QueryExecutor<'w> {
     expired_by: Option<i64>,
     /// The candidates to read for each event that is wanted. It grows while few of them match.
     overfetch: usize,
-    /// Further candidates to read. The first round reads none.
+    /// The candidates to read on top of the wanted number: 0 in the first round, and then `SPARE_CANDIDATES`.
     spare: usize,
     /// Multiplies the limits further, without a bound. It grows while so many candidates share one sort key
     /// that a round cannot get past them.
@@ -121,16 +133,18 @@ const MAX_BYTES: usize = 4 << 20;
 const PROBE_ROWS: usize = 1000;
 /// The most paths of a query that are merged from heads.
 const MAX_PATHS: usize = 8192;
-/// If the server has to scan other paths anyway, using the heads only pays for more paths than this.
+/// If some scans of a round need the server anyway, the remaining scans use the head cache only if they have more paths
+/// than this.
 const FEW_PATHS: usize = 32;
 
 /// A query for the newest offset, without the `SELECT` that `Source::select` adds.
 const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
 
 impl<'w> QueryExecutor<'w> {
+    /// Creates an executor that continues the query from `progress`.
     pub(crate) fn new(writer: &'w Writer, progress: Progress, expired_by: Option<i64>) -> Self {
-        // A scan without kinds is expensive to repeat, so it fetches extra candidates to make up for the
-        // private events among them.
+        // A scan by author or tag without kinds is expensive to repeat. It also finds events of private kinds, which a
+        // reader sees only as their author or recipient. So such a query starts with twice the candidates.
         let meets_private_kinds = |filter: &Filter| {
             filter.kinds.is_none()
                 && filter.reader.is_some()
@@ -146,7 +160,8 @@ impl<'w> QueryExecutor<'w> {
             spare: 0,
             tie_factor: 1,
             tries_feed_scan: true,
-            // A standby cannot read the generation, without which no head can be validated.
+            // A head is validated by the store's *generation*, a number that changes when rows may have changed without
+            // a log entry, as after a crash. A standby server cannot read that number.
             uses_heads: writer.uses_heads && !writer.database.is_standby(),
         }
     }
@@ -168,8 +183,8 @@ impl<'w> QueryExecutor<'w> {
             return Ok(round);
         };
 
-        // The scans were planned for a store without rooms, and have just shown that it has some. The next
-        // round plans them again.
+        // The scans were planned for a store without rooms, but their result has just told `writer` that the store has
+        // some. The next round plans them again, for both halves.
         if self.writer.knows_audiences() != knew_audiences {
             round.more = true;
             return Ok(round);
@@ -190,9 +205,10 @@ impl<'w> QueryExecutor<'w> {
 
         self.spare = SPARE_CANDIDATES;
 
-        // A round that has not moved the cursor is stuck among candidates with one sort key, and needs higher limits. A
-        // stuck feed scan does not, because the next round scans by author instead.
+        // A round that has not moved the cursor is stuck among candidates with one sort key, and needs higher limits.
+        // While feed scans are tried, the limits stay, because the next round scans by author instead.
         let is_stuck = round.more && self.progress.after == before && !self.tries_feed_scan;
+        // Give up feed scans once a round returns fewer events than wanted although the result continues.
         self.tries_feed_scan &= !round.more || round.events.len() >= wanted.events;
         self.tie_factor = if is_stuck {
             self.tie_factor.saturating_mul(8)
@@ -244,9 +260,9 @@ impl<'w> QueryExecutor<'w> {
                     .cheapest_plan(source, narrowed.as_ref().unwrap_or(filter), range)
                     .await?;
 
-                // A head holds a path's first rows, and public rows come first. So heads serve the rooms' half only if
-                // the scan has no public rows to get past: it goes by the reader's rooms alone, by ids, or by the room
-                // tag `h`.
+                // A head holds a path's first rows, and public rows come before those of rooms. So heads serve the
+                // rooms' half only in three cases, in which the scan has no public rows to get past: the reader's rooms
+                // are its only author or tag condition, or the filter has ids, or it has the room tag `h`.
                 let starts_at_head = half != Half::Rooms
                     || narrowed.is_some()
                         && filter.authors.is_none()
@@ -305,7 +321,8 @@ impl<'w> QueryExecutor<'w> {
         let (cacheable, others) = parts.split_at(parts.partition_point(|part| part.has_heads));
 
         let paths: usize = cacheable.iter().map(|part| part.scan.count_paths()).sum();
-        // A scan of lists is worth caching by itself, as it costs a search for each replaceable kind.
+        // `Lists` scans the tags of replaceable events. Even one such scan is worth caching, because it costs the
+        // server a search for each replaceable kind.
         let has_lists = cacheable
             .iter()
             .any(|part| matches!(part.scan, IndexScan::Lists(..)));
@@ -338,6 +355,8 @@ impl<'w> QueryExecutor<'w> {
                 .then(|| scan.feed(*range, *limit, &mut parameters));
             let feed = feed.flatten();
             candidates.used_feed_scan |= feed.is_some();
+            // An ordinary scan has the same columns as a feed scan. The two nulls stand for the sort key at which a
+            // feed scan has given up.
             let keys = feed.unwrap_or_else(|| {
                 let newest = scan.newest(*range, *limit, &mut parameters);
                 format!(
@@ -387,19 +406,23 @@ impl<'w> QueryExecutor<'w> {
     ) -> Result<Vec<IndexScan>, Error> {
         let mut indexes = IndexStates::default();
         if filter.long_names().next().is_some() {
-            // The states of optional indexes are not cached, because a fail-over can undo part of a build.
+            // Tag names with more than one letter have optional indexes, which a plan can use only once they are built.
+            // Their states are not cached, because a fail-over can undo part of a build.
             let rows = source
                 .select("indexes FROM {schema}.event_log", &Parameters::default())
                 .await?;
             indexes = IndexStates::parse(rows.first().map_or("", |row| row.get(1)));
         }
 
+        // `covered` leaves out the conditions on tags without a built index. `secret` is the key of the hash that turns
+        // tags into index values.
         let mut plans = plans(&indexes.covered(filter), self.writer.secret);
         if plans.len() == 1 {
             return Ok(plans.swap_remove(0));
         }
 
         let mut parameters = Parameters::default();
+        // One statement counts the rows of all plans, with one column for each plan.
         let mut counts = Vec::with_capacity(plans.len());
         for plan in &plans {
             let scans = plan
@@ -440,6 +463,7 @@ impl<'w> QueryExecutor<'w> {
         // A sort key has only the first 64 bits of the id. Candidates that share one form a group, which must
         // be read completely before it can be ordered by whole ids.
         for group in keys.chunk_by(|a, b| a.same_sort_key(*b)) {
+            // `end` is the newest sort key at which a scan of an unfinished filter has stopped.
             let Some(end) = open.iter().filter_map(|filter| ends[*filter]).max() else {
                 return true;
             };
@@ -448,6 +472,8 @@ impl<'w> QueryExecutor<'w> {
                 return false;
             }
 
+            // `last` is the last position that this sort key can stand for. The cursor moves there once the group is
+            // finished, even if none of its events has matched.
             let last = group[0].position();
             let mut group: Vec<(Key, Stored)> = group
                 .iter()
@@ -515,15 +541,16 @@ struct Candidates {
     newest_offset: i64,
     /// The newest first.
     keys: Vec<Key>,
-    /// For each filter, the first sort key at which one of its scans stopped. Candidates may be missing from
-    /// that key on. It is `None` for a finished filter.
+    /// For each filter, the newest sort key at which one of its scans stopped. Candidates may be missing from that
+    /// key down. It is `EXHAUSTED` if the scans have read their whole ranges, and `None` for a finished filter.
     ends: Vec<Option<SortKey>>,
     /// True if some candidates come from [`IndexScan::feed`].
     used_feed_scan: bool,
 }
 
 impl Candidates {
-    /// Adds the keys of a scan. If they are fewer than its limit, it has read everything before `end`.
+    /// Adds the keys of a scan, and records where it stopped. A scan that has reached its limit stopped at its oldest
+    /// key. Any other stopped at `end`, which is `EXHAUSTED` (the lowest sort key) unless a feed scan gave up.
     fn add(&mut self, part: &FilterScan, keys: Vec<Key>, end: SortKey) {
         let oldest = keys.iter().min().filter(|_| keys.len() >= part.limit);
         let (time, id_order) = oldest.map_or(end, |key| sort_key(*key));

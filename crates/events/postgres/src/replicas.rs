@@ -6,7 +6,8 @@
 //! replica fails or is behind, the primary answers.
 //!
 //! The *log* is the store's change log, and an *offset* is a position in it. After a fail-over, its offsets *jump*
-//! ahead, past those of any lost commits.
+//! ahead, past those of any lost commits. The *epoch* is a random number that identifies a log. A *handle* is a
+//! `Database`, the connections to one server. `Writer` is the state that a store's writes and queries share.
 
 use std::{
     pin::pin,
@@ -56,7 +57,7 @@ pub(crate) struct LogEnd {
     pub(crate) resumed_at: i64,
 }
 
-/// The replicas of one handle.
+/// The read replicas of one open store.
 #[derive(Default)]
 pub(crate) struct Replicas {
     list: RwLock<Vec<Arc<Replica>>>,
@@ -68,7 +69,7 @@ pub(crate) struct Replicas {
 
 /// One standby, and what its health checks and queries have learned about it.
 pub(crate) struct Replica {
-    /// `None` while it cannot be used.
+    /// The handle on the replica, or `None` if it has not passed its last health check. Running queries watch this.
     database: watch::Sender<Option<Database>>,
     /// The replica's newest offset at the last check.
     reached: AtomicI64,
@@ -114,8 +115,8 @@ impl Replica {
         self.database.borrow().is_some() && self.reached.load(Relaxed) >= self.missed.load(Relaxed)
     }
 
-    /// Runs a statement on a snapshot that includes the end of the primary's log. `None` if the primary has
-    /// to run it.
+    /// Runs a statement on a snapshot that includes `needed`, the end of the primary's log. The statement is cancelled
+    /// after the time `limit`. Returns `None` if the primary has to run it instead.
     pub(crate) async fn read(
         &self,
         needed: LogEnd,
@@ -133,7 +134,8 @@ impl Replica {
             return None;
         }
 
-        // The URL may lead to another server by now. A division by zero then fails the statement, before it reads anything.
+        // The URL may lead to another server by now, so the statement gets a guard. `count(*)` is 1 on a standby that
+        // has the needed log, and otherwise 0. The division by zero then fails the statement before it reads anything.
         let mut parameters = parameters.list();
         let [epoch, offset, resumed_at] = [&needed.epoch, &needed.offset, &needed.resumed_at].map(|value| {
             parameters.push((value, Type::INT8));
@@ -148,16 +150,18 @@ impl Replica {
         let rows = pin!(database.read_planned(Planner::ByIndex, limit, &guarded, &parameters));
         let is_down = pin!(async { changes.wait_for(Option::is_none).await.is_ok() });
         match select(rows, is_down).await {
-            // The primary would be no faster.
+            // A timeout is returned like a result, because the primary would be no faster.
             Either::Left((rows @ (Ok(_) | Err(Error::Timeout { .. })), _)) => Some(rows),
             Either::Left((Err(error), _)) => {
                 tracing::debug!(%error, "a read replica has failed a query, so the primary answers it");
                 None
             }
+            // A health check has failed while the statement ran.
             Either::Right(_) => None,
         }
     }
 
+    /// Polls the replica until its log has reached the offset. The caller limits the time.
     async fn wait_for_offset(&self, database: &Database, offset: i64) -> Result<(), Error> {
         while self.reached.load(Relaxed) < offset && self.read_end(database).await?.0.offset < offset {
             sleep(CATCH_UP_POLL).await;
@@ -176,6 +180,7 @@ impl Replica {
     ///
     /// `number` identifies the replica in log messages.
     async fn watch(self: Arc<Self>, number: usize, url: String, writer: Weak<Writer>) {
+        // The state that was logged last, or `None` before the first check.
         let mut was_fine = None;
         let mut checks_behind = 0_u32;
         let mut backoff = RETRY;
@@ -183,7 +188,7 @@ impl Replica {
         let primary = || writer.upgrade().map(|writer| writer.database.clone());
         while let Some(primary) = primary().filter(|primary| !primary.is_closed()) {
             let examined = self.examine(primary, &url).await;
-            // A handle that is dropped stops its own attempts to connect.
+            // A failed check drops the handle, which ends its attempts to reconnect. The next check opens a new one.
             self.database.send_replace(examined.clone().ok());
 
             checks_behind = if self.is_usable() {
@@ -212,7 +217,7 @@ impl Replica {
         self.database.send_replace(None);
     }
 
-    /// The handle on the replica, or the reason why it cannot be used.
+    /// Runs one health check, and connects first if needed. Returns the handle, or the reason why it cannot be used.
     async fn examine(&self, primary: Database, url: &str) -> Result<Database, String> {
         let opened = self.database.borrow().clone();
         let options = Options {
@@ -222,7 +227,7 @@ impl Replica {
         };
         let database = match opened {
             Some(database) => database,
-            // Without schemas, nothing is upgraded.
+            // The empty list of schemas means that no tables are created or upgraded.
             None => Box::pin(Database::open(url, options, &[]))
                 .await
                 .map_err(|error| error.to_string())?,
@@ -232,7 +237,8 @@ impl Replica {
         let own = own.map_err(|_| format!("it has not answered for {CHECK_TIMEOUT:?}"))?;
         let (own, is_standby) = own.map_err(|error| error.to_string())?;
 
-        // The primary has another log if its epoch differs, or if the replica has seen a later jump than the primary.
+        // `own` is the replica's log, and `end` the primary's. They are different logs if their epochs differ, or if
+        // the replica has seen a later jump than the primary. If the primary does not answer, the replica passes.
         let is_other = |(end, _): (LogEnd, bool)| end.epoch != own.epoch || end.resumed_at < own.resumed_at;
         if !is_standby || end_of(&primary).await.is_ok_and(is_other) {
             return Err("it is not a physical standby of the store's server".to_owned());

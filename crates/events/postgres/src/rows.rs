@@ -1,10 +1,17 @@
-//! The tables that index events by their tags and by the targets of their deletion requests. Inserts,
-//! removals and checks all derive an event's rows here, so that they agree.
+//! The tables that index events by their tags and by the targets of their deletion requests. This file derives an
+//! event's rows, and builds the SQL for them. Inserts, removals and the store's consistency check all use it, so that
+//! they agree.
 //!
 //! `event_tags` has a row for each indexed tag of an event. `event_requests` has a row for each event or address
-//! (*target*) that a deletion request names. Tags, authors and targets are stored as 64-bit keys. `id_order` is made
-//! from an id's first 8 bytes, and `seq` is the event's offset in the change log. A `number` parameter is an index into
-//! `TABLES`.
+//! (*target*) that a deletion request names. An `IndexRow` is a row of either table: the table's number (its index in
+//! `TABLES`), the event's `seq` (its offset in the change log), and the other columns, padded to seven.
+//!
+//! Tags, authors and targets are stored as 64-bit *keys*. An author's key is the first 8 bytes of the public key. Tags
+//! and targets are hashed with the store's `Secret`, so that nobody can construct collisions. Events are sorted by
+//! `time` and then by `id_order`, which is made from the id's first 8 bytes. The type `Key` has that sort order.
+//!
+//! In the SQL, `{schema}` is replaced with the store's schema before a statement runs. The methods of `Parameters` bind
+//! a value and return its placeholder.
 
 use esker_events_api::{
     check::IndexRow,
@@ -19,14 +26,15 @@ use crate::parameters::{Parameters, rows_of};
 /// The target of a vanish request: everything that its author owns.
 pub(crate) const EVERYTHING: i64 = 0;
 
-/// A subquery for the events whose `id_order` is `p.value`. Four indexes have this column, and while the
-/// table is small they all look equally good to Postgres. The `ORDER BY` selects the right one, and the array
-/// keeps Postgres from optimising it away.
+/// A subquery for the events whose `id_order` is `p.value`, a column of the enclosing query.
+///
+/// Four indexes have `id_order`, and while the table is small they all look equally good to Postgres. The `ORDER BY`
+/// selects the right one. With a plain `=` instead of the array, Postgres would drop the `ORDER BY` as redundant.
 pub(crate) const WITH_ID: &str =
     "(SELECT * FROM {schema}.events WHERE id_order = ANY (ARRAY[p.value]) ORDER BY id_order OFFSET 0)";
 
-/// A subquery for the events whose `address` is `p.value`. `OFFSET` keeps out the conditions that would suit
-/// other indexes.
+/// A subquery for the events whose `address` is `p.value`. `OFFSET 0` keeps Postgres from pushing the enclosing query's
+/// conditions into it, which could make it choose another index.
 pub(crate) const AT_ADDRESS: &str = "(SELECT * FROM {schema}.events WHERE address = p.value OFFSET 0)";
 
 /// A query for the `seq` and the first bytes of the events whose `id_order` is among `$1`.
@@ -59,17 +67,18 @@ pub(crate) const TABLES: [Table; 2] = [
 /// The index of `event_requests` in `TABLES`. That of `event_tags` is 0.
 pub(crate) const REQUESTS: usize = 1;
 
-/// A check value that tells apart authors whose index keys collide.
+/// The column `mark` of `events`: a short hash of the whole public key, which tells apart authors whose keys collide.
 pub(crate) fn mark(author: PublicKey, secret: Secret) -> i32 {
     secret.author_mark(author).into()
 }
 
-/// The bytes of an id that its key lacks.
+/// The column `id_rest` of `events`: the 24 bytes of the id that `id_order` lacks.
 pub(crate) fn id_rest(event: &Event) -> Vec<u8> {
     event.id().0[8..].to_vec()
 }
 
-/// The keys of the tags that have rows. Those of a replaceable event are in its [list](crate::lists).
+/// The keys of an event's single-letter tags, for `event_tags`. A replaceable event has none there, because its tags
+/// are stored together in one [list](crate::lists).
 pub(crate) fn tags(event: &Event, secret: Secret) -> Vec<i64> {
     if kind::is_replaceable(event.kind()) {
         Vec::new()
@@ -105,7 +114,8 @@ pub(crate) fn of(
 }
 
 impl Table {
-    /// Returns a subquery for those of the rows that belong to this table, and the names of its columns.
+    /// Returns a subquery that yields those of `rows` that belong to this table, and the names of its columns. `number`
+    /// is this table's number. Returns `None` if no row belongs to it.
     fn unnest(
         &self,
         number: usize,
@@ -115,6 +125,7 @@ impl Table {
         let mut own = rows.iter().filter(|row| row.table == number).peekable();
         own.peek()?;
 
+        // Transpose the rows, so that each column is bound as one array.
         let last = self.columns.len() - 1;
         let mut columns = vec![Vec::new(); last + 1];
         for row in own {
@@ -150,8 +161,9 @@ pub(crate) fn insert(rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Vec<
     TABLES.iter().enumerate().filter_map(insert).collect()
 }
 
-/// The parts of a statement that delete the rows. Each row's `ctid` is found through the index, and stays
-/// valid because this transaction holds the write lock.
+/// Builds one `DELETE` for each table that has some of the rows, like `insert`. Each row's `ctid` (its physical
+/// address) is found through the index, and stays valid because the caller's transaction holds the write lock.
+/// `LIMIT 1` deletes only one copy of a duplicated row.
 pub(crate) fn delete(rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Vec<String> {
     let delete = |(number, table): (usize, &Table)| {
         let (rows, names) = table.unnest(number, rows, parameters)?;
@@ -165,7 +177,8 @@ pub(crate) fn delete(rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Vec<
     TABLES.iter().enumerate().filter_map(delete).collect()
 }
 
-/// A statement that gives those of a table's rows that are missing; `None` if there are none of this table.
+/// Builds a query for those of `rows` that the table `number` should have but lacks. Returns `None` if none of `rows`
+/// is for that table.
 pub(crate) fn missing(number: usize, rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Option<String> {
     let table = &TABLES[number];
     let (rows, names) = table.unnest(number, rows, parameters)?;
@@ -176,7 +189,8 @@ pub(crate) fn missing(number: usize, rows: &[IndexRow], parameters: &mut Paramet
     ))
 }
 
-/// A statement that gives a table's next rows in the order of its index.
+/// Builds a query for the page of the table `number` that follows the row `after`, in the order of its index. With
+/// `None`, the page is the first one.
 pub(crate) fn next(number: usize, after: Option<IndexRow>, parameters: &mut Parameters<'_>) -> String {
     let Table { name, columns } = &TABLES[number];
     let after = after.unwrap_or(IndexRow::new(number, i64::MIN, [i64::MIN; 7]));
@@ -201,7 +215,7 @@ pub(crate) fn read(number: usize, row: &Row) -> IndexRow {
     read
 }
 
-/// The names of the tables.
+/// The name of the table with this number.
 pub(crate) const fn name(table: usize) -> &'static str {
     TABLES[table].name
 }

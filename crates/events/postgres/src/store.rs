@@ -1,11 +1,14 @@
 //! [`PostgresStore`], which implements [`EventStore`]. Each call is a few statements on the database handle.
 //!
-//! The work is done in `writing` and `queries`. This file runs a query's *rounds* (a few statements each) until a page
-//! is full, and enforces its *budget*: the server time that all its pages may take together.
+//! The work is done in `writing`, `queries` and `figures` (counts and other small reads). This file runs a query's
+//! *rounds* (a few statements each) until a page is full, and enforces its *budget*: the server time that all its pages
+//! may take together. The rest of the budget is called `left`, and `Source::pool` subtracts each statement's time from
+//! it. A query's `Progress` says where its result continues.
 //!
 //! An *offset* is a position in the change log. A query ignores the events above the offset `as_of`, which its first
 //! round fixes. An `Outline` is an index-only result: the matches without their JSON. `Reaches` says for each filter
-//! whether it covers public events, and which rooms (NIP-29 groups). Its default covers all events.
+//! whether it covers public events, and which rooms (NIP-29 groups). Its default covers all events. An event's
+//! *audience* is the room that it belongs to. An *observer* is a callback that receives the changes of each commit.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -73,11 +76,12 @@ impl PostgresStore {
         Box::pin(async move {
             let interval = database.options().safety_interval;
 
-            // Listen before reading the newest offset, so that every later commit wakes the task `observers::follow`.
-            // That task delivers other processes' commits to the observers, and also polls at `interval` in case a wake
-            // is lost.
+            // Each commit sends a *wake*, a PostgreSQL notification. Listen before reading the newest offset, so that
+            // every later commit wakes the task `observers::follow`. That task delivers other processes' commits to the
+            // observers, and also polls at `interval` in case a wake is lost.
             let wakes = database.listen(observers::channel()).await.map_err(error)?;
             let newest_offset = log::end(&database).await.map_err(error)?.offset();
+            // The hashes in the indexes are keyed with this secret, which is different in each store.
             let secret = figures::secret(&database).await.map_err(error)?;
             let is_read_only = figures::is_read_only(&database).await.map_err(error)?;
 
@@ -130,7 +134,8 @@ impl PostgresStore {
         executor
     }
 
-    /// The time by which expired events are hidden from queries, if they are (STORE-W05).
+    /// Returns the current time if queries hide the events that have expired by then, and `None` if they show them
+    /// (STORE-W05).
     pub(crate) fn expired_by(&self) -> Option<i64> {
         let Options {
             hide_expired, clock, ..
@@ -138,7 +143,7 @@ impl PostgresStore {
         hide_expired.then(|| clock.now())
     }
 
-    /// Reads the next events of a query, within the time that is `left` to it.
+    /// Runs one round of a query, within the time that is `left` of its budget.
     async fn next(
         &self,
         executor: &mut QueryExecutor<'_>,
@@ -153,7 +158,7 @@ impl PostgresStore {
         self.within_budget(round, *left, &executor.progress.filters).await
     }
 
-    /// The result of a query's statements, unless they have used up its time.
+    /// Returns the result of a query's statements, or an error if they have used up its budget.
     async fn within_budget<T>(
         &self,
         result: Result<T, DatabaseError>,
@@ -171,6 +176,7 @@ impl PostgresStore {
     /// another statement.
     fn explain_timeout<'q>(&'q self, filters: &'q Filters) -> BoxFuture<'q, Error> {
         Box::pin(async move {
+            // `patience` is the time after which a server that should answer at once counts as silent.
             match timeout(patience(self.database()), self.database().read("SELECT 1", &[])).await {
                 Ok(Ok(_)) => self.over_budget(filters),
                 Ok(Err(cause)) => error(cause),
@@ -212,11 +218,13 @@ impl PostgresStore {
 
         let mut executor = self.executor(Progress::of(&query)?, Reaches::clone(&reach));
         let mut outline = Outline::new(&query.filters, detail);
+        // An outline has no JSON, so one part may have as many matches as several pages.
         let most = query.limits.events.saturating_mul(Outline::PAGES);
         let more = executor
             .outline(&mut Source::pool(&self.writer, &mut left), &mut outline, most)
             .await;
 
+        // `None` means that the indexes cannot answer the query. Otherwise `more` says whether another part follows.
         let Some(more) = self.within_budget(more, left, &query.filters).await? else {
             let spent = self.writer.options.query_budget.saturating_sub(left);
             return Ok(outline.with(self.read_page(Query { spent, ..query }, reach).await?));
@@ -273,7 +281,8 @@ impl PostgresStore {
             }
 
             let is_full = events.len() >= limits.events || bytes >= limits.bytes;
-            // Without progress, the next page would only repeat these rounds.
+            // A page may end for lack of time only once the query has advanced. Otherwise the next page would repeat
+            // these rounds.
             let is_over = began.elapsed() >= limits.time && executor.progress.after != start;
             if !round.more || is_full || is_over {
                 break round.more;
@@ -292,9 +301,9 @@ impl PostgresStore {
 
     /// Counts with or without the events of rooms, and also returns the newest offset that the count saw.
     ///
-    /// It tries the cheapest method first: a count that needs no event, then a count of one scan's rows on
-    /// the server, and last a pass over the result.
+    /// It tries three methods, the cheapest first. The first two return `None` if they do not apply.
     pub(crate) async fn count_all(&self, filters: Filters, with_rooms: bool) -> Result<(u64, i64), Error> {
+        // A single filter with only kinds and times is counted from stored totals or from one index.
         if let Some(filter) = Progress::plain(&filters) {
             let budget = self.writer.options.query_budget;
             match figures::count(self.database(), (filter, with_rooms), self.expired_by(), budget).await {
@@ -304,6 +313,7 @@ impl PostgresStore {
             }
         }
 
+        // The server can count the rows of an index scan, if each row stands for exactly one match.
         let reach = if with_rooms { Reach::ALL } else { Reach::PUBLIC }.for_each(&filters);
         let mut left = self.writer.options.query_budget;
         let executor = self.executor(
@@ -315,6 +325,7 @@ impl PostgresStore {
             return Ok(counted);
         }
 
+        // Otherwise, read the offsets of all matches and count them.
         let mut count = 0;
         let mut as_of = 0;
         self.outline_all((filters, reach), Detail::Offsets, |part| {
@@ -355,6 +366,7 @@ impl EventStore for PostgresStore {
         })
     }
 
+    /// Begins a write turn: a transaction in which the caller reads and writes while other writers wait.
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
         Box::pin(crate::writing::caller_turn::begin(&self.writer))
     }
@@ -383,6 +395,7 @@ impl EventStore for PostgresStore {
         Box::pin(self.read_outline(query, Reaches::default(), detail))
     }
 
+    /// Returns the time and id of up to `max + 1` matching events, newest first.
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
         Box::pin(async move {
             let mut positions = Vec::new();
@@ -399,6 +412,7 @@ impl EventStore for PostgresStore {
         })
     }
 
+    /// Answers one message of a reconciliation (NIP-77).
     fn reconcile(&self, step: Reconcile) -> BoxFuture<'_, Result<Answer, Error>> {
         Box::pin(audience::reconcile(self, step))
     }
@@ -411,6 +425,7 @@ impl EventStore for PostgresStore {
         self.write(|writer| async move { writer.delete_expired().await })
     }
 
+    /// Returns the authors who have no relay list (kind 10002).
     fn authors_missing_outbox(&self) -> BoxFuture<'_, Result<Vec<PublicKey>, Error>> {
         Box::pin(async move {
             let authors = figures::authors_missing_outbox(self.database());
@@ -423,8 +438,8 @@ impl EventStore for PostgresStore {
     }
 
     fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
-        // The statement changes nothing, but a read-only server, a missing privilege or a publication can
-        // refuse it.
+        // The statement changes nothing, but a read-only server, a missing privilege or a publication for
+        // logical replication can refuse it.
         let trial = "WITH tags AS (DELETE FROM {schema}.event_tags WHERE false), \
             events AS (DELETE FROM {schema}.events WHERE false) \
             SELECT secret, {schema}.waits_for_standby() FROM {schema}.event_log";
@@ -491,6 +506,7 @@ impl EventStore for PostgresStore {
         Box::pin(async move { self.writer.complete_indexes().await.map_err(error) })
     }
 
+    /// Returns the quarantine, which holds events that were taken out of the store and can be put back.
     fn quarantine(&self) -> Option<&dyn Quarantine> {
         Some(self)
     }

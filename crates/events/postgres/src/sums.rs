@@ -38,10 +38,11 @@ const RUNS_PER_CHECK: usize = 20;
 const EXPIRED: &str =
     "SELECT kind, substring(json FOR 200) FROM {schema}.events WHERE expires <= $1 AND time >= 0";
 
+/// Selects the events of the kinds `$1` whose times are from `$2` to `$3`.
 const OF_KINDS: &str =
     "SELECT substring(json FOR 200) FROM {schema}.events WHERE kind = ANY ($1) AND time BETWEEN $2 AND $3";
 
-/// The given runs that are too large, with the next run's start.
+/// Selects those of the runs that start at (`$1`, `$2`) which have more than `$3` events, with the next run's start.
 const TOO_LARGE: &str = "SELECT s.time, s.id_prefix, n.time, n.id_prefix \
     FROM unnest($1, $2) r (time, id_prefix) JOIN {schema}.event_sums s USING (time, id_prefix) \
     LEFT JOIN LATERAL (SELECT x.time, x.id_prefix FROM {schema}.event_sums x \
@@ -49,7 +50,11 @@ const TOO_LARGE: &str = "SELECT s.time, s.id_prefix, n.time, n.id_prefix \
     WHERE s.events > $3";
 
 /// Selects the events in each of several ranges: the range's number from 1, the kind, and the start of the
-/// JSON. `id_order` is larger for lower ids, and `time + 0` selects the index `events_by_time`.
+/// JSON. A range includes its start and excludes its end.
+///
+/// The three branches select the events in the range's first second, in the seconds between, and in its last second.
+/// The third branch also covers a range within one second. `id_order` is the inverted id prefix, so its comparisons
+/// are reversed. `time + 0` is the expression of the index `events_by_time`, and makes the planner use that index.
 const BETWEEN: &str = "SELECT r.number, e.kind, e.json FROM unnest($1, $2, $3, $4) WITH ORDINALITY \
     r (time, id_order, end_time, end_order, number) CROSS JOIN LATERAL (\
     SELECT kind, substring(json FOR 200) AS json FROM {schema}.events WHERE time + 0 = r.time AND r.time < r.end_time \
@@ -93,7 +98,8 @@ pub(crate) async fn newest_run(transaction: &mut HeldTransaction) -> Result<Opti
     }))
 }
 
-/// Builds the `RETURNING` columns that [`too_large`] reads. `part` names the statement's [`update`] part.
+/// Builds the two result columns that [`too_large`] reads. `part` is the name that the statement's `WITH` clause gives
+/// to the SQL from [`update`].
 pub(crate) fn returning(part: &str) -> String {
     let column =
         |name| format!("ARRAY (SELECT {name} FROM {part} WHERE events > {RUN_MAX} ORDER BY time, id_prefix)");
@@ -136,7 +142,7 @@ fn unnest_runs(runs: &[(RunStart, RunSum)], parameters: &mut Parameters<'_>) -> 
     )
 }
 
-/// Cuts the runs that are still too large.
+/// Splits those of `runs` that still have more than `RUN_MAX` events.
 pub(crate) async fn cut(transaction: &mut HeldTransaction, runs: &[RunStart]) -> Result<(), Error> {
     let times: Vec<i64> = runs.iter().map(|start| start.time).collect();
     let prefixes: Vec<i64> = runs.iter().map(|start| start.id_prefix).collect();
@@ -174,7 +180,7 @@ pub(crate) async fn cut(transaction: &mut HeldTransaction, runs: &[RunStart]) ->
     put(transaction, &runs).await
 }
 
-/// Joins the runs that have lost many events.
+/// Merges adjacent runs that have lost so many events that they fit into one.
 pub(crate) async fn join(transaction: &mut HeldTransaction) -> Result<(), Error> {
     let (grown, gone) = sums::join(transaction.query(ALL_RUNS, &[]).await?.iter().map(read_run));
 
@@ -217,11 +223,12 @@ pub(crate) async fn check(
     let mut runs: Vec<_> = found.iter().map(read_run).collect();
     let next = (runs.len() > RUNS_PER_CHECK).then(|| runs.remove(RUNS_PER_CHECK).0);
 
-    // If the row of the first run is missing, its events are compared with an empty sum.
+    // The first run must start at `FIRST`. If its row is missing, its events are compared with an empty sum.
     if start == FIRST && runs.first().is_none_or(|(first, _)| *first != FIRST) {
         runs.insert(0, (FIRST, RunSum::default()));
     }
 
+    // Each run ends where the next begins. The newest run has no end (`None`).
     let starts = runs.iter().skip(1).map(|(start, _)| Some(*start));
     let ends: Vec<_> = starts.chain([next]).collect();
     let ranges = runs.iter().zip(&ends);
@@ -293,29 +300,31 @@ fn read_item(row: &Row, column: usize) -> Item {
 /// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums
 /// lack. Events that expire at `expired_by` or before are hidden.
 ///
-/// `step` has the peer's message and the conditions on the events that are compared.
+/// `request` has the peer's message and the conditions on the events that are compared.
 pub(crate) async fn answer(
     database: &Database,
-    step: &Reconcile,
+    request: &Reconcile,
     others: Vec<Item>,
     expired_by: Option<i64>,
 ) -> Result<Result<Answer, NegentropyError>, Error> {
     let mut snapshot = database.snapshot_with(BY_INDEX).await?;
 
     // Collect the events that the sums include but the reconciliation must not: expired ones, and those of the kinds in
-    // `step.without`.
+    // `request.without`. If that list has all `PRIVATE` kinds, `request.sum` subtracts each run's private sum. Then
+    // `request.counts` is false for those kinds, so that their events are not subtracted twice.
     let mut hidden = Vec::new();
     if let Some(now) = expired_by {
         let expired = snapshot.query(EXPIRED, &[(&now, Type::INT8)]).await?;
-        let is_counted = |row: &&Row| u16::try_from(row.get::<_, i32>(0)).is_ok_and(|kind| step.counts(kind));
+        let is_counted =
+            |row: &&Row| u16::try_from(row.get::<_, i32>(0)).is_ok_and(|kind| request.counts(kind));
         hidden.extend(expired.iter().filter(is_counted).map(|row| read_item(row, 1)));
     }
 
-    let left_out = step.without.iter().filter(|kind| step.counts(**kind));
+    let left_out = request.without.iter().filter(|kind| request.counts(**kind));
     let kinds: Vec<i32> = left_out.map(|kind| i32::from(*kind)).collect();
     if !kinds.is_empty() {
-        let since = step.since.unwrap_or(0).max(0);
-        let until = step.until.unwrap_or(i64::MAX);
+        let since = request.since.unwrap_or(0).max(0);
+        let until = request.until.unwrap_or(i64::MAX);
         let parameters = [
             (&kinds as _, Type::INT4_ARRAY),
             (&since as _, Type::INT8),
@@ -329,20 +338,20 @@ pub(crate) async fn answer(
     let sums = runs
         .iter()
         .map(read_run)
-        .map(|(start, sum)| (start.into(), step.sum(&sum)));
+        .map(|(start, sum)| (start.into(), request.sum(&sum)));
     let mut set = Set::of_sums(sums, hidden)
         .with(others)
-        .within(step.since, step.until);
+        .within(request.since, request.until);
 
     // A step either answers the message, or names the runs whose events it needs first.
     let answer = loop {
-        match step.step(&set) {
+        match request.step(&set) {
             Ok(Step::Done(answer)) => break Ok(answer),
             Ok(Step::Load(runs)) => {
                 let bounds = runs.iter().map(|run| set.bounds(*run));
                 let ranges: Vec<_> = bounds.map(|(start, end)| (start.into(), end.into())).collect();
                 for (run, events) in runs.into_iter().zip(read_events(&mut snapshot, &ranges).await?) {
-                    set.load(run, step.items(events));
+                    set.load(run, request.items(events));
                 }
             }
             Err(error) => break Err(error),
@@ -379,13 +388,15 @@ fn decimal(sum: &Sum) -> String {
         groups.push(remainder);
     }
 
-    // The leading zero makes a number of an empty list too.
+    // A total of zero has no groups, and the leading zero keeps its text a valid number.
     let groups = groups.iter().rev().map(|group| format!("{group:0DIGITS$}"));
     format!("0{}", groups.collect::<String>())
 }
 
 /// Builds a sum from its count and its total, as [`decimal`] or the server writes it.
 fn sum(count: i64, decimal: &str) -> Sum {
+    // The total is four 64-bit limbs, the least significant first. Each group of digits multiplies it by `BASE`, and is
+    // then added. `digit & 0xf` is the value of an ASCII digit. The last carry is dropped, which is the modulus.
     let mut limbs = [0_u64; 4];
     for group in decimal.as_bytes().rchunks(DIGITS).rev() {
         let mut carry = group

@@ -1,4 +1,4 @@
-//! Inserts and removes events. Every write runs in a [`WriteTurn`]:
+//! Inserts and removes events. Every write runs in a [`WriteTurn`], a transaction that holds the store's write lock:
 //!
 //! 1. Lock the single row of `event_log`, which excludes the writers of all processes.
 //! 2. Read the stored events that the decisions depend on, and collect the changes in a [`Batch`]. An insert sends
@@ -11,6 +11,10 @@
 //! An *offset* is a position in the store's change log. *Observers* are callbacks that get every change in that order.
 //! The *facts* of new events are the stored events that decide whether they are admitted, such as duplicates and
 //! deletion requests. An *audience* is the room (NIP-29 group) to which the store assigns an event.
+//!
+//! A fail-over or a restore can lose the newest commits. The next turn notices that, because PostgreSQL's timeline has
+//! changed or the log has become shorter. It makes the offsets *jump* far ahead, so that none is used twice. If commits
+//! wait for a synchronous standby, a turn's result must not rest on data that this standby may still lack.
 
 mod audience_assignment;
 mod batch;
@@ -58,9 +62,10 @@ use crate::{
 /// The state that a store's writes and queries share.
 pub(crate) struct Writer {
     pub(crate) database: Database,
+    /// The read replicas that queries may use.
     pub(crate) replicas: Replicas,
     pub(crate) options: Options,
-    /// The store's key for the hashes in its indexes.
+    /// The random key of the hashes in the store's indexes, which keeps others from constructing collisions.
     pub(crate) secret: Secret,
     /// The cache of the JSON of recently read or written events.
     pub(crate) recent: Recent,
@@ -72,7 +77,7 @@ pub(crate) struct Writer {
     pub(crate) confirmed_at: RwLock<Option<Instant>>,
     /// The last offset whose loss in a fail-over was logged.
     pub(crate) reported_loss: AtomicI64,
-    /// True once this handle has learned that the store assigns audiences.
+    /// True once this process has learned that the store assigns audiences.
     pub(crate) has_audiences: AtomicBool,
     /// The cache of the newest index rows (*heads*) of authors, tags and ids.
     pub(crate) heads: HeadCache,
@@ -90,16 +95,23 @@ pub(crate) struct Writer {
     known_offset: Mutex<i64>,
     /// Lets health checks detect a turn whose connection has gone silent.
     watch: TurnWatch,
-    /// The runs of [id sums](crate::sums) that the last write made too large. The next write splits them.
+    /// The runs that the last write made too large, and that the next write splits. A *run* is a range of consecutive
+    /// events whose [sum of ids](crate::sums) is stored, for reconciliations (NIP-77).
     large_runs: RwLock<Vec<RunStart>>,
 }
 
 /// Takes the write lock of all processes. Events must be read by a later statement, because one that waits
 /// for a lock does not see what was committed meanwhile.
 ///
-/// The columns are: 0 the newest offset, 1 whether a fail-over or a restore has happened since the log last grew, 2 the
-/// states of the optional indexes, 3 the secret, 4 whether commits wait for a standby, 5 whether the store assigns
-/// audiences, 6 the offset to which the log last jumped.
+/// The columns are:
+///
+/// - 0: the newest offset;
+/// - 1: whether a fail-over or a restore has happened since the log last grew;
+/// - 2: the states of the optional indexes;
+/// - 3: the secret;
+/// - 4: whether commits wait for a standby;
+/// - 5: whether the store assigns audiences;
+/// - 6: the offset to which the log last jumped.
 pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes, secret, \
     {schema}.waits_for_standby(), has_audiences, resumed_at FROM {schema}.event_log FOR UPDATE";
 
@@ -107,7 +119,10 @@ pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timelin
 /// a slow upload, it is then certain that nothing was committed.
 const LARGE_UPLOAD: usize = 64 << 10;
 
-/// A transaction in which nobody else changes events. `T` is the transaction or a borrow of it.
+/// A transaction in which nobody else changes events.
+///
+/// `T` is normally the transaction itself. If a caller owns the transaction, `T` is a borrow of it during each call,
+/// and `()` between the calls.
 struct WriteTurn<'w, T = HeldTransaction> {
     writer: &'w Writer,
     transaction: T,
@@ -123,8 +138,10 @@ struct WriteTurn<'w, T = HeldTransaction> {
     batch: Batch<'w>,
     /// True if there is something to commit even without a change of the stored events.
     must_commit: bool,
+    /// True if the store assigns audiences.
     has_audiences: bool,
-    /// True if a standby may lack what the turn has read, so that even a duplicate must wait for a commit.
+    /// True if a standby may lack what the turn has read. The turn then commits even without a change, in order to wait
+    /// for the standby. Otherwise it could report a duplicate of an event that a fail-over loses.
     is_ahead_of_standby: bool,
     /// The lock on `Writer::known_offset`, which also excludes this process's other turns.
     known_offset: MutexGuard<'w, i64>,
@@ -168,7 +185,7 @@ impl Writer {
         self.turn_with(TransactionMode::Short, None).await
     }
 
-    /// As [`turn`](Self::turn), in one round trip with the facts of the events that it will insert first.
+    /// As [`turn`](Self::turn), but reads the facts for the turn's first insert in the same round trip as the lock.
     async fn turn_with(
         &self,
         mode: TransactionMode,
@@ -183,6 +200,7 @@ impl Writer {
             let begun = begin_with_queries(&self.database, mode, &self.watch.settings, &queries);
             let (transaction, answers) = begun.await?;
             let mut answers = answers.into_iter();
+            // `log` is the row of `LOCK`, whose columns are listed there. The facts are the second answer.
             let log = only_row(&answers.next().unwrap_or_default())?.clone();
             self.check_secret(log.get(3))?;
 
@@ -232,6 +250,7 @@ impl Writer {
         ))
     }
 
+    /// Returns an empty batch whose changes follow `newest_offset`.
     fn batch(&self, newest_offset: i64, indexes: IndexStates) -> Batch<'_> {
         Batch::new(newest_offset, &self.options, self.secret, indexes)
     }
@@ -355,7 +374,9 @@ impl<'w, T> WriteTurn<'w, T> {
 
     /// Announces a commit to other processes, the caches and the observers.
     async fn committed(mut self) {
+        // Tell the health checks that this turn is not stuck.
         self.writer.note_progress();
+        // The commit has returned, so the standbys that it waits for have it.
         self.writer
             .replicated
             .fetch_max(self.batch.newest_offset, Relaxed);

@@ -106,6 +106,7 @@ async fn compare(
     else {
         return Ok(Vec::new());
     };
+    // `fork` returns `Some` if the store has lost commits that the index has seen, as after a restore.
     if at.epoch() != end.epoch() || at.offset() > end.offset() || store.log().fork(at).await?.is_some() {
         // The index belongs to another store, or has commits that were lost. The next search rebuilds it.
         return Ok(Vec::new());
@@ -132,6 +133,7 @@ async fn compare(
         });
         let events: Vec<Arc<Event>> = events.collect();
 
+        // The closure counts on in its own copies of `present` and `missing`, and returns them.
         let counted = blocking(move || {
             for event in events.iter().filter(|event| search::text(event).is_some()) {
                 if is_indexed(&reader, &fields, event.id()).map_err(failed)? {
@@ -203,6 +205,7 @@ async fn count_extra(store: &dyn EventStore, searcher: Searcher, at: LogPosition
         let reader = searcher.clone();
         let ids = blocking(move || {
             let segment = reader.segment_reader(u32::try_from(segment).unwrap_or_default());
+            // `Positions` has each document's time and event id. It is unrelated to positions in the log.
             let positions = Positions::of(segment).map_err(failed)?;
             let ids = segment.doc_ids_alive().map(|document| positions.get(document).id);
             Ok(ids.collect::<Vec<_>>())

@@ -1,12 +1,15 @@
 //! The two tasks that keep the search index up to date from the change log.
 //!
-//! Commits to the index's folder are slow, so one task makes them in the background, and lags behind the
-//! store. When somebody searches, the other indexes the remaining changes in memory. A [`Snapshot`] combines
-//! both parts.
+//! The index has two parts, and a [`Snapshot`] combines them for a search:
 //!
-//! `keep_folder` is the first task, and `keep_newest` the second. "The folder" means the main index, even if that is in
-//! memory. Several processes may share it, and only the one that holds its write lock has a `Writer`. A position in the
-//! log is an offset, and an *epoch* that identifies the log.
+//! - The *folder* is the main index. It is normally on disk, but keeps this name if it is in memory. Its commits are
+//!   slow, so the task `keep_folder` makes them in the background, and lags behind the store.
+//! - The *newest events* are the changes that the folder lacks. When somebody searches, the task `keep_newest` indexes
+//!   them in memory.
+//!
+//! Several processes may share the folder, and only the one that holds its write lock has a `Writer`. Each commit of an
+//! index stores a *state*, which has the position in the log that the index has reached (`at`). A position is an
+//! offset, and an *epoch* that identifies the log. A `LogTail` reads the log page by page.
 
 use std::{
     convert::Infallible,
@@ -35,10 +38,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The delay before retrying after a failure, or asking again for the right to write the folder.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The time between two looks at a folder that somebody else is writing.
+/// The time between two checks of the folder, while a search waits for the folder to catch up.
 const POLL: Duration = Duration::from_millis(20);
 
-/// The time after which an idle client's index looks for the commits of other processes.
+/// The time after which an idle index in `Client` mode looks for the commits of other processes.
 const IDLE_POLL: Duration = Duration::from_secs(30);
 
 /// The number of changes after which a long catch-up commits.
@@ -55,16 +58,16 @@ const NEWEST_MEMORY: usize = 15_000_000;
 /// The memory that the writers of an index take at most, in bytes.
 pub const MEMORY: u64 = (FOLDER_MEMORY + NEWEST_MEMORY) as u64;
 
-/// The way in which the index learns of commits.
+/// The way in which the index learns of the store's commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IndexerMode {
-    /// For a relay: the index observes the store.
+    /// For a relay: the index observes the store, which notifies it of each commit.
     Server,
     /// For an app: inserts and searches wake the index. An observer would make an idle store poll (STORE-I04).
     Client,
 }
 
-/// A state of the whole index.
+/// A view of both parts of the index at one position of the log.
 pub(crate) struct Snapshot {
     /// The folder, and the newest events.
     pub(crate) searchers: [Searcher; 2],
@@ -73,6 +76,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    /// True if either part of the index has this term.
     pub(crate) fn has_term(&self, term: &Term) -> Result<bool, Error> {
         let [folder, newest] = self
             .searchers
@@ -90,10 +94,11 @@ impl Snapshot {
 /// The state that searches and both tasks share.
 pub(crate) struct Indexer {
     pub(crate) store: Arc<dyn EventStore>,
-    /// `None` if the index is in memory.
+    /// The folder's directory. `None` if the index is in memory.
     path: Option<PathBuf>,
     folder: RwLock<EventIndex>,
-    /// Wakes `keep_folder`: when a search finds the folder behind the log or damaged, and after a client's inserts.
+    /// Wakes `keep_folder`: when a search finds the folder behind the log or damaged, and after inserts in `Client`
+    /// mode.
     pub(crate) news: Notify,
     mode: IndexerMode,
     /// Wakes `keep_newest`, when a search needs a newer snapshot.
@@ -104,7 +109,7 @@ pub(crate) struct Indexer {
 
 /// The newest events, in memory.
 struct NewestEvents {
-    /// The state of the folder that they follow.
+    /// The position that the folder had reached. This index has the changes after it.
     after: LogPosition,
     index: EventIndex,
     writer: Writer,
@@ -143,8 +148,8 @@ impl Indexer {
             }
         };
 
-        // An index that is ahead of the store shows lost commits. `resume_after` makes the store skip their offsets. It
-        // fails on a read-only store, which assigns no offsets.
+        // If the index is ahead of the store, the store has lost commits. `resume_after` then makes it skip their
+        // offsets, so that it uses none twice. That fails harmlessly on a read-only store, which assigns no offsets.
         if let Ok(Some(state)) = folder.state()
             && let Err(error) = store.log().resume_after(state.at).await
         {
@@ -197,7 +202,7 @@ impl Indexer {
         }
     }
 
-    /// Waits until a client's index may have work.
+    /// Waits until an index in `Client` mode may have work.
     async fn idle(&self) {
         let _ = timeout(IDLE_POLL, self.news.notified()).await;
     }
@@ -233,6 +238,7 @@ impl Indexer {
             let before = writer.at();
             writer = catch_up(writer, &mut tail, |_| ()).await?;
 
+            // Wait until the log may have more changes.
             match self.mode {
                 IndexerMode::Server => tokio::select! {
                     () = tail.wait() => {}
@@ -243,6 +249,8 @@ impl Indexer {
                 IndexerMode::Client => {}
             }
             self.while_open(sleep(PAUSE)).await?;
+
+            // Only this writer commits, so any other state means that the folder's files were replaced.
             if self.folder().state()? != writer.committed() {
                 return Err(Error::Engine("the search index was replaced externally".into()));
             }
@@ -270,12 +278,15 @@ impl Indexer {
         }
     }
 
-    /// Waits until the folder is near the end of the log, and indexes the remaining changes in memory. `newest` is
-    /// reused if the folder has not advanced since.
+    /// Waits until the folder is near the end of the log, and indexes the remaining changes in memory.
+    ///
+    /// `newest` is the in-memory index that the last call has returned. It is continued if the folder has not
+    /// advanced since.
     async fn read_newest(&self, mut newest: Option<NewestEvents>) -> Result<(NewestEvents, Snapshot), Error> {
         let mut has_waited = false;
         loop {
             let folder = self.folder();
+            // `EventIndex::newest` returns a searcher for the index's latest commit, and the state of that commit.
             let (searcher, state) = blocking(move || folder.newest()).await?;
             let end = self.store.log().end().await?;
 
@@ -301,20 +312,22 @@ impl Indexer {
                 };
 
                 if is_complete {
+                    // The folder is behind, so let `keep_folder` catch up.
                     if end.offset() > at.offset() {
                         self.news.notify_one();
                     }
                     following.writer = following.writer.commit().await?;
                     let index = following.index.clone();
-                    let (newest, _) = blocking(move || index.newest()).await?;
+                    let (in_memory, _) = blocking(move || index.newest()).await?;
                     let snapshot = Snapshot {
                         at: following.writer.at().unwrap_or(at),
-                        searchers: [searcher, newest],
+                        searchers: [searcher, in_memory],
                     };
                     return Ok((following, snapshot));
                 }
             }
 
+            // The folder is too far behind, or must be rebuilt. Wake `keep_folder`, and check again.
             if !std::mem::replace(&mut has_waited, true) {
                 tracing::info!("searches wait until the search index is complete");
             }
@@ -325,6 +338,7 @@ impl Indexer {
 }
 
 impl NewestEvents {
+    /// Creates an empty index for the changes after `at`.
     fn after(at: LogPosition) -> Result<Self, Error> {
         let index = EventIndex::in_memory()?;
         let writer = index
@@ -379,7 +393,8 @@ pub async fn rebuild(
     })
     .await?;
 
-    // Otherwise the relay would do these merges after its first write, while it serves clients.
+    // Finish merging the index's segments. Otherwise the relay would do that after its first write, while it serves
+    // clients.
     writer.finish_merges().await?;
     Ok(true)
 }

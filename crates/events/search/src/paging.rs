@@ -8,6 +8,9 @@
 //!
 //! A `Rank` is an event's sort key in the result, and smaller ranks come first. An *offset* is a position in the
 //! store's change log. The index has two *halves*: the public events, and the events of rooms (NIP-29 groups).
+//!
+//! The *index* is the full-text index, and the *store* is the event store. Between pages, the cursor keeps each
+//! source's position but no events.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -34,7 +37,8 @@ use crate::{
     schema::Fields,
 };
 
-/// The initial and the maximum number of candidates to fetch from the index at once. Each fetch doubles it.
+/// The initial and the maximum number of candidates to fetch from the index at once. The number doubles with each
+/// fetch.
 const CANDIDATES: [usize; 2] = [512, 1 << 16];
 
 /// The most candidates that are read from the store at once.
@@ -52,7 +56,7 @@ pub(crate) struct SearchCursor {
     last: Option<Rank>,
 }
 
-/// The events of one filter with a search, or of all others.
+/// One sorted source: the events of one filter with a search, or of all filters without one.
 #[derive(Clone)]
 struct HitSource {
     origin: HitOrigin,
@@ -60,13 +64,14 @@ struct HitSource {
     ready: VecDeque<Hit>,
 }
 
+/// Where a source finds its events.
 #[derive(Clone)]
 enum HitOrigin {
     Store(StoreSource),
     Index(IndexSource),
 }
 
-/// The rest of the filters without a search, as the store answers them.
+/// The progress of the filters without a search, which the store answers as one ordinary query.
 #[derive(Clone)]
 struct StoreSource {
     /// The query for the next events, or `None` at the end.
@@ -75,13 +80,13 @@ struct StoreSource {
     last: Option<Query>,
 }
 
-/// The rest of a filter with a search.
+/// The progress of one filter with a search.
 #[derive(Clone)]
 struct IndexSource {
     query: Arc<IndexQuery>,
     /// The filter without its search and limit, which the store checks.
     filter: Filter,
-    /// The number of events that its limit still allows.
+    /// The number of events that the original filter's `limit` still allows.
     remaining: u64,
     /// The candidates of the last fetch from the index, in order.
     candidates: Arc<[Rank]>,
@@ -119,8 +124,8 @@ impl SearchCursor {
                 continue;
             };
 
-            // Each half gets its own filter, which is narrowed to the reader's rooms. The closure tells whether the
-            // index has any events of rooms.
+            // The index query gets a filter for each half that the reader may see. That of the rooms' half is narrowed
+            // to the reader's rooms. The closure tells whether the index has any events of rooms.
             let reach = reach(filter);
             let halves = reach.halves(|| snapshot.has_term(&fields.of_rooms()))?.iter();
             let halves: Vec<_> = halves
@@ -161,6 +166,8 @@ impl SearchCursor {
 
         Ok(Self {
             snapshot,
+            // An event's time is the same wherever it is found, but its relevance can differ between sources and
+            // halves.
             returned: (by_relevance && (sources.len() > 1 || has_both_halves)).then(HashSet::new),
             sources,
             last: None,
@@ -177,21 +184,22 @@ impl SearchCursor {
         let began = Instant::now();
         let limits = query.limits;
         // All sources together hold about one page.
-        let share = self.sources.len().max(1);
+        let source_count = self.sources.len().max(1);
         let of_source = PageLimits {
-            events: (limits.events / share).max(1),
-            bytes: (limits.bytes / share).max(1),
+            events: (limits.events / source_count).max(1),
+            bytes: (limits.bytes / source_count).max(1),
             ..limits
         };
 
         let mut events = Vec::new();
         let mut offsets = Vec::new();
         let mut bytes = 0;
-        let mut has_read = vec![false; share];
+        let mut has_read = vec![false; source_count];
+        // Each iteration refills the empty sources, and then takes the hit with the smallest rank.
         let has_more = 'page: loop {
             for (source, has_read) in zip(&mut self.sources, &mut has_read) {
-                // Each source reads once even if the time is up. All start the page empty, so the query could
-                // otherwise make no progress.
+                // Each source reads once even if the time is up. Every source is empty when a page begins, so the query
+                // could otherwise make no progress.
                 while source.needs_events() {
                     if *has_read && began.elapsed() >= limits.time {
                         break 'page true;
@@ -203,7 +211,7 @@ impl SearchCursor {
                 }
             }
 
-            let Some(first) = self.first() else {
+            let Some(first) = self.next_source() else {
                 break false;
             };
             if events.len() >= limits.events.max(1) || bytes >= limits.bytes.max(1) {
@@ -235,8 +243,8 @@ impl SearchCursor {
         })
     }
 
-    /// The source with the next event of the result.
-    fn first(&self) -> Option<usize> {
+    /// Returns the index of the source that has the next event of the result.
+    fn next_source(&self) -> Option<usize> {
         let fronts = self.sources.iter().enumerate();
         fronts
             .filter_map(|(index, source)| Some((source.ready.front()?.rank, index)))
@@ -261,6 +269,7 @@ impl HitSource {
         }
     }
 
+    /// Returns `true` if the source has no event ready, but may be able to read more.
     fn needs_events(&self) -> bool {
         let has_ended = match &self.origin {
             HitOrigin::Store(plain) => plain.next.is_none(),
@@ -269,7 +278,8 @@ impl HitSource {
         self.ready.is_empty() && !has_ended
     }
 
-    /// Reads the next events, which follow the `last` of the result. There may be none before the end.
+    /// Adds the source's next events to `ready`. `last` is the rank of the last returned event. A read may find nothing
+    /// although the source has not ended.
     async fn read(
         &mut self,
         store: &dyn EventStore,
@@ -318,6 +328,7 @@ impl HitSource {
             _ if left == 0 => {}
             HitOrigin::Store(plain) => plain.next = plain.last.take(),
             HitOrigin::Index(searched) => {
+                // Resume after the last returned event, and give the unreturned events back to the filter's limit.
                 searched.read = searched.candidates.partition_point(|rank| Some(*rank) <= last);
                 searched.remaining += left as u64;
             }
@@ -345,6 +356,7 @@ impl IndexSource {
         let found = blocking(move || first(&snapshot.searchers, &query, after, count).map_err(failed));
         let mut found = found.await?;
 
+        // The index returns fewer than `count` candidates only at the end of its matches.
         self.next = (found.len() == count).then(|| (count * 2).min(CANDIDATES[1]));
         // An event that was removed and stored again may be indexed both on disk and in memory.
         found.dedup();
@@ -383,8 +395,8 @@ impl IndexSource {
         Ok(found)
     }
 
-    /// Reads the candidates that are still stored and match the filter. Returns `None` if several together
-    /// exceed a page's bytes.
+    /// Reads the candidates that are still stored and match the filter, and returns the offset and JSON of each.
+    /// Returns `None` if several together exceed a page's bytes.
     async fn stored(
         &self,
         store: &dyn EventStore,
@@ -392,6 +404,7 @@ impl IndexSource {
         limits: PageLimits,
         as_of: i64,
     ) -> Result<Option<HashMap<EventId, (i64, Bytes)>>, Error> {
+        // The candidates replace the filter's `ids`, so that condition is checked first.
         let is_named = |id: &EventId| self.filter.ids.as_ref().is_none_or(|ids| ids.contains(id));
         let ids = candidates.iter().map(|rank| rank.position.id).filter(is_named);
         let filter = Filter {

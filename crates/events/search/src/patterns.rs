@@ -5,7 +5,9 @@
 //! word positions are loaded for one slice of documents at a time.
 //!
 //! `^` anchors a phrase at the start of the text, and `NEAR` matches phrases within a distance of each other. A
-//! *posting list* has the documents that contain one word, with the word's positions in each.
+//! *document* is an indexed event, and a *segment* is a part of the index that numbers its documents from 0. A *term*
+//! is a word as the index stores it. A *posting list* has the documents that contain one word, with the word's
+//! positions in each.
 
 use std::{io, iter::zip, ops::Range};
 
@@ -28,7 +30,8 @@ const SLICE: DocId = 1 << 14;
 #[derive(Debug, Clone)]
 pub(crate) struct PatternQuery {
     pattern: Pattern,
-    /// Each distinct word with its term. Prefixes come last, because the other words leave few documents to read.
+    /// Each distinct word with its term. Prefixes come last: they are the most costly to read, and a word's positions
+    /// are loaded only for the documents that have all earlier words.
     words: Vec<(Word, Term)>,
 }
 
@@ -52,7 +55,7 @@ impl PatternQuery {
         }
     }
 
-    /// Counts the pattern's occurrences in each document of a segment. `counts` is indexed by document.
+    /// Counts the pattern's occurrences in each document of a segment, up to 255. `counts` is indexed by document.
     fn count(&self, index: &InvertedIndexReader, counts: &mut [u8]) -> io::Result<()> {
         // A single word or prefix needs only its frequencies.
         if let Some([_]) = self.pattern.as_phrase() {
@@ -70,6 +73,7 @@ impl PatternQuery {
             });
         }
 
+        // Any other pattern needs the positions of its words. `start` is the first document of each slice.
         let lists = self.words.iter().map(|(_, term)| PostingLists::of(index, term));
         let mut lists = lists.collect::<io::Result<Vec<_>>>()?;
         for (start, counts) in zip((0..).step_by(SLICE as usize), counts.chunks_mut(SLICE as usize)) {
@@ -138,6 +142,7 @@ impl PostingLists {
         }
 
         let mut positions = Vec::new();
+        // A list whose next document is beyond this range is not opened. Any other is opened again for each range.
         for (list, next) in self.0.iter_mut().filter(|(_, next)| *next < documents.end) {
             let mut list =
                 index.read_postings_from_terminfo(list, IndexRecordOption::WithFreqsAndPositions)?;
@@ -232,6 +237,7 @@ struct PatternScorer {
     counts: Vec<u8>,
     /// The current document, or `TERMINATED`.
     document: DocId,
+    /// The length of each document, which BM25 needs.
     lengths: FieldNormReader,
     relevance: Bm25Weight,
 }

@@ -4,7 +4,8 @@
 //! the prefix `OF_ROOM`. `Half::Whole` means that the index has no events of rooms. A profile's *names* are indexed
 //! once more in a field of their own, so that a match of the name can rank first.
 //!
-//! A search that matches the empty text (`Words::default()`) requires no word, and only excludes some.
+//! A search is an `Expression`: a tree of `All`, `Any` and `Not`, whose leaves are words or phrases. A search that
+//! matches the empty text (`Words::default()`) requires no word, and only excludes some.
 
 use std::ops::Bound;
 
@@ -37,8 +38,7 @@ pub(crate) struct IndexQuery {
 }
 
 impl IndexQuery {
-    /// Takes the halves of the index to search, each with its filter. One half has the events of rooms, and the
-    /// other the public events.
+    /// Builds the queries for a search. `halves` lists the halves of the index to search, each with its filter.
     ///
     /// Without `by_relevance`, the result is ordered by time, and the queries compute no scores.
     pub(crate) fn new(
@@ -47,6 +47,7 @@ impl IndexQuery {
         halves: &[(Half, Filter)],
         by_relevance: bool,
     ) -> Self {
+        // Builds a query for each half, and returns their union.
         let in_each = |build: &dyn Fn(Half, &Filter) -> Box<dyn Query>| {
             let mut queries: Vec<_> = halves.iter().map(|(half, filter)| build(*half, filter)).collect();
             match queries.len() {
@@ -63,14 +64,15 @@ impl IndexQuery {
             };
         }
 
-        let both = |half, filter: &Filter| {
+        // The search must match the name, which gives the score, and the event must be a match of `all` too.
+        let by_name = |half, filter: &Filter| {
             all_of(vec![
-                (Occur::Must, text((fields.names, half), search, false)),
+                (Occur::Must, words((fields.names, half), search, false)),
                 (Occur::Must, unscored(half_query(fields, search, filter, half))),
             ])
         };
         // Any name would match a search that only excludes words.
-        let named = (!search.matches(&Words::default())).then(|| in_each(&both));
+        let named = (!search.matches(&Words::default())).then(|| in_each(&by_name));
         Self { all, named }
     }
 }
@@ -78,9 +80,10 @@ impl IndexQuery {
 /// Builds the query for one half of the index. It may match more than the filter does, so its results are
 /// checked against the store.
 fn half_query(fields: &Fields, search: &Expression, filter: &Filter, half: Half) -> Box<dyn Query> {
-    let mut parts = vec![(Occur::Must, text((fields.words, half), search, false))];
+    let mut parts = vec![(Occur::Must, words((fields.words, half), search, false))];
     if half != Half::Whole && search.matches(&Words::default()) {
-        // A search that only excludes words would match the whole other half, whose terms differ.
+        // A search that only excludes words would match every event of the other half, whose words differ by the
+        // prefix. So require or exclude `of_rooms`, the term that every event of a room has.
         let occur = if half == Half::Rooms {
             Occur::Must
         } else {
@@ -137,21 +140,24 @@ fn any_of(terms: impl IntoIterator<Item = Term>) -> Box<dyn Query> {
     }
 }
 
-/// Builds the query for the words of a search. `is_excluded` is true inside a negation.
-fn text(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn Query> {
-    let mark = if field.1 == Half::Rooms { OF_ROOM } else { "" };
-    let term = |word: &Word| Term::from_field_text(field.0, &format!("{mark}{}", word.text));
+/// Builds the query for the words of a search. `field` pairs the field to search with the half, which decides whether
+/// words get the prefix. `is_excluded` is true inside a negation, so it is `false` for a whole search.
+fn words(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn Query> {
+    let prefix = if field.1 == Half::Rooms { OF_ROOM } else { "" };
+    let term = |word: &Word| Term::from_field_text(field.0, &format!("{prefix}{}", word.text));
 
     match search {
+        // tantivy's own queries serve a plain word or phrase. Any other pattern, such as one that matches the start of
+        // a word, needs Esker's `PatternQuery`.
         Expression::Pattern(pattern) => match pattern
             .as_phrase()
-            .filter(|words| !words.iter().any(|word| word.is_prefix))
+            .filter(|phrase| !phrase.iter().any(|word| word.is_prefix))
         {
             Some([one]) => Box::new(TermQuery::new(term(one), IndexRecordOption::WithFreqs)),
             // tantivy's `PhraseQuery` fails a debug assertion when it is asked about an earlier document, as happens
             // inside a negation. An excluded phrase therefore uses `PatternQuery`.
             Some(several) if !is_excluded => Box::new(PhraseQuery::new(several.iter().map(term).collect())),
-            _ => Box::new(PatternQuery::new(pattern, field.0, mark)),
+            _ => Box::new(PatternQuery::new(pattern, field.0, prefix)),
         },
         Expression::All(parts) => all_of(
             parts
@@ -163,7 +169,7 @@ fn text(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn
         Expression::Any(parts) => {
             let parts = parts
                 .iter()
-                .map(|part| (Occur::Should, text(field, part, is_excluded)));
+                .map(|part| (Occur::Should, words(field, part, is_excluded)));
             Box::new(BooleanQuery::new(parts.collect()))
         }
         Expression::Not(_) => all_of(vec![required(field, search, is_excluded)]),
@@ -173,17 +179,18 @@ fn text(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn
 /// Builds a clause of a conjunction: a negation must not match, and anything else must.
 fn required(field: (Field, Half), search: &Expression, is_excluded: bool) -> (Occur, Box<dyn Query>) {
     match search {
-        Expression::Not(part) => (Occur::MustNot, text(field, part, true)),
-        part => (Occur::Must, text(field, part, is_excluded)),
+        Expression::Not(part) => (Occur::MustNot, words(field, part, true)),
+        part => (Occur::Must, words(field, part, is_excluded)),
     }
 }
 
 /// Joins clauses into a conjunction.
 fn all_of(mut parts: Vec<(Occur, Box<dyn Query>)>) -> Box<dyn Query> {
     if !parts.iter().any(|(occur, _)| *occur == Occur::Must) {
-        // The index answers exclusions only beside something that is included.
+        // In tantivy, a query with only exclusions matches nothing, so start from all documents.
         parts.push((Occur::Must, unscored(Box::new(AllQuery))));
     }
+    // A single required clause needs no `BooleanQuery` around it.
     match parts.pop() {
         Some((Occur::Must, only)) if parts.is_empty() => only,
         last => {

@@ -3,6 +3,8 @@
 //!
 //! The *name* is that of a profile, and relevance is tantivy's BM25 score. The index has two parts, one on disk and one
 //! in memory for the newest events, each with its own `Searcher`.
+//!
+//! An `IndexQuery` has two tantivy queries: `all` finds every match, and `named` finds those whose name matches too.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -33,8 +35,8 @@ impl Rank {
     }
 }
 
-/// A score without its last digits. They depend on the order in which the index adds up the words, and would
-/// hide that two events are equally relevant.
+/// The bits of an `f32` score without its last digits. Those depend on the order in which the index adds up
+/// the words, and would hide that two events are equally relevant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Relevance(u32);
 
@@ -50,8 +52,8 @@ impl Relevance {
         Self(score.max(0.0).to_bits() >> Self::DROPPED_BITS)
     }
 
-    /// Returns the greatest score with which an event without a matching name still ranks below this relevance. Every
-    /// such event ranks below one with a matching name.
+    /// Returns the greatest score that is less relevant than `self`, for an event without a matching name. If `self`
+    /// has the flag `NAMED`, that is true of any score.
     fn below(self) -> Score {
         if self.0 >= Self::NAMED {
             Score::MAX
@@ -61,7 +63,8 @@ impl Relevance {
     }
 }
 
-/// Finds the best `count` matches that rank after `after`. Fewer mean that the result ends.
+/// Returns a page of results: the best `count` matches that rank after `after`, which is the last rank of the previous
+/// page. A shorter page is the last one.
 pub(crate) fn first(
     searchers: &[Searcher],
     query: &IndexQuery,
@@ -90,6 +93,7 @@ pub(crate) fn first(
                 let is_stored = segment
                     .alive_bitset()
                     .is_none_or(|alive| alive.is_alive(document));
+                // Compare the relevance first, to avoid reading the position of a match from an earlier page.
                 if is_stored && after.is_none_or(|after| relevance >= after.relevance) {
                     let rank = Rank {
                         relevance,
@@ -102,7 +106,8 @@ pub(crate) fn first(
                 least_score(&found, count)
             };
 
-            // Names get a separate pass, because tantivy skips weak matches only for a plain query.
+            // First pass: the matches by name. It is separate, because tantivy could not skip weak matches in a query
+            // that combines both. The documents arrive in ascending order, so `named` is sorted.
             let mut named = Vec::new();
             if let Some(by_name) = &by_name {
                 by_name.for_each(segment, &mut |document, score| {
@@ -111,6 +116,8 @@ pub(crate) fn first(
                 })?;
             }
 
+            // Second pass: the other matches. The callback returns a threshold, and tantivy skips the documents whose
+            // score does not exceed it.
             let mut least = Score::MIN;
             all.for_each_pruning(least, segment, &mut |document, score| {
                 if named.binary_search(&document).is_err() {
@@ -135,7 +142,7 @@ fn keep(found: &mut BinaryHeap<Rank>, rank: Rank, count: usize) {
     }
 }
 
-/// An event without a matching name must have a greater score than this to be among the first.
+/// Returns the score that an event without a matching name must exceed to be among the best `count`.
 fn least_score(found: &BinaryHeap<Rank>, count: usize) -> Score {
     match found.peek() {
         Some(last) if found.len() >= count => last.relevance.0.below(),

@@ -1,8 +1,8 @@
-//! The schema of the tantivy search index. Each searchable event is one document, with its words and with keys for the
-//! other conditions of a filter: id, author, kind, tags and time.
+//! The schema of the tantivy search index. Each searchable event is one document, with its words and with fields for
+//! the other conditions of a filter: id, author, kind, tags and time. Authors and tags are indexed as 64-bit numbers.
 //!
-//! An event's *audience* is the room (NIP-29 group) to which it belongs. Its `Position` is its time and id, by which
-//! results are ordered.
+//! An event's *audience* is the room (NIP-29 group) to which it belongs. Events without one are *public*. An event's
+//! `Position` is its time and id, by which results are ordered.
 
 use esker_events_api::{
     Position, audience,
@@ -32,14 +32,15 @@ const TIME: &str = "time";
 /// The fields of a document.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fields {
+    /// The words of the event's searchable text.
     pub(crate) words: Field,
-    /// The words of a profile's names, once more.
+    /// The words of the name of a profile, channel or group. They are indexed again so that their matches rank first.
     pub(crate) names: Field,
     /// The first half of the id, by which a document is found.
     id: Field,
     author: Field,
     kind: Field,
-    /// The hash of each one-letter tag, and of each name of the event's audience.
+    /// The hash of each one-letter tag, and of each value of the pseudo tag `audience::TAG`.
     tag: Field,
     time: Field,
     /// The whole id in four fast fields, from which `Positions` reads it.
@@ -80,8 +81,9 @@ impl Fields {
             document.add_text(self.names, marked(&name));
         }
 
-        // The audience is indexed like a tag, under the names by which readers' filters look for it. The empty name
-        // gives all events of rooms one common term.
+        // The audience is indexed under a pseudo tag, so that a search can be limited to what its reader may see. The
+        // values (`audience::names`) stand for the event's room and, for some kinds, for all rooms' metadata or for a
+        // person whom the event concerns. The empty value gives all events of rooms one common term.
         for name in audience::names(event)
             .iter()
             .map(|name| &**name)
@@ -138,12 +140,13 @@ fn id_key(id: &EventId) -> &[u8] {
     &id.0[..16]
 }
 
-/// The key of a tag. Different tags may share one, since each event that is found is compared with its filter.
+/// The hash under which a tag is indexed. Collisions are harmless, since each event that is found is compared with its
+/// filter. So the hash is keyed with zeros instead of a real secret.
 fn tag_key(name: char, value: &str) -> i64 {
     Secret::from([0; 16]).tag(name, value)
 }
 
-/// The positions of the events in one segment.
+/// Reads the `Position` of each document in one segment of the index.
 pub(crate) struct Positions {
     time: std::sync::Arc<dyn ColumnValues<i64>>,
     id: [std::sync::Arc<dyn ColumnValues<u64>>; 4],

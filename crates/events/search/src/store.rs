@@ -3,6 +3,9 @@
 //! Background tasks build the index from the store's change log. A search waits until the index has reached the log's
 //! end, takes candidates from it, and reads them from the wrapped store. A `Guard` hides events from one reader, and
 //! its `Reach` says whether a filter covers public events, and which rooms (NIP-29 groups).
+//!
+//! The index has two parts. The *folder* is the main index, normally on disk, and lags behind the store. The newer
+//! events are indexed in memory when a search needs them. A `Snapshot` combines both parts at one position of the log.
 
 use std::{
     fmt, mem,
@@ -36,7 +39,9 @@ const DELETED_AT_ONCE: usize = 5_000;
 /// An event store that answers searches. Everything else goes to the store that it wraps.
 pub struct SearchStore {
     store: Arc<dyn EventStore>,
+    /// The directory of the index. `None` keeps the index in memory.
     folder: Option<PathBuf>,
+    /// The limit for a search's working time, and also for its wait until the index has caught up.
     budget: Duration,
     /// `Server` for a relay, whose index observes the store. `Client` for an app, whose index is woken by inserts and
     /// searches.
@@ -94,6 +99,7 @@ impl SearchStore {
         self.indexer().await.map(drop)
     }
 
+    /// Returns the indexer, and starts it at the first call.
     async fn indexer(&self) -> Result<&Arc<Indexer>, Error> {
         let running = self.running.get_or_try_init(|| self.run()).await?;
         Ok(&running.indexer)
@@ -114,6 +120,7 @@ impl SearchStore {
         })
     }
 
+    /// Returns the runtime for the indexer's tasks and timers.
     fn runtime(&self) -> Result<Handle, Error> {
         match self.mode {
             IndexerMode::Server => runtime::current(),
@@ -122,7 +129,8 @@ impl SearchStore {
         }
     }
 
-    /// Wakes a client's index after a write, because it does not observe the store.
+    /// Wraps a write so that it wakes the task that writes the folder. Only `Client` mode needs that, because its index
+    /// does not observe the store.
     fn then_index<'a, T: 'a>(&'a self, write: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
         if self.mode == IndexerMode::Server {
             return write;
@@ -136,6 +144,7 @@ impl SearchStore {
         })
     }
 
+    /// Takes the indexer's tasks, to end them. The set is empty if the indexer has not started.
     fn take_tasks(&self) -> JoinSet<()> {
         self.running.get().map_or_else(JoinSet::new, |running| {
             mem::take(&mut *running.tasks.lock().unwrap_or_else(PoisonError::into_inner))
@@ -148,6 +157,7 @@ impl SearchStore {
         let is_enough =
             |snapshot: &Option<Arc<Snapshot>>| snapshot.as_ref().is_some_and(|snapshot| snapshot.covers(end));
         if !is_enough(&newest.borrow()) {
+            // Ask the task that indexes the newest events for a new snapshot.
             indexer.wanted.notify_one();
         }
 
@@ -172,9 +182,12 @@ impl SearchStore {
             .map(|guard| Guarded::new(Arc::clone(&self.store), guard));
         let store: &dyn EventStore = guarded.as_ref().map_or(&*self.store, |guarded| guarded);
 
+        // `spent` is the working time of the earlier pages.
         if query.spent > self.budget {
             return Err(Error::over_budget(self.budget, &query.filters));
         }
+
+        // A later page continues from the cursor. `as_of` is the highest log offset that the result may include.
         if let Some(cursor) = query.cursor.take() {
             let as_of = query.as_of.unwrap_or(i64::MAX);
             return cursor
@@ -200,7 +213,7 @@ impl SearchStore {
         cursor.page(store, query, as_of).await
     }
 
-    /// The positions of a query's result in its order, `max` at most.
+    /// Returns the `Position` (time and id) of a query's first `max` events, in the order of the result.
     async fn positions(&self, filters: Filters, max: usize) -> Result<Vec<Position>, Error> {
         let mut positions = Vec::new();
         let mut pager = Pager::new(Query::new(filters));
@@ -215,6 +228,7 @@ impl SearchStore {
 
     /// Deletes what a query with searches finds, and what its other filters match.
     async fn delete_found(&self, filters: Filters) -> Result<u64, Error> {
+        // A filter with no condition besides a search or a limit deletes nothing (STORE-F10).
         let allowed: Filters = filters
             .iter()
             .filter(|filter| Query::may_delete(filter))
@@ -343,8 +357,8 @@ impl EventStore for SearchStore {
                 return self.store.close().await;
             }
 
-            // The app may reopen or remove the folder next, so wait until the tasks have released it. They
-            // may not have started yet.
+            // The app may reopen or remove the folder next, so wait until the tasks have released it. They end when the
+            // wrapped store closes. `for_client` may still be starting them, and `start` waits for that.
             self.store.close().await;
             drop(self.start().await);
             let mut tasks = self.take_tasks();

@@ -11,7 +11,7 @@ use tantivy::IndexWriter;
 
 use crate::{blocking, failed, index::CommitState, removal::RemovalQuery, schema::Fields};
 
-/// The part of the log that is read at once.
+/// The most changes that one read takes from the log.
 const PAGE: usize = 2_000;
 
 /// The reader of a store's log for [`Writer::read`].
@@ -68,7 +68,7 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Begins an empty index at a position in the log.
+    /// Makes an empty index begin at this position in the log, so that it gets only the later changes.
     pub(crate) fn beginning_at(mut self, at: LogPosition) -> Self {
         self.at = Some(at);
         self

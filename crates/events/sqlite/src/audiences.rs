@@ -1,12 +1,14 @@
-//! The entry points of pages, counts and index-only results, which respect the audiences of events
-//! (STORE-A04). An event's audience is its NIP-29 room, and is set in `writing/audience_assignment.rs`.
+//! Implements `Audiences` for the SQLite store: queries that are limited to public events or to certain rooms
+//! (STORE-A04).
+//!
+//! An event's *audience* is its room (a NIP-29 group), and is set in `writing/audience_assignment.rs`.
 //!
 //! A reply inherits the room of the event that it answers, even a removed one, so the change log's removals record
 //! rooms. An event without an audience is *public*. `Reaches` says for each filter whether it covers public events, and
 //! which rooms. Its default covers all events. An `Outline` is an index-only result: the matches without their JSON.
 //!
-//! `run_within` runs one page of a query into a sink. It returns the sink, the query for the next page, and the newest
-//! offset (position in the change log) that the result includes.
+//! `run_within` runs one page of a query into a *sink*, which collects or counts the matches. It returns the sink, the
+//! query for the next page, and `as_of`, the newest offset (position in the change log) that the result includes.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -87,6 +89,7 @@ impl SqliteStore {
         query: Query,
         with_rooms: bool,
     ) -> Result<(u64, Option<Query>, i64), Error> {
+        // An index alone can often count a single filter that names only kinds and times, which `plain` tests for.
         if query.cursor.is_none()
             && let Some(filter) = Progress::plain(&query.filters)
             && let Some((counted, as_of)) = self.fast_count(filter, &query.filters, with_rooms).await?
@@ -105,6 +108,7 @@ impl SqliteStore {
 }
 
 impl Audiences for SqliteStore {
+    /// Makes the store assign audiences from this write on. `lacking` names stored events that have no audience yet.
     fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
         let store = self.clone();
 
@@ -118,10 +122,12 @@ impl Audiences for SqliteStore {
         Box::pin(async move { self.database.write(write).await.map_err(error) })
     }
 
+    /// Compacts the store after many events have moved into rooms.
     fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            // Events that have moved into rooms leave short runs in the sums of ids, and dead rows in the tag index.
-            // Join those runs, and purge those rows without a limit on their age or number.
+            // For reconciliation (NIP-77), the store keeps a sum of ids for each range of public events. Events that
+            // move into rooms leave those ranges short, so join adjacent ones. They also leave dead rows in the tag
+            // index, so purge those, without a limit on their age or number.
             let join = |savepoint: &mut Savepoint<'_>| crate::sums::join(savepoint.connection());
             self.database.write(join).await.map_err(error)?;
             self.purge_tag_rows(i64::MAX, usize::MAX).await.map_err(error)
@@ -140,6 +146,7 @@ impl Audiences for SqliteStore {
         self.read_snapshot(move |sql| removed_in_public(sql, &ids))
     }
 
+    /// Reads one page of the matches within `reach`, up to the query's limits of events and bytes.
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {
         Box::pin(async move {
             let limits = query.limits;
@@ -173,6 +180,8 @@ impl Audiences for SqliteStore {
         })
     }
 
+    /// Like `page_within`, but returns only the `detail` of each match. That is much smaller than an event, so one
+    /// outline holds the matches of up to `Outline::PAGES` pages.
     fn outline_within(
         &self,
         query: Query,
@@ -192,9 +201,12 @@ impl Audiences for SqliteStore {
     }
 
     fn count_public(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>, i64), Error>> {
+        // `false` leaves out the events of rooms.
         Box::pin(self.count_within(query, false))
     }
 
+    /// Answers one message of a reconciliation (NIP-77). The compared set has the public events and `others`, the times
+    /// and ids of events in rooms that the caller adds.
     fn reconcile_public(&self, step: Reconcile, others: Vec<Item>) -> BoxFuture<'_, Result<Answer, Error>> {
         Box::pin(self.answer(step, others))
     }

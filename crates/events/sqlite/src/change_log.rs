@@ -4,9 +4,10 @@
 //! (STORE-L08). Otherwise a power cut could make the store reuse them.
 //!
 //! The change log has the store's accepted events and removals in commit order. A position in it is an *offset*,
-//! together with the *epoch* that identifies the log. After a loss of commits, the offsets *jump* ahead, so that none
-//! is used twice. A *fork* is the last position before such a jump. A *consumer* is a reader that saves its position in
-//! the store under a name, and a *state* is a named blob that a reader saves.
+//! together with the *epoch* that identifies the log. If commits were lost after a reader had seen their offsets, new
+//! offsets *jump*: they continue far ahead, so that none is used twice. A *fork* is the last position before such a
+//! jump. A *consumer* is a reader that saves its position in the store under a name, and a *state* is a named blob that
+//! a reader saves.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,8 +17,8 @@ use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition
 use crate::{SqliteStore, log, store::error, view::newest_offset};
 
 impl SqliteStore {
-    /// Saves the position of a consumer within a write of the caller (STORE-L03). It commits together with the work that the
-    /// consumer did for the changes up to there, or not at all.
+    /// Saves the position of a consumer within a write of the caller (STORE-L03). It commits together with the work
+    /// that the consumer did for the changes up to there, or not at all.
     pub fn save_position_in(
         savepoint: &mut Savepoint<'_>,
         consumer: &str,
@@ -36,20 +37,22 @@ impl ChangeLog for SqliteStore {
         Box::pin(async move {
             let epoch = self.database.epoch().await.map_err(error)?;
 
-            // The memtable also holds the handle's record of damaged events, which the read adds to.
+            // The read skips damaged events, and notes them in a list. The memtable (the in-memory part of the tag
+            // index) is needed only because it holds that list.
             let memtable = Arc::clone(&self.writer.memtable);
             let page = self
                 .read_snapshot(move |sql| log::page(sql, memtable.damage(), epoch, after, limits))
                 .await?;
             if let LogPage::Changes { next, .. } = &page {
-                // A position that began at the log's start also holds the newest offset of that moment.
-                // `removals_after` is the higher of its two offsets.
+                // Besides its offset, a position may hold the end of the log at the time when its reader began.
+                // `removals_after` is the higher of the two, so this wait makes both durable.
                 self.flushed(next.removals_after()).await?;
             }
             Ok(page)
         })
     }
 
+    /// Reads the accepted events at these ascending offsets, until their JSON reaches `bytes`.
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
             let found = self
@@ -70,6 +73,7 @@ impl ChangeLog for SqliteStore {
         })
     }
 
+    /// Waits until the change at `offset` is durable.
     fn flushed(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.observers
@@ -80,6 +84,7 @@ impl ChangeLog for SqliteStore {
         })
     }
 
+    /// Makes the offsets jump if the log ends before `seen`, a position that a reader has saved outside the store.
     fn resume_after(&self, seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let end = self.end().await?;
@@ -94,6 +99,8 @@ impl ChangeLog for SqliteStore {
         })
     }
 
+    /// Returns the fork from which a reader must continue, if it has seen commits that were lost. Returns `None` for
+    /// any other position, including one of another log.
     fn fork(&self, position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
         Box::pin(async move {
             if self.database.epoch().await.map_err(error)? != position.epoch() {
@@ -113,9 +120,10 @@ impl ChangeLog for SqliteStore {
                 let saved = log::position_of(snapshot.connection(), &consumer)?;
                 let Some(saved) = saved else { return Ok(None) };
                 // A restored backup has a new epoch. A position that was saved in the backup is still valid, because
-                // the consumer's work was restored with it.
-                let was_here = epoch::was(snapshot.connection(), saved.epoch())?;
-                Ok::<_, DatabaseError>(Some(if was_here { saved.in_copy(epoch) } else { saved }))
+                // the consumer's work was restored with it. So a position with one of this store's earlier epochs gets
+                // the present epoch.
+                let is_ancestor = epoch::was(snapshot.connection(), saved.epoch())?;
+                Ok::<_, DatabaseError>(Some(if is_ancestor { saved.in_copy(epoch) } else { saved }))
             };
             self.database.read(Duration::MAX, read).await.map_err(error)
         })

@@ -1,9 +1,13 @@
 //! Reads events around damaged rows and pages, and sets damaged ones aside (STORE-K12, K13).
 //!
 //! A row is damaged if its JSON fails its checksum, and a page if SQLite cannot read it. Readers skip such events, and
-//! note them in `Damage`. To *set aside* an event is to move its bytes to `esker_damaged_events`. A *request* is a
-//! deletion request (kind 5) or a request to vanish (kind 62). It keeps its author and time there, so that it still
-//! blocks events. An *offset* (`seq`) is an event's position in the change log.
+//! note them in `Damage`, a list in memory. To *set aside* an event is to move its bytes from `esker_events` to
+//! `esker_damaged_events`. An *offset* (`seq`) is an event's position in the change log, and the primary key of its
+//! row.
+//!
+//! A *request* is a deletion request (kind 5) or a request to vanish (kind 62). It keeps the store from accepting the
+//! events that it has deleted, and must do so even if it is damaged. So a request that is set aside keeps its author
+//! and time in `esker_damaged_events`. For other events, those columns are null.
 
 use std::ops::ControlFlow;
 
@@ -16,8 +20,11 @@ use esker_events_api::damage::{Damage, is_intact};
 use crate::{tag_index::removed, view::newest_offset, writing::remove::fetch};
 
 pub(crate) const SCAN: &str = "SELECT json, checksum, seq FROM esker_events WHERE seq > ?1 ORDER BY seq";
+/// Finds the next offset without reading the row's content.
 const SEEK: &str = "SELECT seq FROM esker_events WHERE seq > ?1 ORDER BY seq LIMIT 1";
 
+/// Selects a request's author and time without reading its JSON: from the events that were set aside, or else from the
+/// index by kind.
 const REQUEST: &str = "SELECT author, time FROM esker_damaged_events WHERE seq = ?1 AND author IS NOT NULL \
     UNION ALL SELECT author, time FROM esker_events_by_kind WHERE kind IN (5, 62) AND seq = ?1";
 
@@ -41,8 +48,9 @@ pub(crate) fn intact<'r>(row: &'r Row<'_>, seq: i64, damage: &Damage) -> Option<
 
 /// Passes the intact events after an offset to `each`, until it breaks. Returns `true` if it did.
 ///
-/// Events come in the order of the file. An offset that is out of order is recorded as damage, but its event is
-/// still passed, because the previous row may be the damaged one.
+/// Events come in the order of the table's B-tree, so their offsets increase unless one is damaged. An offset that is
+/// not above the previous one is noted as damage. Its event is still passed, because the previous offset may be the
+/// wrong one.
 pub(crate) fn scan(
     sql: &Connection,
     damage: &Damage,
@@ -52,7 +60,9 @@ pub(crate) fn scan(
     let mut statement = sql.prepare_cached(SCAN)?;
     let newest = newest_offset(sql)?;
 
-    // Each iteration reads until the end or an unreadable page, and the next resumes behind that page.
+    // Each iteration reads until the end or an unreadable page, and the next resumes behind that page. `start` is where
+    // the iteration began, `previous` is the offset of the last row that was not skipped, and `after` is the highest
+    // such offset.
     while after < newest {
         let start = after;
         let mut previous = after;
@@ -69,6 +79,7 @@ pub(crate) fn scan(
             if seq <= previous || seq > newest {
                 damage.note(seq, read(row).0);
             }
+            // The query cannot return such an offset from an intact table, so the row is skipped.
             if seq <= start || seq > newest {
                 continue;
             }
@@ -82,17 +93,20 @@ pub(crate) fn scan(
             }
         }
 
+        // Skip the unreadable part, and note it under its last offset, without any bytes.
         after = end_of_damage(sql, after, newest)?;
         damage.note(after, &[]);
     }
     Ok(false)
 }
 
-/// The last offset of the unreadable row or page that follows `after`.
+/// Returns the last offset of the unreadable row or page that follows `after`, so that a scan can resume behind it.
+/// `newest` is the highest offset that the store has used.
 fn end_of_damage(sql: &Connection, after: i64, newest: i64) -> Result<i64, Error> {
     let mut statement = sql.prepare_cached(SEEK)?;
 
-    // Returns the next event's offset (`newest` if there is none), or `None` if the seek runs into damage.
+    // Returns the next event's offset (`newest` if there is none), or `None` if the seek runs into damage. Any other
+    // error is returned.
     let mut seek = |after: i64| match statement
         .query_row([after], |row| row.get::<_, i64>(0))
         .optional()
@@ -109,7 +123,8 @@ fn end_of_damage(sql: &Connection, after: i64, newest: i64) -> Result<i64, Error
         return Ok(row.min(newest).max(after + 1));
     }
 
-    // An exponential search finds a readable offset, and a binary search then finds the first one.
+    // A seek from `bad` runs into damage, and a seek from `good` does not. An exponential search finds some `good`, and
+    // a binary search then finds the lowest one.
     let mut bad = after;
     let mut step = 1_i64;
     let mut good = loop {
@@ -132,7 +147,8 @@ fn end_of_damage(sql: &Connection, after: i64, newest: i64) -> Result<i64, Error
     Ok(good)
 }
 
-/// The key of the author, and the time, of a request that is damaged or was set aside.
+/// Returns the author and the time of a request that is damaged or was set aside, in the form that the indexes use: the
+/// author is the first 64 bits of the public key. Returns `None` if the event is not a request.
 pub(crate) fn request(sql: &Connection, seq: i64) -> Result<Option<(i64, i64)>, Error> {
     Ok(sql
         .prepare_cached(REQUEST)?
@@ -167,7 +183,8 @@ pub(crate) fn set_aside(sql: &Connection, seq: i64) -> Result<bool, Error> {
     if is_there {
         sql.execute("DELETE FROM esker_events WHERE seq = ?1", [seq])?;
 
-        // Mark the event as removed, so that merges of the tag index drop its rows.
+        // The event's rows in the tag index stay for now. Mark it as removed (`true`), so that the index drops those
+        // rows at its next compaction of them.
         removed::set(sql, seq, true)?;
     }
     Ok(is_there)

@@ -15,13 +15,14 @@ use esker_nostr::Event;
 
 use crate::{SqliteStore, keys::Key, view::newest_offset};
 
-/// Finds an event by its time and id prefix, up to the offset `?3`. It finds nothing while a request to vanish is
-/// unfinished, because vanished events keep their rows until then.
+/// Finds an event by its time and id prefix, up to the offset `?3`. `CROSS JOIN` makes SQLite read the tables in this
+/// order. It finds nothing while a request to vanish (NIP-62, which deletes all events of a key) is unfinished, because
+/// the vanished events keep their rows until then.
 const FIND_COPY: &str = "
     SELECT json FROM esker_events_by_time CROSS JOIN esker_events USING (seq)
     WHERE time = ?1 AND id_order = ?2 AND seq <= ?3 AND NOT EXISTS (SELECT 1 FROM esker_vanishing)";
 
-/// The progress of one handle's inserts.
+/// The progress of the inserts of one open store (`SqliteStore::inserts`).
 #[derive(Default)]
 pub(crate) struct InsertProgress {
     /// The number of inserts that were submitted and have not finished.
@@ -85,7 +86,7 @@ impl SqliteStore {
             Ok(row.get_ref(0)?.as_bytes().is_ok_and(|stored| stored == json))
         };
 
-        // After an error, the writer decides.
+        // `try_read` returns `None` if no read connection is free. Then, or after an error, the writer decides.
         matches!(try_read(&self.database, compare), Some(Ok(true)))
     }
 }

@@ -1,12 +1,15 @@
-//! The events that queries have read last (STORE-F17).
+//! A cache of the events that queries have read recently (STORE-F17).
 //!
 //! SQLite empties the page cache of each reader after every commit, so that one is of little use on a busy
 //! relay. This cache outlasts commits, because it follows the removals in the change log, also those of other
 //! processes.
 //!
-//! An *offset* (`seq`) is a position in that log. Queries on older and newer snapshots share the cache. Each first
-//! calls `EventCache::at`, which evicts the events that were removed up to its snapshot. An older snapshot must not put
-//! such an event back.
+//! The *change log* records each stored and each removed event, and an *offset* is a position in it. A `Key` is an
+//! event's sort key in the indexes. Its field `seq` is the offset at which the event was stored.
+//!
+//! Each query reads one *snapshot* of the database, and queries on older and newer snapshots share the cache. Each
+//! first calls `EventCache::at`, which evicts the events that were removed up to its snapshot. An older snapshot must
+//! not put such an event back.
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
@@ -19,9 +22,10 @@ use crate::{keys::Key, log::removals_after};
 /// After more removals than this, a query empties the cache instead of reading them.
 const MOST_REMOVALS: usize = 2_000;
 
-/// The cache of one handle.
+/// The cache of one open store.
 pub(crate) struct EventCache {
     events: Recent,
+    /// Locked for writing while removals are applied to `events`.
     log: RwLock<FollowedOffsets>,
 }
 
@@ -51,7 +55,8 @@ impl EventCache {
         }
     }
 
-    /// Drops the events that were removed up to `last`, the newest offset of a snapshot.
+    /// Drops the events that were removed up to `last`, the newest offset of the snapshot that `sql` reads.
+    /// Returns that snapshot's view of the cache.
     pub(crate) fn at(&self, sql: &Connection, last: i64) -> Result<Cached<'_>, Error> {
         let followed = self.followed().to;
         if followed < last {
@@ -63,6 +68,7 @@ impl EventCache {
                 None => self.events.clear(),
             }
 
+            // If any event was or may have been removed, `last` serves as the offset of that removal.
             if removals.is_none_or(|ids| !ids.is_empty()) {
                 log.last_removal = log.last_removal.max(last);
             }
@@ -77,17 +83,18 @@ impl EventCache {
 }
 
 impl Cached<'_> {
-    /// The event with a key that the snapshot has.
+    /// Returns the event with this key, if it is cached. The key must be that of an event in the snapshot.
     pub(crate) fn get(self, key: Key) -> Option<Stored> {
         self.cache.events.get(key)
     }
 
-    /// The key of an event that the snapshot has.
+    /// Returns the key of the event with this id, if it is cached and was not stored after the snapshot.
     pub(crate) fn key_of(self, id: EventId) -> Option<Key> {
         self.cache.events.key_of(id).filter(|key| key.seq <= self.last)
     }
 
-    /// Returns whether to keep an event that was read together with its neighbours, which is cheap to repeat.
+    /// Returns whether to call `keep` for an event that a scan has read together with its neighbours. A full cache
+    /// wants such an event only at its second reading, so that one long scan does not evict everything else.
     pub(crate) fn wants_scanned(self, key: Key) -> bool {
         self.cache.events.wants_scanned(key)
     }

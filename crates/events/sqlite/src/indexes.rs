@@ -3,9 +3,13 @@
 //!
 //! The *tag index* is an LSM tree. It is split into *shards* by key range, and each shard is flushed from memory into
 //! sorted *runs*. An optional index is a further set of rows in it. New events get those rows at once, and a *backfill*
-//! adds them for older events. `IndexStates::unbuilt` is the newest `seq` (offset in the change log) that the backfill
-//! has yet to index, or 0 when it is done. A row's *mark* is a check value of its event's author, which older versions
-//! did not write.
+//! adds them for older events, one *slice* of events at a time.
+//!
+//! An event's `seq` is its offset in the change log. `IndexStates` lists the optional indexes with the progress of
+//! their backfills. Its `unbuilt` is the newest `seq` that the backfill has yet to index, so it counts down to 0.
+//!
+//! A row's `tag` is the number under which it is indexed, and its `mark` is a check value of its event's author. Older
+//! versions wrote no marks.
 
 use std::{mem, time::Duration};
 
@@ -42,7 +46,8 @@ fn write(sql: &Connection, states: &IndexStates) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the states that result from choosing `wanted`, or `None` if nothing would change.
+/// Returns the states with the `wanted` indexes added, or `None` if nothing would change. A new index's backfill starts
+/// at the newest event.
 fn changed_states(sql: &Connection, wanted: &Indexes) -> Result<Option<IndexStates>, Error> {
     let states = read(sql)?;
     Ok(Some(states.with(wanted, newest_offset(sql)?)).filter(|next| *next != states))
@@ -75,6 +80,7 @@ impl SqliteStore {
         loop {
             let (states, shards) = self.database.read(Duration::MAX, read_states).await?;
 
+            // Log the progress whenever it reaches another tenth.
             total = total.max(states.unbuilt());
             let tenths = (total - states.unbuilt()).saturating_mul(10).checked_div(total);
             if let Some(tenths) = tenths.filter(|tenths| logged_tenths.replace(*tenths) != Some(*tenths)) {
@@ -82,8 +88,9 @@ impl SqliteStore {
             }
 
             if shards.least() < states.unbuilt() {
-                // Flush first: a shard must have no row in the file above the `seq` up to which it is complete, and
-                // `shards.least()` is the lowest such `seq`.
+                // Flush first. Each shard is complete in the file up to some `seq`, and must have no row there above
+                // it. `shards.least()` is the lowest such `seq`, so the backfill can write only once that has reached
+                // `unbuilt`. `usize::MAX` sets no limit on the rows of a flush.
                 let writer = self.writer.clone();
                 let flush = move |savepoint: &mut Savepoint<'_>| {
                     writer.flush(savepoint, SHARDS_PER_FLUSH, usize::MAX)
@@ -119,7 +126,8 @@ impl SqliteStore {
             missing = self.database.read(Duration::MAX, derive).await?;
         }
 
-        // Write whole shards, about `SLICE_ROWS` rows at a time. The last write also records the progress.
+        // Write whole shards, about `SLICE_ROWS` rows at a time. Each `merge` is one transaction, in which `add_all`
+        // stores the rows as new runs. The last one also records the progress.
         let mut rows = Vec::new();
         while let Some(mut shard) = missing.shards.pop() {
             rows.append(&mut shard);
@@ -131,7 +139,8 @@ impl SqliteStore {
 
         self.merge(move |compactor, sql| {
             compactor.add_all(rows)?;
-            // Another process may have added an index or built more of one meanwhile.
+            // Record that the events above `missing.after` are built, unless another process has added an index or
+            // built more of one meanwhile.
             if read(sql)? == missing.states {
                 write(sql, &missing.states.built_after(missing.after))?;
             }
@@ -141,17 +150,21 @@ impl SqliteStore {
     }
 }
 
-/// The tag rows that are missing for the events after the `seq` `after`, by shard.
+/// The rows that the tag index lacks for one slice: the events above `after`, up to `states.unbuilt()`.
 struct MissingRows {
+    /// The states when the slice began.
     states: IndexStates,
+    /// The `seq` at which `derive` continues downwards, or 0 if no event is left.
     after: i64,
+    /// The missing rows of each shard.
     shards: Vec<Vec<Row>>,
     /// The number of rows derived so far, including those that the index already has.
     rows: usize,
 }
 
 impl MissingRows {
-    /// Derives the missing rows of the next older events, and moves `after` below them.
+    /// Derives the missing rows of the next older events, and moves `after` below them. It skips damaged events.
+    /// `secret` is the key with which the store hashes tags.
     fn derive(mut self, sql: &Connection, secret: Secret) -> Result<Self, Error> {
         let mut statement = sql.prepare_cached(
             "SELECT json, checksum, seq FROM esker_events WHERE seq <= ?1 ORDER BY seq DESC",
@@ -175,7 +188,9 @@ impl MissingRows {
             let event = Canonical::new(json);
             let rows_with = |states| TagRows::of(&event, seq, secret, states);
 
-            // `None` if an older version may have written the event's rows, so that all of them count as missing.
+            // The missing rows are those that the event needs under the complete states, less those that it has under
+            // the present ones. `existing` is `None` if an older version may have written the rows, so all count as
+            // missing.
             let existing = self.states.has_marks(seq).then(|| rows_with(&self.states));
             let needed = rows_with(&complete);
             let is_missing = |row: &Row| {

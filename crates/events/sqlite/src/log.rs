@@ -1,13 +1,17 @@
-//! The change log: the events themselves, and a row for each removal. Both take their offsets from the
-//! sequence of `esker_events`.
+//! The change log, which lists each accepted event and each removal in commit order.
 //!
-//! An *offset* (`seq`) is a position in the log, and the *epoch* identifies the log. Old removals are *forgotten*, and
-//! a reader that has missed one must start again. After a loss of commits, the offsets *jump* ahead so that none is
-//! used twice, and `esker_event_forks` records each jump. A *vanished* event is hidden at once by its author's request
-//! (NIP-62), and its rows are deleted later.
+//! An *offset* (`seq`) is a position in the log, and the *epoch* identifies the log. The accepted events are the rows
+//! of `esker_events`, and the removals those of `esker_event_removals`. Both take their offsets from the sequence of
+//! `esker_events`. Old removals are *forgotten*, and a reader that has missed one must start again.
 //!
-//! A *consumer* is a reader that saves its position here under a name. A reader's *state* is a named blob that it
-//! saves.
+//! After a loss of commits, as in a restore, the offsets *jump* ahead so that none is used twice. `esker_event_forks`
+//! records each jump, from `last_offset` to `resumed_at`.
+//!
+//! A *vanished* event is hidden at once by its author's request (NIP-62), and its rows are deleted later. Reading the
+//! log skips those events. It also skips corrupt events, and records them in `Damage`.
+//!
+//! Readers of the log can save their progress in the store, under a name. A *consumer* saves its position, and any
+//! reader can save a *state*, which is a blob in a format of its own.
 
 use std::ops::ControlFlow;
 
@@ -23,13 +27,15 @@ use esker_nostr::{Canonical, EventId};
 
 use crate::{damage, vanishing::Vanishing, view::newest_offset, writing::remove::parse_stored};
 
+/// Takes the next offset from the `AUTOINCREMENT` counter of `esker_events`, without adding an event.
 const NEXT_OFFSET: &str =
     "UPDATE sqlite_sequence SET seq = seq + 1 WHERE name = 'esker_events' RETURNING seq";
 
 /// Appends a removal to the log, and returns its offset.
 ///
-/// `room` is the event's NIP-29 group, which later replies inherit. `was_public` is stored only if the store assigns
-/// rooms (`has_audiences`).
+/// A reply belongs to the room (NIP-29 group) of its parent, even if the parent is removed. So the removal keeps the
+/// event's `room`. `was_public` is true if the event was in no room, and was not waiting for a missing parent to decide
+/// its room. It is stored only if the store assigns events to rooms (`has_audiences`), and is null otherwise.
 pub(crate) fn add_removal(
     sql: &Connection,
     (id, room): (EventId, Option<&str>),
@@ -104,6 +110,7 @@ pub(crate) fn forget_removals(sql: &Connection, before: i64, limit: usize) -> Re
 
 const REMOVALS: &str = "SELECT seq, id, reason FROM esker_event_removals WHERE seq > ?1 ORDER BY seq";
 
+/// Finds the jump that has skipped the offset `?1`.
 const FORK: &str = "SELECT last_offset FROM esker_event_forks WHERE last_offset < ?1 AND ?1 < resumed_at";
 
 /// The next changes of the log.
@@ -171,7 +178,7 @@ pub(crate) fn changes(
     })
 }
 
-/// Reads the stored events at `offsets`, and stops once their JSON reaches `bytes`.
+/// Reads the stored events at `offsets`, and stops once their JSON has at least `bytes` bytes.
 pub(crate) fn accepted_at(sql: &Connection, offsets: &[i64], bytes: usize) -> Result<Vec<Change>, Error> {
     let vanishing = Vanishing::read(sql)?;
     let mut found = Vec::new();
@@ -234,7 +241,8 @@ pub(crate) fn page(
     let newest = newest_offset(sql)?;
     let position = after.unwrap_or_else(|| LogPosition::start(epoch, newest));
 
-    // The position belongs to another log, or to commits that this one has lost.
+    // `removals_after` is the newest offset that the reader knows of. If that is beyond the log's end or inside a jump,
+    // the reader has seen commits that this log has lost. With another epoch, it has read another log.
     if position.epoch() != epoch
         || position.removals_after() > newest
         || fork(sql, position.removals_after())?.is_some()
@@ -291,7 +299,7 @@ pub(crate) fn state_of(sql: &Connection, name: &str) -> Result<Option<Vec<u8>>, 
     Ok(select.query_one([name], |row| row.get(0)).optional()?)
 }
 
-/// Returns a page of the readers' states whose names start with `prefix` and sort after `after`.
+/// Returns up to 100 of the readers' states whose names start with `prefix` and sort after `after`.
 ///
 /// No UTF-8 text has the byte `ff`, so `prefix` followed by that byte sorts after every name with the prefix.
 pub(crate) fn states_after(

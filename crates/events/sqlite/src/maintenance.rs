@@ -1,4 +1,8 @@
-//! Rare reads: the file's secret, figures, expired events, and authors without a relay list.
+//! Reads that the SQLite event store rarely needs: its secret, its statistics, its expired events, and the authors who
+//! have no relay list.
+//!
+//! The `esker_events_by_*` tables are the store's indexes. Their rows name an event by its `seq`, which is its offset
+//! in the change log, and an author by the first 64 bits of the public key.
 
 use std::collections::HashSet;
 
@@ -14,7 +18,7 @@ use esker_nostr::{Canonical, EventFields, PublicKey};
 
 use crate::{audiences, keys::Secret, vanishing::Vanishing};
 
-/// The secret key of the file's hashes.
+/// Reads the random secret under which the indexes hash values such as tags, so that nobody can construct collisions.
 pub(crate) fn secret(snapshot: &mut Snapshot<'_>) -> Result<Secret, Error> {
     let secret: [u8; 16] =
         snapshot
@@ -23,7 +27,7 @@ pub(crate) fn secret(snapshot: &mut Snapshot<'_>) -> Result<Secret, Error> {
     Ok(secret.into())
 }
 
-/// The size of the database's pages.
+/// Returns the size of the database in bytes, including its free pages.
 pub(crate) fn database_bytes(snapshot: &mut Snapshot<'_>) -> Result<u64, Error> {
     let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
     Ok(snapshot.connection().query_row(size, [], |row| row.get(0))?)
@@ -45,7 +49,7 @@ pub(crate) fn expired(sql: &Connection, now: i64, limit: usize) -> Result<Vec<i6
 const ENDS: &str = "SELECT (SELECT min(time) FROM esker_events_by_time WHERE time BETWEEN ?1 AND ?2), \
     (SELECT max(time) FROM esker_events_by_time WHERE time BETWEEN ?1 AND ?2)";
 
-/// Events and bytes by kind, and the oldest and newest time.
+/// Returns the number and the size of the events, in total and by kind, and their oldest and newest `created_at`.
 pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
     let mut stats = Stats::default();
     let mut statement = sql
@@ -62,25 +66,29 @@ pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
         stats.kinds.push(kind);
     }
 
-    // The index has one half for public events, and one for the events of rooms (NIP-29 groups) under shifted times.
-    // `created_at` undoes the shift.
+    // The index by time can have two *halves*: one for public events, and one for the events of rooms (NIP-29 groups),
+    // whose times are shifted into a separate range. It is split only once those events have been filed under their
+    // rooms (`are_assigned`). `half.times` returns a half's whole range, and `created_at` undoes the shift.
     let mut ends = sql.prepare_cached(ENDS)?;
     for half in Reach::ALL.halves(|| audiences::are_assigned(sql))? {
         let times = half.times(i64::MIN, i64::MAX);
         let (oldest, newest): (Option<i64>, Option<i64>) = ends.query_row(times, |row| row.try_into())?;
+        // `None` compares below every time, so the minimum must skip it, while the maximum need not.
         stats.oldest = oldest.map(created_at).into_iter().chain(stats.oldest).min();
         stats.newest = newest.map(created_at).max(stats.newest);
     }
     Ok(stats)
 }
 
-/// The authors who have an event other than a gift wrap but no relay list (NIP-65), in key order (STORE-K03). This
-/// reads the index by kind, and an event of each author.
+/// Returns the authors who have an event other than a gift wrap, but no relay list (NIP-65, also called an *outbox*),
+/// sorted by public key (STORE-K03). This scans the index by kind, and reads one event of each author.
 pub(crate) fn authors_missing_outbox(sql: &Connection) -> Result<Vec<PublicKey>, Error> {
-    // Vanished events (NIP-62) keep their rows for a while, and `vanishing.stored` skips them.
+    // A request to vanish (NIP-62) hides its author's events at once, and their rows are deleted later.
+    // `vanishing.stored` returns an event's JSON unless it is hidden in this way.
     let vanishing = Vanishing::read(sql)?;
-    // Returns the authors of a statement's rows that are not in `done`. One stored event settles an author.
-    let first_events = |statement: &str, done: &mut HashSet<i64>| {
+    // Returns the authors of a statement's rows that are not in `done`, and adds them to `done`. The index lacks the
+    // whole public key, so it is taken from the author's first visible event.
+    let take_authors = |statement: &str, done: &mut HashSet<i64>| {
         let mut statement = sql.prepare_cached(statement)?;
         let mut rows = statement.query([])?;
         let mut authors = Vec::new();
@@ -98,13 +106,13 @@ pub(crate) fn authors_missing_outbox(sql: &Connection) -> Result<Vec<PublicKey>,
 
     // The authors with a relay list are marked as done first, so the second scan skips them.
     let mut done = HashSet::new();
-    first_events(RELAY_LISTS, &mut done)?;
-    let mut missing = first_events(OTHERS, &mut done)?;
+    take_authors(RELAY_LISTS, &mut done)?;
+    let mut missing = take_authors(OTHERS, &mut done)?;
     missing.sort_unstable();
     Ok(missing)
 }
 
-/// Selects the relay lists, each with its author's 64-bit key.
+/// Selects the author and the `seq` of each relay list.
 const RELAY_LISTS: &str = "SELECT author, seq FROM esker_events_by_kind WHERE kind = 10002";
 /// Selects all events except gift wraps, whose authors are throwaway keys.
 const OTHERS: &str = "SELECT author, seq FROM esker_events_by_kind WHERE kind <> 1059";

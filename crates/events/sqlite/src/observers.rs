@@ -7,10 +7,12 @@
 //! Ephemeral events are not in the log. While other processes follow it, they pass through a small table
 //! (LIVE-14).
 //!
-//! An *observer* is a callback, and a *handle* is one open store. An *offset* is a position in the change log. A *wake*
-//! is a hint to read the log again, and carries no data. A following handle *registers* with a row in
-//! `esker_event_followers`, which expires unless it is renewed. Writers send wakes and ephemeral events only while
-//! another handle has such a row.
+//! An *observer* is a callback, and a *handle* is one open store. An *offset* is a position in the change log. Offsets
+//! are consecutive, except that they *jump* ahead after a restore, past the values that lost commits may have used. A
+//! *wake* is a hint to read the log again, and carries no data.
+//!
+//! A *follower* is a handle that runs the follower thread. It *registers* with a row in `esker_event_followers`, which
+//! expires unless it is renewed. Writers send wakes and ephemeral events only while another handle has such a row.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -47,7 +49,7 @@ const REGISTRATION_LIFETIME: Duration = Duration::from_hours(1);
 /// The time between two checks whether the row must be renewed. One long timer would ignore a suspend.
 const RENEWAL_CHECK: Duration = Duration::from_secs(5);
 
-/// The time for which the first observer waits for its row while another transaction has the write lock.
+/// The time for which adding the first observer waits for the registration, if another transaction has the write lock.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The seconds for which an ephemeral event stays in its table. Followers read it within milliseconds.
@@ -58,12 +60,15 @@ pub(crate) struct Observers {
     clock: Clock,
     /// The random number that identifies this handle's rows in the tables of followers and of ephemeral events.
     follower: i64,
+    /// The callbacks.
     list: RwLock<Vec<Observer>>,
     /// Locked while an observer is added or removed, which may start or stop the thread.
     changing: Mutex<()>,
-    /// Locked while the observers are called, so that they receive the changes in order.
+    /// What the observers have been told. It stays locked while they are called, so that they receive the changes in
+    /// order.
     known: Mutex<FollowerState>,
-    /// The offsets that may be given to readers who save them (STORE-L08).
+    /// Tracks up to which offset the commits are on the disk. Only such offsets may be given to readers who save them
+    /// (STORE-L08).
     pub(crate) durable: Watermark,
     /// Records the damaged events that a read of the log skips.
     damage: Arc<Damage>,
@@ -74,14 +79,15 @@ pub(crate) struct Observers {
 struct FollowerState {
     /// The offset of the last reported change. `None` if this handle does not follow the log.
     offset: Option<i64>,
-    /// The newest offset that this handle has committed.
+    /// The newest offset that this handle has committed. The follower thread reads on until it has reported that
+    /// offset.
     committed: i64,
     /// The `number` of the last row that was read from the table of ephemeral events.
     ephemeral: i64,
     /// Grows when the last observer leaves, which ends the thread.
     generation: u64,
-    /// The time at which this handle last wrote its row of followers. The row outlives the observers, so that
-    /// short-lived ones do not cost a write each.
+    /// The time at which this handle last registered, in unix seconds. The row outlives the observers, so that
+    /// short-lived observers do not cost a write each.
     registered_at: Option<i64>,
 }
 
@@ -149,14 +155,15 @@ impl Observers {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Calls every observer, unless there are no changes.
     fn call(&self, changes: &[Change]) {
         if !changes.is_empty() {
             self.call_with(changes);
         }
     }
 
-    /// Calls every observer. An empty list tells them to read the log again, as after its offsets have
-    /// jumped.
+    /// Calls every observer. An empty list tells them to read the log again themselves, which they must do after a jump
+    /// or a failure of the handle.
     fn call_with(&self, changes: &[Change]) {
         for observer in self.list.read().unwrap_or_else(PoisonError::into_inner).iter() {
             observer(changes);
@@ -190,6 +197,7 @@ impl Observers {
     fn committed(&self, changes: &[Change]) {
         let mut known = self.known();
         let mut offsets = changes.iter().filter_map(Change::offset);
+        // Ephemeral events have no offsets, so a write of only such events has no order to keep.
         let Some(first) = offsets.next() else {
             return self.call(changes);
         };
@@ -199,19 +207,20 @@ impl Observers {
 
         // Report directly if this handle does not follow the log, or if these changes are the very next ones.
         if known.offset.is_none_or(|offset| offset + 1 == first) {
+            // The offset stays `None` if this handle does not follow the log.
             known.offset = known.offset.and(Some(last));
             return self.call(changes);
         }
 
-        // Another process committed in between, or the follower thread was quicker. That thread reports every
-        // change that has an offset.
+        // Another process committed in between, or the follower thread was quicker. That thread reports every change
+        // that has an offset, so only the ephemeral events are left to report.
         let ephemeral = changes.iter().filter(|change| change.offset().is_none());
         self.call(&ephemeral.cloned().collect::<Vec<_>>());
     }
 
     /// Follows the log on a thread of its own, until the last observer leaves or the handle is closed.
     fn start_following(self: &Arc<Self>, database: &Database) -> Result<(), Box<dyn std::error::Error>> {
-        // Listening comes first, so that no wake after the offset is missed.
+        // Listen before reading the end of the log, so that no later commit goes unnoticed.
         let wakes = block_on(database.listen(channel()))?;
         let read_ends = |snapshot: &mut Snapshot<'_>| {
             let sql = snapshot.connection();
@@ -237,8 +246,8 @@ impl Observers {
         known.ephemeral = ephemeral;
         drop(known);
 
-        // Other processes hand over their ephemeral events only once the row is written. Stored events are in
-        // the log, so the row is not worth waiting for a long transaction.
+        // Wait for the registration, because other processes hand over their ephemeral events only after it. Give up if
+        // another transaction blocks the write: stored events are in the log, and so reach the observers anyway.
         while started.recv_timeout(LOCK_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             if is_writer_blocked(database) {
                 break;
@@ -254,6 +263,7 @@ impl Observers {
             if self.known().generation != generation {
                 return;
             }
+            // `None` means that the wait has timed out.
             if wake.is_some() || self.must_register() {
                 self.catch_up(database).await;
             }
@@ -298,11 +308,12 @@ impl Observers {
             let damage = Arc::clone(&self.damage);
             let read = move |snapshot: &mut Snapshot<'_>| {
                 let sql = snapshot.connection();
+                // The two offsets are those after which to read accepted events and removals.
                 let changes = log::changes(sql, &damage, after, after, PageLimits::default())?;
                 let has_jumped = log::has_jumped(sql, after, changes.up_to)?;
                 Ok::<_, Error>((changes, has_jumped, ephemeral_after(sql, ephemeral, follower)?))
             };
-            let (next, has_jumped, (broadcast, newest)) = database.read(Duration::MAX, read).await?;
+            let (next, has_jumped, (ephemerals, newest)) = database.read(Duration::MAX, read).await?;
             let Changes {
                 list: changes,
                 up_to,
@@ -310,6 +321,7 @@ impl Observers {
             } = next;
 
             let mut known = self.known();
+            // The state was unlocked during the read.
             if (known.offset, known.ephemeral) != (offset, ephemeral) {
                 // Another thread has told of these changes, or of later ones.
                 continue;
@@ -321,7 +333,7 @@ impl Observers {
                 self.call_with(&[]);
             }
             self.call(&changes);
-            self.call(&broadcast);
+            self.call(&ephemerals);
 
             // This handle may have committed after the snapshot, and left those changes to this loop.
             if is_end && known.committed <= up_to {
@@ -376,7 +388,7 @@ impl Observers {
     }
 }
 
-/// True if another handle follows the log.
+/// Returns `true` if a handle other than `follower` has an unexpired registration.
 fn has_others(sql: &Connection, follower: i64, now: i64) -> Result<bool, Error> {
     let others = "SELECT EXISTS (SELECT 1 FROM esker_event_followers WHERE follower <> ?1 AND until > ?2)";
     Ok(sql
@@ -414,6 +426,7 @@ pub(crate) fn has_old_ephemeral(sql: &Connection, now: i64) -> Result<bool, Erro
 /// Deletes the ephemeral events that are older than [`EPHEMERAL_KEPT`]. They are the table's first rows, so the
 /// scan stops at the first newer one.
 pub(crate) fn forget_ephemeral(sql: &Connection, now: i64) -> Result<(), Error> {
+    // If no row is new enough, the bound is `i64::MAX`, which deletes all rows.
     let forget = "DELETE FROM esker_ephemeral_events WHERE number < coalesce(\
         (SELECT number FROM esker_ephemeral_events WHERE time >= ?1 ORDER BY number LIMIT 1), 9223372036854775807)";
     sql.prepare_cached(forget)?
@@ -421,12 +434,14 @@ pub(crate) fn forget_ephemeral(sql: &Connection, now: i64) -> Result<(), Error> 
     Ok(())
 }
 
+/// Returns the highest `number` that the table of ephemeral events has assigned, even if that row was deleted.
 fn newest_ephemeral(sql: &Connection) -> Result<i64, Error> {
     let newest = "SELECT coalesce(max(seq), 0) FROM sqlite_sequence WHERE name = 'esker_ephemeral_events'";
     Ok(sql.prepare_cached(newest)?.query_one([], |row| row.get(0))?)
 }
 
-/// The ephemeral events of other handles, and the number of the newest.
+/// Returns the intact ephemeral events that handles other than `follower` have written after the row `after`, and the
+/// number of the last row that was read.
 fn ephemeral_after(sql: &Connection, after: i64, follower: i64) -> Result<(Vec<Change>, i64), Error> {
     let next = "SELECT number, follower, json FROM esker_ephemeral_events WHERE number > ?1 ORDER BY number";
     let mut statement = sql.prepare_cached(next)?;

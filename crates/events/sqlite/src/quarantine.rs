@@ -36,24 +36,29 @@ use crate::{
 const CASES: &str =
     "SELECT case_number, count(*) FROM esker_quarantine GROUP BY case_number ORDER BY case_number";
 const HONOURED: &str = "SELECT seq FROM esker_vanishes";
+/// Puts the request to vanish at the offset `?2` in force, if that event is still stored.
 const HONOUR: &str =
     "INSERT OR IGNORE INTO esker_vanishes (author, seq) SELECT ?1, seq FROM esker_events WHERE seq = ?2";
 const SIZE: &str = "SELECT count(*) FROM esker_quarantine WHERE case_number = ?1";
+/// The events in the store that expire by `?1` and may enter the quarantine. `CROSS JOIN` makes SQLite scan the table
+/// of expiry times first.
 const EXPIRED: &str = "SELECT json, checksum, seq FROM esker_events_by_expiry x CROSS JOIN esker_events USING (seq) \
     WHERE x.expires <= ?1 AND kind NOT IN (5, 62) ORDER BY x.expires, seq";
 const READ: &str =
     "SELECT cursor, id, json FROM esker_quarantine WHERE case_number = ?1 AND cursor > ?2 ORDER BY cursor";
+/// `?1` is an event's id, or the hash of its address (kind, author and `d` tag). Both have 32 bytes.
 const FIND: &str = "SELECT cursor, id, json FROM esker_quarantine WHERE id = ?1 OR address = ?1";
 const TAKE: &str = "DELETE FROM esker_quarantine WHERE id = ?1 RETURNING cursor, id, json";
+/// An event's `owner` is the key that may delete it: its author, or the recipient of a gift wrap.
 const HAS_EVENTS: &str = "SELECT EXISTS (SELECT 1 FROM esker_quarantine WHERE owner = ?1 AND time <= ?2)";
 
-/// Decodes a row with the columns `cursor`, `id` and `json`.
+/// Decodes a row with the columns `cursor`, `id` and `json` into a `Held`, an event in the quarantine.
 fn held(row: &Row<'_>) -> Result<Held, DatabaseError> {
     let json = Bytes::copy_from_slice(blob(row, 2)?);
     Ok(Held::new(row.get(0)?, EventId(row.get(1)?), json))
 }
 
-/// Runs a statement for each key, and returns its rows in the order of their cursors.
+/// Runs `FIND` or `TAKE` for each key, and returns the rows in the order of their cursors, without duplicates.
 fn each(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held>, DatabaseError> {
     let mut statement = sql.prepare_cached(statement)?;
     let mut found = BTreeMap::new();
@@ -98,12 +103,15 @@ impl SqliteStore {
         to: Destination,
     ) -> Result<u64, ReleaseFailure> {
         let taken = each(savepoint.connection(), TAKE, ids)?;
+        // `Held::event` skips a row whose event is damaged.
         let events = || taken.iter().filter_map(Held::event);
 
         match to {
             Destination::Store => {
                 let mut stored = 0;
                 let events: Vec<_> = events().map(Arc::new).collect();
+                // The store's ordinary rules apply, and an event that they refuse is dropped. `Urgent` lets the write
+                // use some of the pages that a file with a size limit keeps in reserve.
                 for outcome in self.insert_with(savepoint, &events, Priority::Urgent)? {
                     match outcome {
                         Outcome::Failed(reason) => return Err(ReleaseFailure::Insert(reason)),
@@ -124,6 +132,7 @@ impl SqliteStore {
 }
 
 impl Quarantine for SqliteStore {
+    /// Moves events from the store into a case, and returns how many it moved.
     fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
             let mut seqs: Vec<i64> = self
@@ -142,13 +151,15 @@ impl Quarantine for SqliteStore {
                 // If the file has a size limit, `headroom.check` fails a write that has taken the reserved pages.
                 let headroom = Headroom::measure(savepoint)?;
                 let sql = savepoint.connection();
+                // A request to vanish hides its author's events at once, and their rows are deleted later. `vanishing`
+                // knows which rows are hidden.
                 let vanishing = Vanishing::read(sql)?;
 
                 let mut moved = Vec::new();
                 for seq in seqs {
                     let event = vanishing.stored(sql, seq)?.map(parse_stored).transpose()?;
 
-                    // `vanishing.stored` has skipped the event if it is gone or has vanished.
+                    // `event` is `None` if it was removed or hidden meanwhile.
                     if let Some(event) = event.filter(quarantine::takes) {
                         quarantine_rows::put(sql, case, &event)?;
                         moved.push(seq);
@@ -163,6 +174,7 @@ impl Quarantine for SqliteStore {
         })
     }
 
+    /// Adds events from another store's quarantine to a case.
     fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
         let write = move |savepoint: &mut Savepoint<'_>| {
             let mut events = events.iter().filter(|event| quarantine::takes(&***event));
@@ -171,6 +183,7 @@ impl Quarantine for SqliteStore {
         Box::pin(async move { self.database.write(write).await.map_err(error) })
     }
 
+    /// Moves events out of their cases: back into the store, into another case, or nowhere.
     fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
         let store = self.clone();
         let ids: Vec<_> = ids.iter().map(|id| id.0).collect();
@@ -196,6 +209,8 @@ impl Quarantine for SqliteStore {
         self.read_snapshot(move |sql| Ok(sql.prepare_cached(SIZE)?.query_one([case], |row| row.get(0))?))
     }
 
+    /// Returns events of the store, not of the quarantine, that expire by `until`, the earliest first. It skips damaged
+    /// events, and records them.
     fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
         let memtable = Arc::clone(&self.writer.memtable);
         self.read_snapshot(move |sql| {
@@ -212,6 +227,7 @@ impl Quarantine for SqliteStore {
         })
     }
 
+    /// Returns a page of a case's events, after the cursor `after`.
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
         self.read_snapshot(move |sql| {
             let mut statement = sql.prepare_cached(READ)?;
@@ -247,6 +263,8 @@ impl Quarantine for SqliteStore {
         })
     }
 
+    /// Returns the offset and the first bytes of each damaged event that reads have recorded, and that is still in the
+    /// store. The record is kept in memory, with the memtable.
     fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
         Box::pin(async move {
             let damage = self.writer.memtable.damage();
@@ -269,6 +287,8 @@ impl Quarantine for SqliteStore {
         })
     }
 
+    /// Puts the request to vanish at `offset` in force. This engine does not need the last argument, the request's
+    /// `created_at`.
     fn honour_request(&self, offset: i64, author: PublicKey, _: i64) -> BoxFuture<'_, Result<(), Error>> {
         let write = move |savepoint: &mut Savepoint<'_>| {
             savepoint

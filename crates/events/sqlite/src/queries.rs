@@ -3,7 +3,8 @@
 //!
 //! An entry is only a candidate, because index keys are hashes and a scan may cover only some of a filter's
 //! conditions. So each candidate's event is read and compared with the filter. Counts and index-only results
-//! skip that read where the entry proves the match (`proof.rs`).
+//! skip that read where the entry is *proven*: it alone shows that its event matches (`proof.rs`). The code also
+//! calls an entry a *row*.
 //!
 //! A query is read in pages, and `Progress` is its cursor: the position `after` which it continues, and the events
 //! `remaining` under each filter's limit. A `Sink` consumes the matches. A `View` is one snapshot of the file together
@@ -11,7 +12,8 @@
 //! continues on a *reader* thread if it takes too long.
 //!
 //! A *sort key* is an event's time and the first 64 bits of its id. A *group* is all candidates with the same sort key,
-//! from any filter. `seq` is an event's offset in the change log.
+//! from any filter. It is nearly always one event, because different ids rarely share 64 bits. `seq` is an event's
+//! offset in the change log, and a `Key` is a sort key together with a `seq`.
 
 mod budget;
 pub(crate) mod counting;
@@ -50,7 +52,7 @@ use crate::{
 pub(crate) enum StopReason {
     /// There are no more events.
     Complete,
-    /// No more events were wanted.
+    /// The sink wants no more events, or has no space for the next.
     Full,
     /// The time was up, after at least some candidates were examined.
     OutOfTime,
@@ -63,8 +65,7 @@ pub(crate) enum StopReason {
 /// changed meanwhile.
 pub(crate) struct SuspendedMerge {
     merge: Merge,
-    /// `None` if every event must be read. Otherwise entries may prove matches, and the value says whether the sink
-    /// needs whole ids.
+    /// The mode in which the scans were started: see `proofs` in `execute`.
     proofs: Option<bool>,
     /// The newest `seq` of the snapshot in which the scans ran.
     last: i64,
@@ -73,6 +74,7 @@ pub(crate) struct SuspendedMerge {
 }
 
 impl SuspendedMerge {
+    /// Returns `true` if the scans can continue in `view`: neither their mode nor the store has changed.
     fn is_valid(&self, view: &View<'_>, proofs: Option<bool>) -> Result<bool, Error> {
         Ok(self.proofs == proofs && self.last == view.last && self.shards == *view.shards()?)
     }
@@ -86,9 +88,8 @@ const MAX_PROVEN_PER_CLOCK_CHECK: u32 = 512;
 /// Continues a query, and passes each matching event to `sink` once, in order. `progress` is kept up to date,
 /// even after an error.
 ///
-/// `time` counts from when the scans have started, so that a query with many scans still makes progress. Each
-/// page starts its scans again. If that takes longer than `time`, a reader goes on for equally long, because
-/// the starts would otherwise use up the query's budget (STORE-K05).
+/// `time` limits this call, and counts from when the scans have started, so that a query with many scans still makes
+/// progress. `cost` counts the statements, rows and events that are read.
 ///
 /// If the time is up on the caller's thread, the scans are saved in `suspended` for the next call.
 pub(crate) fn execute<S: Sink>(
@@ -101,7 +102,9 @@ pub(crate) fn execute<S: Sink>(
 ) -> Result<StopReason, Error> {
     let began = Instant::now();
 
-    // Index entries suffice only if the sink accepts them, and the view can list all hidden (expired) events.
+    // An index entry does not show that its event has expired. So entries suffice only if the sink accepts them, and
+    // the view can list all such hidden events. `proofs` is `None` if every event must be read. Otherwise proven
+    // entries suffice, and the value says whether they must have whole ids.
     let hidden = if S::TAKES_ROWS { view.hidden()? } else { None };
     let proofs = hidden.as_ref().map(|_| sink.needs_ids());
     let mut merge = match suspended.take() {
@@ -109,6 +112,8 @@ pub(crate) fn execute<S: Sink>(
         _ => Merge::begin(view, progress, proofs, cost)?,
     };
 
+    // Each page starts its scans again. If that took longer than `time`, the page runs for equally long, or a query
+    // would spend most of its total time on starts (STORE-K05). `may_run_long` is true only on a reader thread.
     let may_extend = view.may_run_long && !time.is_zero();
     let time = if may_extend {
         time.max(began.elapsed())
@@ -138,8 +143,8 @@ pub(crate) fn execute<S: Sink>(
         };
         since_clock_check += 1;
 
-        // The fast path: emit the proven entries that follow, without forming groups. Returning `false` leaves an entry
-        // to the loop.
+        // The fast path: emit the proven entries that follow, without forming groups. The closure returns `true` if it
+        // has consumed the entry. `false` ends the fast path, and leaves the entry for the next group.
         if S::TAKES_ROWS && taken == Take::More {
             merge.take_proven(&filters, |filter, entry| {
                 if taken != Take::More
@@ -148,6 +153,7 @@ pub(crate) fn execute<S: Sink>(
                 {
                     return Ok(false);
                 }
+                // The entry is not consumed if the sink needs its event (`None`), or is full.
                 let answer = emitter.row(entry, [filter])?;
                 taken = answer.unwrap_or(Take::More);
                 since_clock_check += 1;
@@ -190,9 +196,11 @@ struct Emitter<'g, 'c, S> {
     as_of: i64,
     /// The sorted `seq`s of expired events, which an index entry cannot reveal.
     hidden: Vec<i64>,
+    /// The statement that reads an event by its `seq`.
     statement: CachedStatement<'c>,
-    /// This and `matched` are scratch buffers, which save allocations.
+    /// A scratch buffer for the events of the current group: the `seq` and the JSON of each.
     events: Vec<(i64, Bytes)>,
+    /// A scratch buffer for the indexes of the filters that the current event matches.
     matched: Vec<usize>,
 }
 
@@ -203,7 +211,8 @@ impl<S: Sink> Emitter<'_, '_, S> {
             return Ok(None);
         };
 
-        // Only whole ids tell the order of events with one sort key, and which of them were given already.
+        // The events must be read if the group has several, if a candidate is not proven, or if the cursor has this
+        // sort key. Only whole ids tell the order within a group, and which events an earlier page has returned.
         let is_begun = |after: Position| Key::after(after).same_sort_key(key);
         if group
             .iter()
@@ -216,7 +225,8 @@ impl<S: Sink> Emitter<'_, '_, S> {
         self.row(entry, group.iter().map(|candidate| candidate.filter))
     }
 
-    /// Emits an entry that is a proven match of `filters`. Returns `None` if the sink needs the event.
+    /// Emits an entry that is a proven match of `filters`, which are indexes into the query's filters. It skips the
+    /// entry if its event is too new, expired or removed. Returns `None` if the sink needs the event.
     fn row(
         &mut self,
         entry: IndexEntry,
@@ -257,10 +267,11 @@ impl<S: Sink> Emitter<'_, '_, S> {
             matched,
             ..
         } = self;
+        // Read each event once, even if it is a candidate of several filters.
         for candidates in group.chunk_by(|a, b| a.key.seq == b.key.seq) {
             let seq = candidates[0].key.seq;
             if seq <= self.as_of {
-                // Pass the candidates that the filter may still need after this one, so that the view can read ahead.
+                // `upcoming` is the later candidates that the filter may still need, so that the view can read ahead.
                 let further = progress.remaining[candidates[0].filter].saturating_sub(1);
                 let upcoming = merge
                     .upcoming(candidates[0])
@@ -281,6 +292,7 @@ impl<S: Sink> Emitter<'_, '_, S> {
                 id: event.id(),
             });
 
+            // The event counts against the limit of each filter that has found it, matches it and still wants events.
             let filters = group
                 .iter()
                 .filter(|other| other.key.seq == seq)
@@ -307,6 +319,7 @@ impl<S: Sink> Emitter<'_, '_, S> {
             }
         }
 
+        // Move the cursor past the whole group, including the candidates that did not match.
         progress.after = Some(key.position());
         Ok(Take::More)
     }

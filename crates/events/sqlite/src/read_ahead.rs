@@ -14,11 +14,11 @@ pub(crate) const NEIGHBOURS: &str = "
     SELECT json, checksum, expires, seq FROM esker_events WHERE seq BETWEEN ?1 AND ?2 AND ?3 >> (seq - ?1) & 1
     ORDER BY seq DESC";
 
-/// The most rows that one statement passes. Each has a bit in a positive integer.
+/// The most offsets that one statement spans. Each has a bit in a positive `i64`.
 const MAX_SPAN: u64 = 63;
-/// The most rows that a statement passes for each wanted event.
+/// The most offsets that a statement may span for each wanted event. Sparser events are read one by one.
 const ROWS_PER_EVENT: u64 = 4;
-/// Fewer events are read one by one.
+/// The fewest events that are worth one statement. Fewer are read one by one.
 const MIN_EVENTS: u32 = 4;
 /// Reading ahead stops once it holds this many bytes.
 const MAX_BYTES: usize = 256 << 10;
@@ -81,6 +81,7 @@ impl ReadAhead {
         seq: i64,
         upcoming: impl Iterator<Item = i64>,
     ) -> Result<Option<Stored>, Error> {
+        // Read a new window if `seq` is outside the last one, reading ahead still pays, and enough events are close.
         if self
             .window
             .is_none_or(|window| !(window.first..=window.last).contains(&seq))

@@ -1,7 +1,8 @@
 //! Removes many events in slices, so that other writes run in between.
 //!
-//! A *slice* is the up to `SLICE` events that one write removes. A *sweep* is the periodic call of
-//! `delete_expired`.
+//! One write removes one *slice* of at most `SLICE` events. A *sweep* is the periodic cleanup, the store's
+//! `delete_expired`. The *change log* records insertions and removals for readers that follow the store. An event's
+//! *offset*, or `seq`, is its position in that log, and identifies its row.
 //!
 //! A request to vanish (NIP-62) works in two phases. Its commit hides the owner's events at once, and they count as
 //! *vanished*. Their rows are deleted later, by this file, and the request is *unfinished* until then.
@@ -25,6 +26,8 @@ use crate::{
 impl SqliteStore {
     /// Removes the events that match `query` and `should_remove`. Returns their number, without those that
     /// had already vanished.
+    ///
+    /// `scope` says whether the search also sees expired and vanished events.
     pub(crate) async fn remove_found(
         &self,
         query: Query,
@@ -46,8 +49,8 @@ impl SqliteStore {
                 }
             };
             let time_limit = PageLimits::default().time;
-            // `run` returns the sink, the query that continues, and the newest offset. The sink is the list of
-            // offsets together with `collect`.
+            // `run` passes each match to `collect`, until the slice is full or the time is up. It returns the list and
+            // the closure, the query for the remaining events if there is one, and the newest offset, which is unused.
             let ((found, _), rest, _) = self
                 .run(query, scope, Some(time_limit), (Vec::new(), collect))
                 .await?;
@@ -82,7 +85,7 @@ impl SqliteStore {
         }
     }
 
-    /// Forgets the removals that are past the change log's retention, and old ephemeral events.
+    /// Deletes the change log's records of removals that are past its retention, and old ephemeral events.
     pub(crate) async fn trim_log(&self) -> Result<(), Error> {
         let now = self.writer.options.clock.now();
         let before = self.writer.options.forgets_before(now);
@@ -109,12 +112,14 @@ impl SqliteStore {
             UnfinishedVanish::all(snapshot.connection())
         });
         for request in unfinished.await.map_err(error)? {
+            // Only `Scope::Present` sees the events that the request hides.
             self.remove_found(request.query(), Scope::Present, Reason::Vanished, move |event| {
                 request.removes(event)
             })
             .await?;
 
-            // The quarantine keeps removed events so that they can be restored. The owner's must go too.
+            // The quarantine keeps removed events so that they can be restored. The owner's events up to the request's
+            // date (`before`) are deleted from it too. The write that deletes the last slice finishes the request.
             let finish = move |savepoint: &mut Savepoint<'_>| {
                 let sql = savepoint.connection();
                 let is_last =
@@ -131,6 +136,8 @@ impl SqliteStore {
 
     /// Runs [`remove_vanished`](Self::remove_vanished) on its own thread. If it fails, the next sweep removes
     /// the rest.
+    ///
+    /// `self.removing` runs at most one such thread. If that thread is busy, it repeats the work afterwards.
     pub(crate) fn remove_vanished_in_background(&self) {
         let store = self.clone();
         self.removing.start("esker-removal", async move || {

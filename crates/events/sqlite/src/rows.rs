@@ -1,12 +1,20 @@
 //! The index tables, and the rows that an event has in them. Inserts, removals and checks all derive the rows
 //! here, so they agree.
 //!
-//! The tag index is written separately (see `tag_index.rs`). Its table here holds only the rows that an older
-//! version wrote.
+//! The index of tags is a separate structure (see `tag_index.rs`). The table `esker_unpacked_tag_rows` holds only the
+//! tag rows that an older version wrote, and `of` derives none for it.
 //!
 //! An `IndexRow` is a row of any of these tables: the table's position in `TABLES`, the event's offset (`seq`), and
-//! up to seven numbers for the other columns. `id_order` is the first 64 bits of the id, inverted. Addresses and
-//! the targets of deletions are stored as hashes, whose key is the file's `Secret`.
+//! up to seven numbers for the other columns:
+//!
+//! - `time` is the event's `created_at`. For an event of a room (NIP-29), it is shifted below all other times.
+//! - `id_order` is the first 64 bits of the id, inverted. A backward scan thus returns the newest events first, and
+//!   those of equal time by ascending id.
+//! - `author` is the first 64 bits of the author's public key.
+//! - `address` is a hash of the kind, author and `d` tag that the versions of a replaceable event share.
+//! - `target` is a hash of an id or an address that a deletion request (NIP-09) names.
+//!
+//! The hashes are keyed with the file's `Secret`, so that nobody can construct collisions.
 
 use std::sync::LazyLock;
 
@@ -79,7 +87,7 @@ pub(crate) const NAMES: [&str; TABLES.len()] = {
     names
 };
 
-/// The statements of a table. Their parameters are the columns, followed by the `seq`.
+/// The SQL statements of a table. Their parameters are the columns, followed by the `seq`.
 struct Statements {
     insert: String,
     delete: String,
@@ -104,6 +112,7 @@ impl Statements {
             let index = all.iter().position(|other| other == column);
             format!("?{}", index.map_or(0, |index| index + 1))
         };
+        // For two columns, `parameters` gives `?1, ?2`, and `equal` gives `a = ?1 AND b = ?2`.
         let parameters = |columns: &[&str]| columns.iter().map(parameter).collect::<Vec<_>>().join(", ");
         let equal = |columns: &[&str]| {
             let equal = columns
@@ -187,7 +196,7 @@ pub(crate) fn exists(sql: &Connection, row: &IndexRow) -> Result<bool, Error> {
     })
 }
 
-/// The next rows of a table in the order of its key.
+/// Returns the page of a table's rows that follows `after` in the order of its primary key, or else the first page.
 pub(crate) fn next(sql: &Connection, table: usize, after: Option<IndexRow>) -> Result<Vec<IndexRow>, Error> {
     let after = after.unwrap_or(IndexRow::new(table, i64::MIN, [i64::MIN; 7]));
     let mut statement = bind_row(sql, &STATEMENTS[table].next, &after)?;
@@ -203,6 +212,7 @@ pub(crate) fn next(sql: &Connection, table: usize, after: Option<IndexRow>) -> R
 fn read_row(row: &Row<'_>, table: usize) -> Result<IndexRow, Error> {
     let names = TABLES[table].columns;
     let mut columns = [0; 7];
+    // The position in `columns`. It runs ahead of `index` after the blob `ID_REST`, which fills three positions.
     let mut next = 0;
     for (index, name) in names.iter().enumerate() {
         if *name == ID_REST {

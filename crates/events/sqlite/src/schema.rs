@@ -2,10 +2,19 @@
 //!
 //! A new file gets `TABLES`. An older file gets the entries of `upgrades` that it lacks, of which the first leads
 //! from version 1 to 2. Both ways must end with the same tables, so `TABLES` ends with the SQL files of the later
-//! upgrades.
+//! upgrades. It omits `marks.sql`, which only concerns events that are stored already.
 //!
-//! In the SQL, a *slice* is one of the 128 shards of the tag index, and a *run* of sums is about 750 consecutive
-//! events. A *follower* is an open store, in any process, that wants to hear of all commits.
+//! The SQL uses these terms:
+//!
+//! - The *change log* is the stored events and their removals, in the order of `seq`.
+//! - An *index key* is a 64-bit number that stands for a longer value: a hash of a tag or an address, or the first bits
+//!   of an author or an id. The integer columns `tag`, `author`, `address` and `target` hold such keys.
+//! - The *tag index* finds events by tag, author or id. A *slice* is one of its 128 shards. New rows collect in memory,
+//!   and a *flush* writes those of one slice to the file.
+//! - A *vanish request* (NIP-62) asks to delete all events that its author *owns*: those by that author, and the gift
+//!   wraps to that author. It is *honoured* if it applies to this store.
+//! - A *run* of sums is about 750 consecutive events. The sum of their ids speeds up reconciliation (NIP-77).
+//! - A *handle* is an open store, in any process. It is a *follower* if it wants to hear of all commits.
 
 use esker_db_sqlite::Schema;
 
@@ -32,8 +41,12 @@ pub const SCHEMA: Schema = Schema {
 };
 
 // `seq` is the event's sequence number: assigned in commit order and never used again.
-// The index tables cover their scans and have no rowid: one lookup by `seq` fetches the event. Times are in unix
-// seconds. `id_order` is the id's first 64 bits, inverted (see `keys.rs`), `id_rest` its other 24 bytes.
+// The `esker_events_by_*` tables are indexes. Each has all columns that its scans need, and one lookup by `seq` fetches
+// the event. Times are in unix seconds. `id_order` is the id's first 64 bits, inverted, so that a backward scan gives
+// the newest event first and ascending ids within a second. `id_rest` is the id's other 24 bytes.
+//
+// The kinds 20000 to 29999 are ephemeral, and never stored as events. The initial row of `esker_event_sums` is the
+// empty first run, which starts at time 0 and the lowest `id_prefix`. `esker_event_kinds` has statistics by kind.
 const TABLES: &str = concat!(
     "
 CREATE TABLE esker_events (
@@ -159,7 +172,7 @@ INSERT INTO esker_event_store (one, secret, slices, flushes) VALUES (1, randombl
     include_str!("public_removals.sql")
 );
 
-/// The tables in memory, with those of the database handle.
+/// Opens an in-memory database with these tables, and those that `esker_db_sqlite` itself needs.
 #[cfg(test)]
 pub(crate) fn in_memory() -> esker_db_sqlite::rusqlite::Connection {
     use esker_db_sqlite::{internal, rusqlite::Connection};
@@ -221,6 +234,8 @@ ALTER TABLE esker_event_store ADD COLUMN forgotten_to INTEGER NOT NULL DEFAULT 0
 ";
 
 /// From version 3 to 4: `esker_events_by_time` has whole ids. The sums are built when the file is opened.
+///
+/// The stored JSON begins with `{"id":"`, so the last 48 hex digits of the id start at character 24.
 const SUMS: &str = "
 ALTER TABLE esker_events_by_time RENAME TO esker_events_by_time_3;
 CREATE TABLE esker_events_by_time (
@@ -239,8 +254,11 @@ CREATE TABLE esker_event_sums (
 ) STRICT, WITHOUT ROWID;
 ";
 
-/// From version 4 to 5: the tag index has the rows of authors and ids. Of each slice, it gets the rows up to the `seq` to which the slice
-/// is complete. The others are derived from the events, as those of tags are.
+/// From version 4 to 5: the indexes by author and by id become part of the tag index, whose writes are deferred.
+///
+/// Each slice gets only the rows up to the `seq` to which it is flushed. The store derives the later rows from the
+/// events, as it does for tags.
+///
 /// SQLite cannot cast a blob to an integer, so `complete` decodes each slice's eight bytes from their hex digits.
 /// `(key >> 57) + 64` is the slice of a key, and the expression on `id_order` is the index key of an id.
 const DEFERRED: &str = "

@@ -1,10 +1,19 @@
 //! `SqliteStore`, which implements the `EventStore` trait by reads and writes on a `Database`. That *database
 //! handle* has one writer and a pool of reader threads.
 //!
-//! The newest rows of the tag index wait in memory, in the *memtable*, and can be derived again from the events. A
-//! request to vanish (NIP-62) hides events at once, and their rows are removed later. A *sweep* is a call of
-//! `delete_expired`, which also does such deferred work. An *observer* is a callback that hears of each commit. An
-//! event's *audience* is the room (NIP-29) to which it belongs.
+//! Most methods delegate to `impl SqliteStore` blocks in other modules. These terms matter in this file:
+//!
+//! - An *offset*, or `seq`, is an event's number in the order of commits.
+//! - The *memtable* holds the newest rows of the tag index in memory. They can be derived again from the events.
+//! - A request to vanish (NIP-62) hides its author's events at once. The rows of these *vanished* events are removed
+//!   later.
+//! - A *sweep* is a call of `delete_expired`, which also does such deferred work.
+//! - An *observer* is a callback that receives the changes of each commit.
+//! - An event's *audience* is the room (NIP-29 group) to which it belongs. `Reaches` says which rooms a query covers,
+//!   and its default covers all events.
+//! - An *outline* is a query's result without the events' JSON.
+//! - `run` executes a query, and passes each match to a *sink*, which it returns first in its result. Its `Scope` is
+//!   `Visible` for the events that queries return, or `Stored` to include hidden expired ones.
 
 use std::{
     collections::HashMap,
@@ -103,12 +112,15 @@ pub struct SqliteStore {
     pub(crate) observers: Arc<Observers>,
     /// Tracks this store's inserts, for recognising duplicates without a write.
     pub(crate) inserts: Arc<InsertProgress>,
+    /// The work that the latest query took.
     pub(crate) last_cost: Arc<Mutex<Cost>>,
-    /// Fills the memtable.
+    /// The background task that fills the memtable.
     catching_up: Background,
-    /// Removes the rows of vanished events.
+    /// The background task that removes the rows of vanished events.
     pub(crate) removing: Background,
+    /// See `Settings::background_removal`.
     background_removal: bool,
+    /// See `Settings::short_read`.
     pub(crate) short_read: Duration,
 }
 
@@ -124,10 +136,12 @@ impl SqliteStore {
     ///
     /// [`close`](EventStore::close) closes the handle, for the other components too.
     pub fn on(database: Database, options: Options, settings: &Settings) -> Result<Self, Error> {
-        // The secret is the file's key for the hashes in its indexes.
+        // The hashes in the indexes are keyed with this secret of the file, so that nobody can construct collisions.
         let secret = block_on(database.read(Duration::MAX, maintenance::secret)).map_err(error)?;
+        // The shared list of the corrupt events that reads have met.
         let damage = Arc::default();
         let observers = Arc::new(Observers::new(options.clock.clone(), Arc::clone(&damage)));
+        // Reconciliation (NIP-77) uses precomputed sums of ids, which a file of an older version lacks.
         block_on(sums::ensure_built(&database)).map_err(error)?;
 
         let cached_bytes = options.cached_bytes;
@@ -221,6 +235,7 @@ impl SqliteStore {
         } = self.writer.insert_batch(savepoint, events, priority)?;
         self.observers.tell_after_commit(savepoint, changes)?;
 
+        // `newest` is the newest offset after the batch. `is_vanishing` is true while vanished events have rows.
         let store = self.clone();
         savepoint.after_commit(move || {
             if store.writer.memtable.is_behind(newest) {
@@ -272,7 +287,7 @@ impl SqliteStore {
             Take::More
         };
         let query = Query::new([Filter::default().ids(ids)]);
-        // The sink comes back first: the map, together with `note`.
+        // The sink is the map together with the closure that fills it. `None` sets no time limit for a page.
         let ((offsets, _), ..) = self.run(query, scope, None, (HashMap::new(), note)).await?;
         Ok(offsets)
     }
@@ -348,6 +363,7 @@ impl EventStore for SqliteStore {
         self.has_durable_copy(event)
     }
 
+    /// Begins a write turn: a transaction in which the caller reads and writes while other writers wait.
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
         Box::pin(crate::write_turn::begin(self))
     }
@@ -386,6 +402,7 @@ impl EventStore for SqliteStore {
         self.database.readers()
     }
 
+    /// Returns the time and id of up to `max + 1` matching events, newest first.
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
         Box::pin(async move {
             let sink = OutlineSink {
@@ -398,17 +415,20 @@ impl EventStore for SqliteStore {
         })
     }
 
+    /// Answers one message of a reconciliation (NIP-77).
     fn reconcile(&self, step: Reconcile) -> BoxFuture<'_, Result<Answer, Error>> {
         Box::pin(audience::reconcile(self, step))
     }
 
     fn delete(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
+            // A filter without any condition deletes nothing (STORE-F10).
             let filters: Vec<_> = filters
                 .iter()
                 .filter(|filter| Query::may_delete(filter))
                 .cloned()
                 .collect();
+            // The closure could spare some of the matches, but this call removes them all.
             self.remove_found(Query::new(filters), Scope::Stored, Reason::Erased, |_| true)
                 .await
         })
@@ -431,6 +451,7 @@ impl EventStore for SqliteStore {
         Box::pin(self.remove_vanished())
     }
 
+    /// Returns the authors who have no relay list (kind 10002).
     fn authors_missing_outbox(&self) -> BoxFuture<'_, Result<Vec<PublicKey>, Error>> {
         Box::pin(async move {
             self.database
@@ -467,6 +488,7 @@ impl EventStore for SqliteStore {
         Box::pin(self.check_all(check, report))
     }
 
+    /// Shrinks the file, and returns its size in bytes before and after.
     fn compact<'c>(
         &'c self,
         report: &'c mut (dyn FnMut(u64, u64) + Send),
@@ -503,6 +525,7 @@ impl EventStore for SqliteStore {
         Box::pin(async move { self.complete_indexes().await.map_err(error) })
     }
 
+    /// Returns the quarantine, which holds events that were taken out of the store and can be put back.
     fn quarantine(&self) -> Option<&dyn Quarantine> {
         Some(self)
     }

@@ -1,14 +1,18 @@
-//! Sums of ids over runs of events (`esker_event_sums`), and the reconciliations that they answer
-//! (STORE-N02).
+//! Keeps sums of event ids in the table `esker_event_sums`, and answers reconciliations from them (STORE-N02).
 //!
-//! Each write changes the rows of the runs that it touches. An answer reads all rows, some 60 bytes for 750
-//! events, and the ids of the few runs that the other side's ranges divide.
+//! A *reconciliation* (NIP-77) finds the differences between two sets of events by comparing fingerprints of ranges,
+//! and a fingerprint comes from the sum of the ids. The events, ordered by time and id, are therefore cut into *runs*
+//! of about 750 (`RUN`). Each run has a row with its count and sum. A second count and sum cover only the `PRIVATE`
+//! kinds (encrypted messages), so that an answer can leave those out. The events of rooms (NIP-29 groups) are in no
+//! run.
 //!
-//! A reconciliation (NIP-77) compares two sets of events by fingerprints of ranges, and a fingerprint comes from
-//! the sum of the ids. The events, ordered by time and id, are therefore cut into *runs* of about 750, each with a
-//! stored count and sum. A run reaches from its start to the start of the next, and the first run is never deleted.
-//! It has a second sum for the private kinds alone, so that an answer can leave those out. The sums lack the events
-//! of rooms (NIP-29).
+//! A run reaches from its start to the start of the next. The first run is never deleted, so an empty table means that
+//! the sums are not built yet. Each write changes the rows of the runs that it touches. An answer reads all rows, some
+//! 60 bytes each, and the ids of only those runs that the other side's ranges divide.
+//!
+//! An `Item` is an event's time and id. A `RunStart` is a position in the same order: a time and an `id_prefix`, the
+//! id's first 64 bits. The indexes of events store an id as `id_order`, which is that prefix with all bits inverted,
+//! and `id_rest`, the remaining bytes.
 
 use std::time::Duration;
 
@@ -38,24 +42,28 @@ use crate::{
 /// The run that contains a position.
 const RUN_AT: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums \
     WHERE (time, id_prefix) <= (?1, ?2) ORDER BY time DESC, id_prefix DESC LIMIT 1";
+/// The start of the first run after a position.
 const NEXT_START: &str = "SELECT time, id_prefix FROM esker_event_sums \
     WHERE (time, id_prefix) > (?1, ?2) ORDER BY time, id_prefix LIMIT 1";
 const PUT: &str = "INSERT OR REPLACE INTO esker_event_sums \
     (time, id_prefix, events, total, private_events, private_total) VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 const DELETE: &str = "DELETE FROM esker_event_sums WHERE time = ?1 AND id_prefix = ?2";
+/// At most `?3` runs, from a position on.
 const RUNS_FROM: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums \
     WHERE (time, id_prefix) >= (?1, ?2) ORDER BY time, id_prefix LIMIT ?3";
 const ALL_RUNS: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums ORDER BY time, id_prefix";
 
-/// The ids between two bounds, in no order. `id_order` is larger for lower ids.
-/// The three parts are the rest of the first second, the seconds in between, and the beginning of the last second.
+/// The ids from the position (`?1`, `?2`) up to, but not including, (`?3`, `?4`), in no order. Each position is a time
+/// and an `id_order`, which is larger for lower ids, so its comparisons are reversed. The three parts are the rest of
+/// the first second, the seconds in between, and the beginning of the last second.
 const IDS: &str = "SELECT time, id_order, id_rest FROM esker_events_by_time WHERE time = ?1 AND id_order <= ?2 \
     UNION ALL SELECT time, id_order, id_rest FROM esker_events_by_time WHERE time > ?1 AND time < ?3 \
     UNION ALL SELECT time, id_order, id_rest FROM esker_events_by_time WHERE time = ?3 AND id_order > ?4";
 /// Like `IDS`, for two bounds in the same second. `time <= ?3` only keeps the parameters the same.
 const IDS_OF_A_SECOND: &str = "SELECT time, id_order, id_rest FROM esker_events_by_time WHERE time = ?1 AND id_order <= ?2 AND id_order > ?4 AND time <= ?3";
 
-/// The ids of a kind. The order of the join makes each a look-up by its sort key.
+/// The ids of a kind between two times. `CROSS JOIN` makes SQLite scan the index by kind, and look up each match in the
+/// index by time.
 pub(crate) const OF_KIND: &str = "SELECT t.time, t.id_order, t.id_rest FROM esker_events_by_kind k \
     CROSS JOIN esker_events_by_time t USING (time, id_order, seq) WHERE k.kind = ?1 AND k.time BETWEEN ?2 AND ?3";
 
@@ -84,6 +92,8 @@ pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), Databa
             sum = sum + change;
         }
 
+        // Cut a run that has grown too large, and delete an empty one unless it is the first. The newest run, which has
+        // no `next`, is cut into full runs and a remainder, because new events arrive at its end.
         if sum.all.count > RUN_MAX {
             for run in cut_run(start, read_events(sql, start, end)?, next.is_none()) {
                 put(sql, run)?;
@@ -98,7 +108,7 @@ pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), Databa
     Ok(())
 }
 
-/// Joins the runs that have lost many events.
+/// Merges adjacent runs that fit into one, as they do after losing many events.
 pub(crate) fn join(sql: &Connection) -> Result<(), DatabaseError> {
     let runs: Result<Vec<_>, _> = sql.prepare(ALL_RUNS)?.query_map([], read_run)?.collect();
     let (grown, gone) = sums::join(runs?);
@@ -120,6 +130,7 @@ pub(crate) fn check(
     repair: bool,
 ) -> Result<(Vec<String>, Option<RunStart>), DatabaseError> {
     let mut statement = sql.prepare_cached(RUNS_FROM)?;
+    // One extra run is read. Its start ends this page's last run, and begins the next page.
     let limit = i64::try_from(RUNS_PER_CHECK + 1).unwrap_or(i64::MAX);
     let found = statement.query_map(params![start.time, start.id_prefix, limit], read_run)?;
     let mut runs: Vec<_> = found.collect::<Result<_, _>>()?;
@@ -155,6 +166,7 @@ pub(crate) async fn ensure_built(database: &Database) -> Result<(), DatabaseErro
         Ok(false) => {}
         // The store must still open, so that its events can be rescued.
         Err(error) if error.is_damage() => return Ok(()),
+        // The sums exist, or the read has failed for another reason.
         built => return built.map(drop),
     }
 
@@ -173,7 +185,7 @@ fn build(sql: &Connection) -> Result<(), DatabaseError> {
         return Ok(());
     }
 
-    // The events are read in chunks to limit memory use. A chunk never splits a second.
+    // The events are read in chunks of about 100 runs, to limit memory use. A chunk never splits a second.
     let mut chunk_end =
         sql.prepare("SELECT time FROM esker_events_by_time WHERE time > ?1 ORDER BY time LIMIT 1 OFFSET ?2")?;
     let chunk_events = i64::try_from(100 * RUN).unwrap_or(i64::MAX);
@@ -197,6 +209,7 @@ fn is_built(sql: &Connection) -> Result<bool, DatabaseError> {
     Ok(sql.query_row(is_built, [], |row| row.get(0))?)
 }
 
+/// Inserts or replaces the row of a run.
 fn put(sql: &Connection, (start, RunSum { all, private }): (RunStart, RunSum)) -> Result<(), DatabaseError> {
     sql.prepare_cached(PUT)?.execute(params![
         start.time,
@@ -260,6 +273,7 @@ fn collect_kind(
     Ok(())
 }
 
+/// Reads a row with the columns `time`, `id_order` and `id_rest`.
 fn read_item(row: &Row<'_>) -> Result<Item, DatabaseError> {
     Ok(Item {
         time: row.get(0)?,
@@ -268,9 +282,9 @@ fn read_item(row: &Row<'_>) -> Result<Item, DatabaseError> {
 }
 
 impl SqliteStore {
-    /// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums
-    /// lack.
-    pub(crate) async fn answer(&self, step: Reconcile, others: Vec<Item>) -> Result<Answer, Error> {
+    /// Answers a message of a reconciliation from one snapshot. `step` has the message, the time range and the kinds to
+    /// leave out. `room_items` are events of rooms, which the sums lack, to include in the set.
+    pub(crate) async fn answer(&self, step: Reconcile, room_items: Vec<Item>) -> Result<Answer, Error> {
         let writer = self.writer.clone();
         let budget = writer.options.query_budget;
         let answer = self.database.read(budget, move |snapshot: &mut Snapshot<'_>| {
@@ -280,11 +294,11 @@ impl SqliteStore {
                     return Ok(None);
                 }
                 let Some(hidden) = hidden_items(sql, &writer, &step)? else {
-                    // The tag index's rows in memory are ahead of this snapshot, so a newer one is needed.
+                    // This snapshot is too old to list the hidden events, so try again with a newer one.
                     snapshot.refresh()?;
                     continue;
                 };
-                return answer(sql, &step, hidden, others).map(Some);
+                return answer(sql, &step, hidden, room_items).map(Some);
             }
         });
 
@@ -299,21 +313,24 @@ impl SqliteStore {
     }
 }
 
-/// Computes the answer from the sums, and loads a run's ids only if the step asks for them.
-/// The `hidden` events are taken out of the set, and the `others` are added.
+/// Computes the answer from the sums, and loads a run's ids only if the step needs them. The `hidden` events are taken
+/// out of the set, and the `room_items` are added.
+///
+/// The outer error is the database's, and the inner one is the reconciliation protocol's.
 fn answer(
     sql: &Connection,
     step: &Reconcile,
     hidden: Vec<Item>,
-    others: Vec<Item>,
+    room_items: Vec<Item>,
 ) -> Result<Result<Answer, NegentropyError>, DatabaseError> {
     let mut statement = sql.prepare_cached(ALL_RUNS)?;
     let runs: Vec<_> = statement.query_map([], read_run)?.collect::<Result<_, _>>()?;
+    // `step.sum` subtracts the sum of the private kinds if the step leaves those out.
     let sums = runs
         .into_iter()
         .map(|(start, sum)| (start.into(), step.sum(&sum)));
     let mut set = Set::of_sums(sums, hidden)
-        .with(others)
+        .with(room_items)
         .within(step.since, step.until);
 
     loop {
@@ -330,9 +347,14 @@ fn answer(
     }
 }
 
-/// Lists the events that the sums contain but an answer must leave out: those of excluded kinds, expired ones
-/// if they are hidden (STORE-W05), and vanished ones (STORE-D07). Returns `None` if the snapshot is too old
-/// for the memtable.
+/// Lists the events that the sums contain but an answer must leave out:
+///
+/// - those of the kinds in `step.without`;
+/// - expired events that are not deleted yet, if queries hide them (STORE-W05);
+/// - those of an unfinished request to vanish (NIP-62), which hides its events at once and deletes their rows later
+///   (STORE-D07).
+///
+/// Returns `None` if the snapshot is too old for the *memtable*, which holds the tag index's newest rows in memory.
 fn hidden_items(
     sql: &Connection,
     writer: &EventWriter,
@@ -340,10 +362,13 @@ fn hidden_items(
 ) -> Result<Option<Vec<Item>>, DatabaseError> {
     let mut hidden = Vec::new();
     let range = (step.since.unwrap_or(0).max(0), step.until.unwrap_or(i64::MAX));
+    // `step.counts` is false for the private kinds if `step.sum` has subtracted them already. They must not be taken
+    // out twice.
     for kind in step.without.iter().filter(|kind| step.counts(**kind)) {
         collect_kind(sql, *kind, range, &mut hidden)?;
     }
 
+    // An event with an audience belongs to a room, and is in no sum.
     let mut hide = |event: &Canonical<'_>| {
         if step.counts(event.kind()) && event.audience().is_none() {
             hidden.push(Item::of(event));
@@ -359,7 +384,8 @@ fn hidden_items(
         }
     }
 
-    // The events of an unfinished request to vanish still have rows, so the sums still contain them.
+    // Run each request's query, and hide the matches that the request removes. `Scope::Present` includes the vanished
+    // events that still have rows, and `as_of` excludes the events that were stored after the request.
     for request in UnfinishedVanish::all(sql)? {
         let query = request.query();
         let mut progress = Progress {
@@ -375,6 +401,8 @@ fn hidden_items(
             &writer.options,
         )?;
         let cost = &mut Cost::default();
+        // `execute` passes each match to a pair of an accumulator and a function. This function needs neither the
+        // accumulator nor the event's sequence number.
         let take = |(): &mut (), _, json: bytes::Bytes| {
             let event = Canonical::new(&json);
             if request.removes(event) {
@@ -383,6 +411,7 @@ fn hidden_items(
             Take::More
         };
 
+        // The query has no time limit, so it never has suspended scans to resume (`None`).
         if execute(
             &view,
             &mut progress,

@@ -1,13 +1,17 @@
 //! The tag index: a log-structured merge tree (LSM tree) inside the SQLite file.
 //!
-//! An event has a row for each indexed tag, for its author, its id and its audience. Optionally, it has one
+//! An event has a row for each indexed tag, for its author, its id and its room (NIP-29 group). Optionally, it has one
 //! for each *pair* of a tag and the author. The code calls all these 64-bit values "tags", and a row's place
-//! in the order of results its `Key`.
+//! in the order of results its `Key`. An event's `seq` is its offset, assigned in commit order. Removals use up
+//! offsets too.
 //!
 //! Tags are random, so in a B-tree each row would dirty a page of its own. Instead, new rows collect
-//! in the [`Memtable`]. The key range is split into shards, and a flush writes one shard's rows together, as
-//! a sorted run (`flush.rs`, `part.rs`). Compaction merges a shard's runs as they add up (`compaction.rs`). A
+//! in the [`Memtable`]. The range of tags is split into *shards*, and a flush writes one shard's rows together, as
+//! a sorted *run* (`flush.rs`, `part.rs`). Compaction merges a shard's runs as they add up (`compaction.rs`). A
 //! query reads both the memtable and the runs.
+//!
+//! Several processes can share the file, each with its own memtable. To *derive* rows is to compute them from the
+//! stored events. A *snapshot* is the state of the file that one read transaction sees.
 //!
 //! # Invariants
 //!
@@ -21,10 +25,6 @@
 //! - A reader finds every event of its snapshot. If the memtable is behind, the reader derives the missing
 //!   rows. If the memtable is ahead and lacks rows that the snapshot needs, the reader takes a newer
 //!   snapshot.
-//!
-//! An event's `seq` is its offset, assigned in commit order. Removals use up offsets too. A *run* is a sorted
-//! sequence of one shard's rows. Its *directories* tell which block has a row. A *head* is the cached newest rows
-//! of one tag and kind.
 
 mod block;
 pub(crate) mod compaction;
@@ -87,9 +87,13 @@ fn damaged() -> Error {
 /// flushed rows, `heads` and `runs`.
 #[derive(Debug)]
 pub(crate) struct Memtable {
+    /// The secret with which tags are hashed, so that nobody can construct collisions.
     secret: Secret,
+    /// The record of stored events that are corrupt. Deriving skips such events, and notes them in this record.
     damage: Arc<Damage>,
+    /// Caches the newest flushed rows of each tag and kind that queries have read.
     pub(crate) heads: Heads,
+    /// Caches the list of each shard's runs, and their *directories*, which tell which block of a run has a row.
     pub(crate) runs: RunCache,
     /// Tells flushes to defer small merges during an import.
     bulk_load: BulkLoad,
@@ -106,8 +110,9 @@ struct Rows {
     /// The least `seq` that a snapshot must have reached to use these rows. An older snapshot may still see an
     /// event that was removed before its rows were derived.
     oldest_snapshot: i64,
-    /// The fields that the rows of each event share.
+    /// The fields that all rows of an event share, stored once. A row refers to its event by a number.
     events: Events,
+    /// The rows of each shard. A shard's `dropped_up_to` is the `seq` up to which it has dropped flushed rows.
     shards: Vec<ShardMemtable>,
 }
 
@@ -140,8 +145,9 @@ impl Memtable {
         self.read().shards.iter().map(ShardMemtable::len).sum()
     }
 
-    /// Collects the rows with these tags and kinds into `newest`, for a snapshot whose newest `seq` is
-    /// `last`. Returns `false` if the snapshot is too old for the memtable.
+    /// Collects the unflushed rows with these tags and kinds into `newest`, for a snapshot whose newest `seq` is `last`
+    /// and whose flush state is `shards`. Returns `false` if the snapshot is too old for the memtable, so that the rows
+    /// may be incomplete.
     pub(crate) fn gather(
         &self,
         last: i64,
@@ -177,9 +183,11 @@ impl Memtable {
 
         let _deriving = self.deriving.lock().unwrap_or_else(PoisonError::into_inner);
         let shards = Shards::read(sql)?;
+        // Start after the events whose rows are in the memtable already, or in the runs of all shards.
         let from = self.read().derived_to.unwrap_or(0).max(shards.least());
         let derived = self.derive_rows(sql, from, last)?;
-        // A gap in the `seq`s may be a removed event, which an older snapshot still sees.
+        // Fewer events than `seq`s means a gap. That may be a removed event, which gets no rows here although an older
+        // snapshot still sees it. So older snapshots must not use the memtable any more.
         let complete = i64::try_from(derived.len()).unwrap_or(i64::MAX) >= last - from;
 
         let mut rows = self.write();
@@ -226,7 +234,8 @@ impl Memtable {
         self.read().derived_to.is_none_or(|derived_to| derived_to < last)
     }
 
-    /// Returns the `seq` up to which a flush would complete a shard, and the shard's rows above `complete`.
+    /// Returns the input of a shard's flush: the shard's new `complete_to`, and the rows to write. `complete` is its
+    /// present `complete_to`.
     pub(crate) fn unflushed(&self, shard: usize, complete: i64) -> (i64, Vec<Row>) {
         let rows = self.read();
         let derived_to = rows.derived_to.expect("a flush derives the rows first");
@@ -259,7 +268,7 @@ impl Memtable {
         Ok(derived)
     }
 
-    /// The damaged events that this handle has met.
+    /// The corrupt events that this instance of the store has met.
     pub(crate) fn damage(&self) -> &Damage {
         &self.damage
     }
@@ -280,6 +289,7 @@ impl Rows {
             self.shards[shard].drop_up_to(seq, &self.events);
         }
 
+        // An event's shared fields are needed until every shard has dropped its rows.
         let in_file = self.shards.iter().map(|shard| shard.dropped_up_to).min();
         self.events.forget_up_to(in_file.unwrap_or(i64::MIN));
     }

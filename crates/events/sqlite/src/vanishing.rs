@@ -105,8 +105,8 @@ impl UnfinishedVanish {
         Ok(())
     }
 
-    /// A query that finds every event that the request removes, and some others: those that the author
-    /// signed, and the gift wraps that name the author (STORE-W06).
+    /// A query for the events that the owner signed, and the gift wraps that name the owner (STORE-W06), among those
+    /// accepted before the request. It may find more than the request removes, so check each result with `removes`.
     pub(crate) fn query(&self) -> Query {
         let signed = Filter {
             authors: Some([self.owner].into_iter().collect()),

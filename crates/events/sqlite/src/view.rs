@@ -1,9 +1,19 @@
-//! A reader's snapshot of the store, and the events in it that an operation sees.
+//! A reader's snapshot of the store, and the events in it that an operation, such as a query, sees.
 //!
-//! An event's `seq` is its offset, assigned in commit order. The tag index has its newest rows in the *memtable*,
-//! and the others in sorted *runs* in the file. A removed event keeps its rows there for a while, and a bitmap
-//! marks it. A *vanished* event is hidden by a request to vanish (NIP-62), but its rows are not deleted yet. Each
-//! index has two *halves*: one for public events, and one for those with an *audience*, that is, a room (NIP-29).
+//! An event's `seq` is its offset, assigned in commit order. Its `Key` is its sort key in the indexes, which consists
+//! of its time, the start of its id, and its `seq`. An operation finds keys in an index, and `View::event` turns each
+//! into the event's JSON.
+//!
+//! The *tag index* finds events by tag, author or id. It is an LSM tree: its newest rows are in the in-memory
+//! *memtable*, and the others are in sorted *runs* in the file. Each index has two *halves*: one for public events, and
+//! one for those with an *audience*, that is, a room (NIP-29).
+//!
+//! An index row may lead to an event that the operation must skip:
+//!
+//! - A *removed* event keeps its rows in the tag index for a while, and a bitmap marks its `seq`.
+//! - A *vanished* event is hidden by its author's request to vanish (NIP-62), but is not deleted yet.
+//! - An *expired* event has passed its expiration time.
+//! - A *damaged* event fails its checksum or cannot be read. It is noted in `Damage`.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -37,14 +47,14 @@ use crate::{
 /// Reads one event by its offset.
 pub(crate) const EVENT: &str = "SELECT json, checksum, expires FROM esker_events WHERE seq = ?1";
 
-/// After this many index rows of removed events, checking each row's removal bit is cheaper than looking for
-/// its event.
+/// Once this many reads have found no event, an operation checks the bitmap of removed events before each further read,
+/// which is then cheaper.
 const MISSES: u32 = 8;
 
 /// The most expired events that [`View::hidden`] lists.
 const MOST_EXPIRED: usize = 10_000;
 
-/// The most bytes of events that an operation keeps from its planning. Further events are read again.
+/// The most bytes of events that `View::prefetched` takes. Further events are read again when they are needed.
 const MAX_PREFETCHED_BYTES: usize = 1 << 20;
 
 /// The events that an operation sees.
@@ -52,22 +62,22 @@ const MAX_PREFETCHED_BYTES: usize = 1 << 20;
 pub(crate) enum Scope {
     /// The events that queries return: expired ones may be hidden (STORE-W05).
     Visible,
-    /// All stored events.
+    /// All stored events, expired ones too.
     Stored,
-    /// All events that have rows, vanished ones too.
+    /// All events that are still in the file, vanished ones too.
     Present,
 }
 
 /// One operation's access to a snapshot, the memtable and the caches.
 pub(crate) struct View<'c> {
     pub(crate) sql: &'c Connection,
-    /// The key of the hashes in the file's indexes.
+    /// The store's secret, which seeds the hashes in its indexes so that nobody can construct collisions.
     pub(crate) secret: Secret,
     memtable: &'c Memtable,
     /// The event cache as of this snapshot. `None` unless the scope is `Visible`.
     cached: Option<Cached<'c>>,
-    /// Whether the operation may fill the memtable and exceed its page's time limit. False for a short read on the
-    /// caller's thread, which must not be blocked.
+    /// Whether the operation may do slow work: fill the memtable from the file, or exceed the time limit for a page of
+    /// results. False for a short read on the caller's thread, which must not be blocked.
     pub(crate) may_run_long: bool,
     /// For each filter, the index halves and rooms that it searches.
     pub(crate) reach: &'c [Reach],
@@ -81,12 +91,13 @@ pub(crate) struct View<'c> {
     vanishing: Vanishing,
     /// The tag index in the file, whose state is read on first use.
     runs: OnceCell<Runs<'c>>,
-    /// The number of index rows so far whose event was removed.
+    /// The number of reads so far that have found no event.
     misses: Cell<u32>,
     /// The bitmap of removed events.
     removed: RefCell<Removed<'c>>,
+    /// Reads an event together with its neighbours in the file, and buffers those.
     read_ahead: RefCell<ReadAhead>,
-    /// The events that the planner had to read, by their `seq`.
+    /// The events that were already read while the query was planned, by their `seq`.
     prefetched: RefCell<BTreeMap<i64, Stored>>,
     prefetched_bytes: Cell<usize>,
 }
@@ -137,8 +148,11 @@ impl<'c> View<'c> {
         }
     }
 
-    /// The JSON of an event that the operation sees. `statement` is [`EVENT`], and `reads` counts the events
-    /// that come from the file. `upcoming` has the offsets of the events that will probably be needed next.
+    /// Returns the JSON of the event with this key, or `None` if the operation must skip it.
+    ///
+    /// It tries the event cache, the prefetched events, the read-ahead, and at last a read of the one row.
+    /// `statement` is [`EVENT`], and `reads` counts the events that come from the file. `upcoming` has the offsets of
+    /// the events that will probably be needed next.
     pub(crate) fn event(
         &self,
         key: Key,
@@ -154,12 +168,12 @@ impl<'c> View<'c> {
         }
 
         let mut stored = self.prefetched.borrow_mut().remove(&key.seq);
-        // True if the event was read ahead with its neighbours. The cache takes only some of those.
+        // True if the event comes from the read-ahead.
         let mut is_scanned = false;
         if stored.is_none() {
             *reads += 1;
             let scanned = self.read_ahead.borrow_mut().take(self.sql, key.seq, upcoming)?;
-            // A damaged offset must not make one event stand in for another.
+            // The event must have the key that was asked for, in case a damaged offset has led to another event.
             stored = scanned.filter(|stored| Key::of(&Canonical::new(&stored.json), key.seq) == key);
             is_scanned = stored.is_some();
         }
@@ -171,6 +185,8 @@ impl<'c> View<'c> {
         if !self.sees(key, &stored)? {
             return Ok(None);
         }
+
+        // Events from the read-ahead are cheap to read again, so the cache takes only some of them.
         if let Some(cached) = self
             .cached
             .filter(|cached| !is_scanned || cached.wants_scanned(key))
@@ -187,8 +203,8 @@ impl<'c> View<'c> {
         let mut rows = statement.query([key.seq])?;
         let row = match rows.next().map_err(Error::from) {
             Ok(Some(row)) => row,
-            // The index rows of a removed event are removed later. If it was not removed, its row is lost or
-            // out of place.
+            // A missing row is normal for a removed event, whose index rows outlive it. For any other event of this
+            // snapshot, it is damage. `&[]` says that nothing of the event could be read.
             Ok(None) => {
                 self.misses.set(self.misses.get().saturating_add(1));
                 if key.seq <= self.last && !self.is_removed(key)? {
@@ -215,8 +231,8 @@ impl<'c> View<'c> {
         })
     }
 
-    /// Returns the `seq` of each hidden event, in ascending order. Returns `None` if too many have expired or
-    /// a request to vanish is unfinished. The caller must then check each event.
+    /// Returns the `seq` of each event that is hidden as expired, in ascending order. Returns `None` if there are too
+    /// many, or if vanished events are hidden too. The caller must then check each event.
     pub(crate) fn hidden(&self) -> Result<Option<Vec<i64>>, Error> {
         let expired = self
             .expired_by
@@ -235,7 +251,7 @@ impl<'c> View<'c> {
         Ok(self.misses.get() >= MISSES && self.is_removed(key)?)
     }
 
-    /// Returns `true` unless the event has expired or vanished, and the scope hides such events.
+    /// Returns `false` for an expired or vanished event that this operation's scope hides.
     fn sees(&self, key: Key, Stored { json, expires }: &Stored) -> Result<bool, Error> {
         let has_expired = self.expired_by.is_some_and(|now| is_expired(*expires, now));
         Ok(!has_expired && !self.vanishing.hides(self.sql, key.seq, Canonical::new(json))?)
@@ -263,6 +279,7 @@ impl<'c> View<'c> {
             return Ok(false);
         }
 
+        // Add the rows that the memtable lacks, by deriving them from the stored events.
         self.memtable.derive(self.sql, self.last)?;
         Ok(self
             .memtable
@@ -278,14 +295,17 @@ impl<'c> View<'c> {
         Ok(self.runs.get().expect("it was just set"))
     }
 
+    /// The state of the tag index's shards, which are ranges of its rows that are flushed separately.
     pub(crate) fn shards(&self) -> Result<&Shards, Error> {
         Ok(&self.runs()?.shards)
     }
 
+    /// The record of the damaged events that this store's readers have met.
     pub(crate) fn damage(&self) -> &Damage {
         self.memtable.damage()
     }
 
+    /// The cache of the newest flushed index rows of each tag and author.
     pub(crate) fn heads(&self) -> &Heads {
         &self.memtable.heads
     }
@@ -295,6 +315,7 @@ impl<'c> View<'c> {
 pub(crate) fn stored(row: &Row<'_>, json: &[u8]) -> Stored {
     Stored {
         json: Bytes::copy_from_slice(json),
+        // If the column is unreadable, the time comes from the event's JSON.
         expires: row.get(2).unwrap_or_else(|_| Canonical::new(json).expiration()),
     }
 }

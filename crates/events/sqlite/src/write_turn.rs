@@ -1,8 +1,11 @@
-//! A write turn: a held transaction, which occupies the file's only writer (STORE-T01).
+//! Write turns on SQLite (STORE-T01).
 //!
-//! In a turn, a caller reads, decides and writes while other writers wait. The caller's side owns the transaction
-//! and commits it. It lends the transaction to each call as `Lent`, whose type is erased so that all engines share
-//! one trait. A *state* is a named value that commits with the turn's events.
+//! In a *turn*, a caller reads, decides and writes while other writers wait. The turn is a `HeldTransaction`: it stays
+//! open across several calls, and occupies the file's only writer thread.
+//!
+//! The caller of `begin` owns the transaction and commits it. It lends the transaction to each call as `Lent`, whose
+//! type is erased so that all storage engines share one trait. A *state* is a named value that commits with the turn's
+//! events. *Observers* are the listeners that are told of each committed change.
 
 use std::sync::Arc;
 
@@ -84,12 +87,15 @@ impl EngineTurn for WriteTurn<'_> {
     }
 }
 
-/// The offsets of the events with these ids, including those that this transaction has added.
+/// Returns the `seq` (the offset in the change log) of each stored event with one of these ids, including the events
+/// that this transaction has added.
 fn find(
     store: &SqliteStore,
     savepoint: &mut Savepoint<'_>,
     ids: &[EventId],
 ) -> Result<Vec<i64>, DatabaseError> {
+    // `FileFacts` looks events up for the writer. An id's index row is in one of three places: the sorted `runs` in the
+    // file, the `memtable` of committed rows that are not in a run yet, or the rows that this transaction has `added`.
     let memtable = &*store.writer.memtable;
     let added = Added::of(savepoint, memtable)?;
     let sql = savepoint.connection();
@@ -97,8 +103,10 @@ fn find(
         sql,
         runs: &Runs::read(sql, &memtable.runs)?,
         secret: store.writer.secret,
+        // Tells which events a request to vanish (NIP-62) has removed although their rows are not deleted yet.
         vanishing: Vanishing::read(sql)?,
         unflushed: (memtable, &added),
+        // A cache for look-ups of replaceable events, which starts empty.
         version: None,
     };
     ids.iter().filter_map(|id| facts.find(*id).transpose()).collect()

@@ -1,14 +1,19 @@
 //! Inserts and removes events in the writer's transaction.
 //!
-//! For each event, `admission::decide` consults the stored events (`facts.rs`). If it keeps the event, the
-//! events that it replaces or deletes are removed, and its own rows are written. Only its rows in the tag
-//! index are deferred: they enter the memtable after the commit.
+//! For each event, `admission::decide` consults the stored events through `FileFacts`. If it keeps the event, the
+//! events that it replaces or deletes are removed, and its own rows are written. An event's `seq` is its offset in the
+//! change log, and the primary key of its row. Each event of a batch gets an `Outcome` for its sender, and causes
+//! `Change`s for the store's observers.
 //!
-//! An event's `seq` is its offset in the change log, and the primary key of its row.
-//!
-//! The *memtable* holds the tag index's newest rows until a flush writes them to the file. `Added` lets a
-//! transaction find its own events before that. A `Tally` collects the changes to the statistics and to the sums of
-//! ids. A request to vanish (NIP-62) only hides its owner's events, and their rows are removed later.
+//! - The *tag index* finds events by 64-bit keys of their ids, authors and tags. It is an LSM tree, split into
+//!   *shards*. New rows enter the *memtable* after the commit, and a *flush* later writes them to the file as sorted
+//!   *runs*. Until the commit, `Added` lets a transaction find its own events.
+//! - An event's *audience* is its room (NIP-29 group). A reply gets the room of its parent. If the parent is missing
+//!   and may belong to a private room, the reply is *held*: only its author can read it.
+//! - A request to *vanish* (NIP-62) at first only hides its owner's events, and their rows are removed later.
+//!   `Vanishing` tells which rows are hidden.
+//! - A `Tally` collects a write's changes to the store's statistics, and to the sums of ids that reconciliations
+//!   (NIP-77) use.
 
 pub(crate) mod added;
 mod audience_assignment;
@@ -55,7 +60,7 @@ pub(crate) const SLICE: usize = 250;
 #[derive(Clone)]
 pub(crate) struct EventWriter {
     pub(crate) options: Arc<Options>,
-    /// The key of the hashes in the file's indexes.
+    /// The secret that the indexes hash tags with, so that nobody can construct collisions.
     pub(crate) secret: Secret,
     pub(crate) memtable: Arc<Memtable>,
     pub(crate) event_cache: Arc<EventCache>,
@@ -63,8 +68,9 @@ pub(crate) struct EventWriter {
     pub(crate) waiting_tag_rows: usize,
 }
 
-/// The result of a batch.
+/// The result of inserting a batch of events.
 pub(crate) struct BatchResult {
+    /// The outcome of each event, in the order of the input.
     pub(crate) outcomes: Vec<Outcome>,
     pub(crate) changes: Vec<Change>,
     /// The newest `seq` after the batch.
@@ -97,7 +103,8 @@ impl Batch {
         self.rows.extend(done.rows);
     }
 
-    /// Appends a later batch. `self` holds only moves, so it is empty if it has no changes.
+    /// Appends a later batch. `self` has only the effects of moving stored events into rooms, so it is empty if it has
+    /// no changes.
     fn followed_by(mut self, later: Self) -> Self {
         if self.changes.is_empty() {
             return later;
@@ -124,7 +131,7 @@ impl EventWriter {
     /// The events share one savepoint, because each savepoint copies every page that changes in it. If an
     /// event fails, the batch is repeated with a savepoint for each event, so that the others are stored.
     ///
-    /// `lacking` names stored events that still need an audience (their NIP-29 room). They get it first.
+    /// `lacking` names stored events that still need an audience. They get it before the new events are inserted.
     pub(crate) fn insert_batch(
         &self,
         savepoint: &mut Savepoint<'_>,
@@ -132,6 +139,7 @@ impl EventWriter {
         priority: Priority,
     ) -> Result<BatchResult, Error> {
         let now = self.options.clock.now();
+        // Events that come from another store may bring their rooms. This store then starts to assign audiences too.
         if Assignment::is_needed(events) {
             audiences::switch_on(savepoint.connection())?;
         }
@@ -140,7 +148,8 @@ impl EventWriter {
         let before = newest_offset(savepoint.connection())?;
         let mut vanishing = Vanishing::read(savepoint.connection())?;
 
-        // A stored event that gets an audience is *moved*: it is removed and stored again.
+        // Give the new events their audiences. A stored event that gets one, such as a reply whose parent is in this
+        // batch, is *moved*: it is removed and stored again.
         let mut moves = Batch::default();
         let mut events = Cow::Borrowed(events);
         if added.has_audiences.get() {
@@ -151,11 +160,13 @@ impl EventWriter {
                 secret: self.secret,
                 vanishing,
                 unflushed: (&self.memtable, &added),
+                // This field is a cache, which begins empty.
                 version: None,
             };
             events = Cow::Owned(self.assign(&facts, (&events, lacking), now, &mut moves)?);
         }
 
+        // Try all events in one savepoint.
         let events = &*events;
         let together = savepoint.savepoint(|savepoint| {
             let headroom = Headroom::measure(savepoint)?;
@@ -177,6 +188,7 @@ impl EventWriter {
             Err(_) => self.insert_one_by_one(savepoint, &added, events, priority, now, &mut vanishing)?,
         };
 
+        // Write the tally, and make space in the memtable for the new rows.
         let Batch {
             outcomes,
             changes,
@@ -186,7 +198,8 @@ impl EventWriter {
         tally.write(savepoint.connection())?;
         self.flush_if_full(savepoint, rows.iter().map(|event| event.tags.len()).sum())?;
 
-        // The memtable cannot roll back, so it gets the new rows only after the commit.
+        // The memtable cannot roll back, so it gets the new rows only after the commit. They belong to the events with
+        // `before < seq <= newest`.
         let newest = rows.last().map_or(before, |event| event.shared.key.seq);
         if newest > before {
             let memtable = Arc::clone(&self.memtable);
@@ -241,7 +254,8 @@ impl EventWriter {
         seqs: &[i64],
         reason: Reason,
     ) -> Result<(u64, Vec<Change>), Error> {
-        // This call makes the memtable catch up before the write changes anything.
+        // This call makes the memtable catch up with the committed events, which must happen before the write changes
+        // anything. Its result is not needed.
         Added::of(savepoint, &self.memtable)?;
         let sql = savepoint.connection();
         let before = newest_offset(sql)?;
@@ -277,18 +291,19 @@ impl EventWriter {
         Ok((stored, changes))
     }
 
-    /// Flushes if `added` more rows would overfill the memtable. The work is proportional to the new rows, so
-    /// that no write pays for flushing the whole memtable.
-    fn flush_if_full(&self, savepoint: &mut Savepoint<'_>, added: usize) -> Result<(), Error> {
-        let excess = (self.memtable.len() + added).saturating_sub(self.waiting_tag_rows);
+    /// Flushes if `new_rows` more rows would overfill the memtable. The work is proportional to the new rows, so that
+    /// no write pays for flushing the whole memtable.
+    fn flush_if_full(&self, savepoint: &mut Savepoint<'_>, new_rows: usize) -> Result<(), Error> {
+        let excess = (self.memtable.len() + new_rows).saturating_sub(self.waiting_tag_rows);
         if excess == 0 {
             return Ok(());
         }
-        // It flushes as many rows as the write adds, or one shard's share of a larger excess.
-        self.flush(savepoint, SHARDS, added.max(excess / SHARDS).max(1))
+        // Flush as many rows as the write adds, or one shard's share of the excess if that is more. The argument
+        // `SHARDS` lets the flush visit all shards to reach that number.
+        self.flush(savepoint, SHARDS, new_rows.max(excess / SHARDS).max(1))
     }
 
-    /// Decides on one event, and applies the decision.
+    /// Decides on one event, applies the decision, and adds its effects to `done`.
     fn insert(
         &self,
         runs: &Runs<'_>,
@@ -318,6 +333,8 @@ impl EventWriter {
                 Ok(Outcome::Ephemeral)
             }
             Decision::Keep(effects) => {
+                // These are only candidates. `effects.remove` returns the reason if the new event does replace or
+                // delete one. A candidate that has vanished loses its rows in any case.
                 for seq in facts.removable(event, &effects)? {
                     let Some(stored) = facts.event(seq)? else { continue };
                     let reason = if vanishing.hides(sql, seq, Canonical::new(stored.json()))? {
@@ -338,7 +355,8 @@ impl EventWriter {
                     }
                 }
 
-                // A deletion request also reaches the removed events that the quarantine keeps for restoring.
+                // The *quarantine* keeps removed events, such as banned ones, so that they can be restored. A deletion
+                // request deletes the events that it names there too.
                 quarantine_rows::delete_named(sql, event, &effects)?;
                 self.keep(sql, added, event, effects.vanished, done)?;
                 vanishing.any |= effects.vanished.is_some();
@@ -366,7 +384,7 @@ impl EventWriter {
                 added.insert(self.secret.tag(name, value), seq);
             }
         }
-        // A held reply is visible only to its author, because its missing parent may belong to a private room.
+        // All held replies share one key of the tag index, under which this transaction must find this one too.
         if audience::held::is_held(event) {
             added.insert(self.held_key(), seq);
         }
@@ -396,6 +414,7 @@ impl EventWriter {
         for row in rows::of(event, seq, self.secret, vanished.is_some()) {
             rows::insert(sql, &row)?;
         }
+        // This record hides the owner's events up to the time `before`, until their rows are removed.
         if let Some((owner, before)) = vanished {
             UnfinishedVanish { owner, seq, before }.add(sql)?;
         }

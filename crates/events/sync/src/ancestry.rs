@@ -1,11 +1,17 @@
-//! Follows received replies up their threads, to find those that may belong to a room (RELAY-194).
+//! Follows downloaded replies up their threads, to find those that may belong to a room (RELAY-194).
 //!
-//! A stored parent does not prove its reply public, because the thread's room may have become private since.
+//! A *room* is a NIP-29 group. A reply to an event of a private room need not name the room, so a sync from another
+//! relay could publish it by mistake. A stored parent does not prove its reply public, because the thread's room may
+//! have become private since. An event is certainly *outside rooms* only if all its ancestors are known, and none of
+//! them is in a room.
 //!
-//! A reply to an event of a private room (NIP-29) need not name the room, so a sync could publish it by mistake.
-//! The store can *hold* such a reply: only its author can read it until its parent arrives. This file tells which
-//! received events are certainly outside rooms, and which would be *exposed*, that is, readable by strangers, even
-//! if they were marked as held. "Here" means the local store.
+//! The sync can mark a doubtful reply. If its parent is missing, the store then *holds* it: only its author can read it
+//! until the parent arrives. Otherwise the reply gets its parent's room, or becomes public. A doubtful reply is
+//! *exposed* if *strangers*, the readers who are in no room, could read it despite the mark.
+//!
+//! An event's *parents* (`Targets`) are the events that it answers or asks to delete. It names them by id or by
+//! *address*: the kind, author and `d` tag under which a newer *version* replaces an older one. "Here" means the local
+//! store.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -33,7 +39,8 @@ pub type ExposureTest = Arc<dyn Fn(&Event) -> bool + Send + Sync>;
 /// A batch of received events, and their stored ancestors.
 #[derive(Default)]
 pub(crate) struct Ancestry {
-    /// The parents of each event that is not known to be in a room.
+    /// The parents of each event. An event that is known to be in a room has no entry, and so never counts as outside
+    /// rooms.
     parents: HashMap<EventId, Targets>,
     /// The id of the version at each address.
     versions: HashMap<Address, EventId>,
@@ -55,6 +62,7 @@ impl Ancestry {
         is_exposed: &ExposureTest,
     ) -> Result<Self, Error> {
         let mut ancestry = Self::default();
+        // The ids that need no further query, because they are in the batch or were looked up already.
         let mut requested = HashSet::new();
         let mut ids = Vec::new();
         let mut addresses = BTreeSet::new();
@@ -67,11 +75,14 @@ impl Ancestry {
         }
         ancestry.removed_in_public = removed_in_public(store, ids.clone()).await?;
 
+        // Addresses are resolved only for the direct parents.
         let filters: Vec<Filter> = addresses.iter().map(filter_for).collect();
         for chunk in filters.chunks(ADDRESSES_AT_ONCE) {
             ancestry.read(store, chunk.to_vec(), is_exposed).await?;
         }
 
+        // Each round reads one level of ancestors by id. A thread that exceeds a limit stays incomplete, so its replies
+        // do not count as outside rooms.
         let mut references = 0;
         for _ in 0..MAX_DEPTH {
             ids.retain(|id| requested.insert(*id));
@@ -98,6 +109,7 @@ impl Ancestry {
         filters: Vec<Filter>,
         is_exposed: &ExposureTest,
     ) -> Result<Vec<EventId>, Error> {
+        // The query covers the events of all rooms. With `unbudgeted`, the time limit applies to each page alone.
         let reach = Reach::ALL.for_each(&filters);
         let read_page = |query| audience::page(store, query, Arc::clone(&reach));
         let mut pager = Pager::unbudgeted(Query::new(filters));
@@ -106,6 +118,7 @@ impl Ancestry {
         while let Some(page) = pager.read(read_page).await? {
             for event in page.events.into_iter().flat_map(Event::from_canonical) {
                 self.add(&event);
+                // `remembered` is the room that an event passes on to its replies.
                 if let Some(room) = audience::remembered(&event) {
                     self.rooms.insert(event.id(), room.to_owned());
                 }
@@ -125,6 +138,7 @@ impl Ancestry {
         if let Some(address) = Address::of(event) {
             self.versions.insert(address, event.id());
         }
+        // `room` is the room that the store has assigned, and `names_room` tests the event's own kind and tags.
         if event.room().is_none() && !names_room(event) {
             self.parents.insert(event.id(), parents_of(event));
         }
@@ -161,7 +175,8 @@ impl Ancestry {
         self.outside_rooms.contains(&id)
     }
 
-    /// The room that has all targets of a deletion request, if there is one.
+    /// Returns the room that has all targets of a deletion request. Returns `None` if a target is unknown or in no
+    /// room, or if their rooms differ.
     pub(crate) fn room_of_targets(&self, request: &Event) -> Option<&str> {
         let Targets { mut ids, addresses } = parents_of(request);
         for address in &addresses {
@@ -191,17 +206,19 @@ impl Ancestry {
         }
 
         ids.extend(addresses.iter().filter_map(|address| self.versions.get(address)));
-        // A stored event has no entry in `parents` if it belongs to a room. The reply would inherit that room.
+        // A stored event has no entry in `parents` if it belongs to a room. If strangers can read that event, they can
+        // also read the reply, which inherits the room.
         let has_parent_in_open_room = ids
             .iter()
             .any(|id| self.readable.contains(id) && !self.parents.contains_key(id));
-        // If every parent is readable or was removed in public, the store does not hold the reply (STORE-A06).
+        // The reply is also exposed if every parent is readable or was removed in public, because the store does not
+        // hold it then (STORE-A06).
         ids.retain(|id| self.readable.contains(id) || self.removed_in_public.contains(id));
         has_parent_in_open_room || ids.len() == parent_count
     }
 }
 
-/// Those of these events that the store lacks, and that were public when it removed them (STORE-A02).
+/// Returns those of the `ids` whose events the store has removed while they were public (STORE-A02).
 pub(crate) async fn removed_in_public(
     store: &dyn EventStore,
     ids: Vec<EventId>,
@@ -211,7 +228,8 @@ pub(crate) async fn removed_in_public(
     };
     let mut removed = audiences.removed_in_public(ids).await?;
 
-    // An event that has moved into a room was removed in public too, but it is still stored.
+    // Moving an event into a room also counts as the removal of a public event. Such an event is still stored, and is
+    // left out.
     if !removed.is_empty() {
         let mut are_stored = store.contains(removed.clone()).await?.into_iter();
         removed.retain(|_| are_stored.next() == Some(false));
@@ -219,10 +237,11 @@ pub(crate) async fn removed_in_public(
     Ok(removed.into_iter().collect())
 }
 
-/// Returns `true` for the events and lists of a room (NIP-29), except for requests to vanish, which are meant
-/// for everybody.
+/// Returns `true` if an event's kind or its `h` tag shows that it belongs to a room.
 pub(crate) fn names_room(event: &Event) -> bool {
     match event.kind() {
+        // A request to vanish is meant for everybody. The `h` tag of a `GROUP_MESSAGE` names an encrypted group
+        // (NIP-EE), which is not a room.
         kind::VANISH | kind::GROUP_MESSAGE => false,
         // The relay's own events about a room, such as its metadata and its members.
         39_000..=39_009 => true,

@@ -54,7 +54,7 @@ pub(crate) struct StatedReason {
 
 impl RelayMessage {
     pub(crate) fn parse(text: &str) -> Self {
-        // An event is kept as it is, because its parser is strict.
+        // An event keeps its original text, because the strict event parser must see what the relay has sent.
         if let Some(event) = event_of(text) {
             return event;
         }
@@ -62,7 +62,8 @@ impl RelayMessage {
             return Self::Unknown;
         };
 
-        // These closures take a position in the message's array. `shown` makes the text safe to print.
+        // These closures take a position in the message's array. `shown` removes the secrets from quoted URLs, shortens
+        // the text, and makes it safe to print.
         let raw = |at: usize| message[at].as_str().unwrap_or_default().to_owned();
         let shown = |at: usize| {
             printable(

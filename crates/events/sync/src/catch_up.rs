@@ -1,20 +1,21 @@
-//! Finds the events that only one side has, from the newest back to the beginning (RELAY-46).
+//! Finds the events that only one side of a synchronisation has, from the newest back to the oldest (RELAY-46).
 //!
-//! The work is a stack of tasks, each a filter with a range of time. Two invariants keep it complete:
+//! A `Synchronisation` transfers events between the local store and one relay, its `peer`. Its *catch-up* handles the
+//! events that exist already, and a *pass* is a catch-up through all events of the filters. A *mirror*
+//! (`self.following` is set) keeps running afterwards. A *client* is a mirror that an app controls, and whose filters
+//! the app can change. The *receiver* stores the downloads, and the *outbox* is the bounded queue of uploads.
 //!
-//! - An answer is not assumed to be complete, since any relay may cap it. It settles the time back to its
+//! The work is a stack of tasks, each a filter with a range of time. The main loop advances the top task by one *step*
+//! of a few requests at a time. A task finds its events by reconciliation (NIP-77), also called a *comparison*, or else
+//! by *pages*, which are `REQ`s with a limit. Two invariants keep the catch-up complete:
+//!
+//! - The relay's answer is not assumed to be complete, since any relay may cap it. It settles the time back to its
 //!   oldest event, and the rest becomes a new task, until the relay has nothing older.
-//! - A task stays on the stack until its events have gone to the receiver or the outbox. The work in
-//!   progress can therefore be dropped at any time, and only the tasks need saving.
+//! - A task stays on the stack until its events have gone to the receiver or the outbox. The work in progress can
+//!   therefore be dropped at any time, and only the tasks need saving.
 //!
-//! A `Synchronisation` transfers events between the local store and one relay. Its *catch-up* handles the events
-//! that exist already, and a *pass* is a catch-up through all events of the filters. A *mirror* keeps running
-//! afterwards, and a *client's* mirror is one that an app controls. The *receiver* stores the downloads, and the
-//! *outbox* is the bounded queue of uploads.
-//!
-//! A task is done by reconciliation (NIP-77), also called a *comparison*, or else by *pages*, which are `REQ`s with
-//! a limit. A *possible gap* is a message for the user about events that may be missing. A dry run
-//! (`only_compares`) reports the differences and transfers nothing.
+//! A *possible gap* is a message for the user about events that may be missing. A dry run (`only_compares`) reports the
+//! differences and transfers nothing.
 
 mod additions;
 mod fetching;
@@ -47,13 +48,15 @@ pub(crate) struct Task {
     pub(crate) purpose: Purpose,
     /// The client's filter that the task serves. It is not saved, so it is unknown after a restart.
     pub(crate) origin: Option<Arc<Filter>>,
-    /// True for the history of an added filter, until its first page was requested.
+    /// True if the task fetches the events of a filter that a client has just added, until its first page is requested.
+    /// That page goes ahead of the other tasks, because the user is probably waiting for it.
     is_new_addition: bool,
     /// Set once reconciliation has failed for this task.
     by_pages: bool,
-    /// True if the relay is known to have an event whose `created_at` is the filter's `until`.
+    /// True if the relay is known to have an event whose `created_at` is the filter's `until`. If a page lacks that
+    /// event, the relay treats `until` as exclusive.
     has_last_second: bool,
-    /// The size of a page, if the usual one is too small for one second.
+    /// A larger page size, if the events of a single second do not fit in the usual page.
     page: Option<u64>,
 }
 
@@ -63,9 +66,10 @@ pub(crate) struct Task {
 pub(crate) enum Purpose {
     /// Transfers the events that match.
     Events,
-    /// Reads the deletion requests that match, and keeps those whose targets are stored.
+    /// Reads the deletion requests (NIP-09) that match, and keeps those whose targets are stored.
     Deletions,
-    /// Asks for the deletion requests that name the matching events of the store, from `since` on.
+    /// Reads the stored events that match, and turns into `Deletions` tasks for the requests that may delete them.
+    /// `since` is the earliest time for which the relay is asked by author.
     DeletionLookup { since: i64 },
 }
 
@@ -122,27 +126,29 @@ pub(crate) struct CatchUp {
     /// Set when uploads were skipped so that they would not hold up downloads. A pass of their own follows.
     pub(crate) owes_upload: bool,
     pub(crate) possible_gaps: Vec<String>,
+    /// The limits of the relay that its answers and refusals have shown.
     limits: RelayLimits,
-    /// The state of finding out whether the relay reconciles.
+    /// The state of the test whether the relay supports reconciliation.
     probe: Probe,
-    /// True if the last step read the first page of a filter that a client has added. The current task is then
-    /// next.
+    /// True if the last step read the first page of a filter that a client has added. Such steps alternate with those
+    /// of the current task.
     has_served_addition: bool,
-    /// The events that this pass has dealt with. Answers overlap by a second, and a step may be repeated.
+    /// The recent events that this pass has queued, so that it queues none twice. Consecutive pages overlap by a
+    /// second, and a step may be repeated.
     handled: Seen,
     /// The last 64 bits of each id that a dry run has listed. A dry run transfers nothing, so it may find
     /// an event again after `handled` has forgotten it.
     listed: HashSet<[u8; 8]>,
     /// The back-off that counts the failures since the last progress.
     attempts: Backoff,
-    /// The consecutive refusals that have led to narrower filters: at index 0 of pages, and at index 1 of
-    /// reconciliations.
+    /// The number of consecutive refusals after which a task was retried with narrower filters. Index 0 counts refused
+    /// pages, and index 1 refused reconciliations.
     narrowed: [u32; 2],
     /// The back-off while the relay limits the rate.
     rate: Backoff,
     /// The earliest time of the next step, after a refusal.
     pub(crate) not_before: Instant,
-    /// The time that this pass has spent on pages.
+    /// The time that this pass has spent on pages. The pause before a mirror's next pass is a multiple of it.
     pub(crate) paging_time: Duration,
     /// True once a page was read.
     pub(crate) has_paged: bool,
@@ -255,7 +261,8 @@ impl CatchUp {
     /// Forgets the reconciliation, because its connection is gone. Its task begins again.
     pub(crate) fn lose_connection(&mut self) {
         self.work.comparison = None;
-        // A new connection may be shown less, until it has authenticated.
+        // The relay may hide events from a new connection until it has authenticated, and a recheck would take them for
+        // removed.
         self.work.unsent.clear();
     }
 }
@@ -297,7 +304,7 @@ impl Synchronisation<'_> {
         };
         // The stack runs its last task first.
         for filter in filters.iter().rev() {
-            // With a limit, each side has its own newest events.
+            // With a limit, the newest matches differ between the two sides, so each direction needs its own task.
             let splits = filter.limit.is_some() && direction == Direction::Both;
             let directions = if splits {
                 vec![Direction::Up, Direction::Down]
@@ -316,10 +323,11 @@ impl Synchronisation<'_> {
         self.catch_up.work = TaskProgress::default();
         self.catch_up.handled = Seen::default();
         self.catch_up.owes_upload = false;
+        // The catch-up covers all time, and not only the recent events.
         self.is_whole_pass = true;
     }
 
-    /// Notes why events may be missing.
+    /// Notes why events may be missing. A mirror also logs each new reason.
     pub(crate) fn note_possible_gap(&mut self, possible_gap: &str) {
         if status::add_possible_gap(&mut self.catch_up.possible_gaps, possible_gap)
             && self.following.is_some()
@@ -359,6 +367,8 @@ impl Synchronisation<'_> {
 
     /// Notes a possible gap if the relay may hide the events of a task from a client without keys.
     fn check_for_missing_key(&mut self, task: &Task) {
+        // `PRIVATE` has the kinds of encrypted messages. A filter without kinds finds them by their recipient's `p`
+        // tag.
         let asks_for_private = match &task.filter.kinds {
             Some(kinds) => PRIVATE.iter().any(|kind| kinds.contains(kind)),
             None => task.filter.tags.iter().any(|condition| condition.name == 'p'),
@@ -387,6 +397,7 @@ impl Synchronisation<'_> {
         } else if work.next.is_some() && !work.unsent.is_empty() {
             self.recheck_unsent(task).await
         } else if let Some(next) = work.next.take() {
+            // The task is finished. Its success ends the series of refusals for the method that it has used.
             if !work.has_failed {
                 self.catch_up.narrowed[usize::from(self.catch_up.reconciles(task))] = 0;
             }
@@ -403,13 +414,14 @@ impl Synchronisation<'_> {
             self.replace_task(Vec::new());
             Ok(())
         } else if let Purpose::DeletionLookup { since } = task.purpose {
-            // A request that was discarded before its target arrived must be read again.
+            // A deletion request that was discarded before its target arrived must be read again.
             self.catch_up.forget_handled();
             let next = self.expand_lookup(&task.filter, since).await?;
             self.replace_task(next);
             Ok(())
         } else if task.filter.limit.is_some() && !task.direction.downloads() {
-            // With a limit, the relay's newest events differ from the store's, so it is asked about each id.
+            // This task uploads the store's newest matches. The relay's newest matches may be other events, so the
+            // relay is asked about each id.
             self.list_stored(task, task.filter.clone(), HashSet::new());
             if let Some(listing) = &mut self.catch_up.work.listing {
                 listing.asks = true;
@@ -434,6 +446,7 @@ impl Synchronisation<'_> {
             for task in &mut next {
                 task.origin.clone_from(&finished.origin);
             }
+            // If the relay turns out to support reconciliation after all, the task is repeated with it.
             self.catch_up.probe.note_finished(finished);
         }
         self.catch_up.tasks.extend(next);
@@ -447,7 +460,7 @@ impl Synchronisation<'_> {
         self.made_progress();
     }
 
-    /// The kinds that are not transferred for a filter.
+    /// Returns the kinds that are not transferred for a filter: those in `self.without`, unless the filter names kinds.
     pub(crate) fn left_out(&self, filter: &Filter) -> SortedList<u16> {
         if filter.kinds.is_some() {
             SortedList::default()
@@ -489,6 +502,7 @@ impl Synchronisation<'_> {
             ids.retain(|id| !present.contains_key(id));
         }
 
+        // The listing continues with the next page, or ends if there is none.
         let listing = self.catch_up.work.listing.take();
         self.catch_up.work.listing = listing
             .zip(page.next)
@@ -498,12 +512,14 @@ impl Synchronisation<'_> {
 
     /// Queues events that only one side has for transfer. A dry run reports them instead.
     fn queue_missing(&mut self, direction: Direction, mut ids: Vec<EventId>) -> Result<(), Error> {
+        // `add` returns `false` for an event that was queued before.
         ids.retain(|id| self.catch_up.handled.add(*id));
         if !ids.is_empty() {
             self.catch_up_made_progress();
         }
 
         if self.only_compares {
+            // Chunk 3 is the last 8 of the id's 32 bytes.
             return Ok(ids
                 .into_iter()
                 .filter(|id| self.catch_up.listed.insert(id.0.as_chunks().0[3]))

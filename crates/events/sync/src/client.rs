@@ -1,14 +1,19 @@
-//! The parts in which a client's mirror differs from a relay's (SYNC-*).
+//! The state of a mirror that an app controls, and how it follows the app's changes of its filters (SYNC-*).
 //!
-//! Both take the same steps, but plan different tasks. A relay's mirror goes through all events after every
-//! gap. A client is interrupted all the time and changes its filters, so it asks only for what its
-//! `checkpoint` lacks.
+//! A *mirror* is a `Synchronisation` that keeps the local store in sync with one remote relay (`self.peer`). It runs a
+//! loop of short *steps*, and has three sources of work:
 //!
-//! A *mirror* keeps the local store in sync with one relay, and a *client's* mirror is one that an app controls. It
-//! receives new events through subscriptions, and finds its uploads in the store's change log. Older events are
-//! transferred by the *tasks* of a catch-up, each a filter with a range of time. A *gap* is a time without a
-//! subscription. The *checkpoint* lists the filters that are transferred or have a task. A *full comparison*
-//! discards it, and goes through all events again.
+//! - `self.subscription` receives the relay's new events. A *gap* is a time without a subscription.
+//! - `self.following` reads the store's change log, and finds the new events to upload.
+//! - `self.catch_up` transfers older events. It has a stack of *tasks*, each a filter with a range of time. The last
+//!   task is the current one.
+//!
+//! A mirror that a relay runs goes through all events after every gap. An app's mirror, a *client*, is interrupted all
+//! the time and changes its filters, so it asks only for what its *checkpoint* lacks. The checkpoint lists the filters
+//! that are transferred or have a task. A *full comparison* goes through all events again.
+//!
+//! Deletion requests (NIP-09) do not match the filters of the events that they delete. So a client has one more
+//! subscription for new requests, and has tasks that *look up* older ones.
 
 mod checkpoint;
 mod deletions;
@@ -63,17 +68,18 @@ pub(crate) struct Client {
     interval: Duration,
     settings: watch::Receiver<Settings>,
     replaced_downloads: ReplacedDownloads,
-    /// The app's calls that wait for the results of uploads.
+    /// The app's calls that wait for a *delivery*: the relay's answer to an uploaded event.
     deliveries: Arc<Deliveries>,
     /// The download filters that the subscriptions were last changed to.
     pub(crate) subscribed: Vec<Filter>,
     /// True if the subscriptions or the checkpoint may lag behind the download filters.
     has_new_downloads: bool,
-    /// The connections since the last one that lasted.
+    /// The number of connections since the last one that stayed open for long (see `MAX_HASTY_RETRIES`).
     pub(crate) short_connections: u32,
     /// The time from which the mirror sees all deletion requests for its filters.
     listening_since: Option<i64>,
-    /// The authors of the deletion requests that were discarded because they deleted nothing.
+    /// The authors of the deletion requests that were discarded because they deleted nothing. If an event of such an
+    /// author is stored later, its deletion requests are looked up.
     discarded_authors: Seen,
     /// The upload filters that are in force.
     uploads: Vec<Filter>,
@@ -116,7 +122,8 @@ impl Client {
         }
     }
 
-    /// Returns the filters to subscribe to, for some download filters and their deletions.
+    /// Records `downloads` as subscribed, and returns the filters to subscribe to: `downloads`, and the filter for
+    /// their deletion requests unless the relay has refused it.
     fn subscribe_to(&mut self, downloads: &[Filter]) -> Vec<Filter> {
         let deletion_filter = deletions::requests_for(downloads);
         if deletion_filter != self.deletion_filter {
@@ -134,7 +141,7 @@ impl Client {
         accepted.chain(downloads).cloned().collect()
     }
 
-    /// The reasons why events may be missing that no comparison can remove.
+    /// Returns messages for the app about why the store may be incomplete, even after a full comparison.
     pub(crate) fn possible_gaps(&self) -> impl Iterator<Item = String> {
         let search = self
             .has_search
@@ -147,6 +154,7 @@ impl Client {
 }
 
 /// Returns when the app has changed the settings, or has begun to wait for a delivery. This is cancel safe.
+/// Without a client, it never returns.
 pub(crate) async fn called_by_app(client: Option<&Client>) {
     let Some(client) = client else {
         return pending().await;
@@ -182,7 +190,8 @@ impl Synchronisation<'_> {
             .is_some_and(|client| client.has_new_downloads)
     }
 
-    /// Tries again what the relay has refused on earlier connections, since its rules may have changed.
+    /// Counts a new connection, and retries what the relay has refused on earlier ones, since its rules may have
+    /// changed: the subscription for deletion requests, and uploads.
     pub(crate) fn retry_refused(&mut self) {
         let Some(client) = &mut self.client else { return };
         client.short_connections = client.short_connections.saturating_add(1);
@@ -191,7 +200,7 @@ impl Synchronisation<'_> {
         }
 
         if client.deletion_refusal.is_some() {
-            // The next change of the subscriptions finds that this filter is new.
+            // `subscribe_to` then takes the deletion filter for a new one, and clears the refusal.
             client.deletion_filter = None;
             client.has_new_downloads = true;
         }
@@ -200,25 +209,28 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Puts changed settings into force.
+    /// Applies the app's changed settings, and brings the subscriptions in line with the download filters.
     pub(crate) async fn follow_settings(&mut self) -> Result<(), Failure> {
         let has_new_settings = self.has_new_settings();
         if has_new_settings {
             let position = self.following.as_ref().and_then(Following::position);
             self.apply_settings(position).await?;
         }
+
+        // Act on the answer or the timeout of the probe, which tests whether the relay supports NIP-77.
         self.follow_probe();
         self.change_subscriptions();
 
         let has_closed = self.close_outdated_subscriptions();
         if (has_new_settings || has_closed) && self.peer.session.is_some() {
-            // This sends the messages that close requests, even if no request follows.
+            // The peer queues the messages that close requests. An empty send flushes them.
             self.peer.send(Vec::new()).await?;
         }
         Ok(())
     }
 
-    /// Begins to adapt the subscriptions to new download filters, unless `may_change` makes that wait.
+    /// Begins to adapt the subscriptions to new download filters. It does nothing while the previous change is under
+    /// way, or while other work has its turn after that change (SYNC-11).
     fn change_subscriptions(&mut self) {
         if !self.has_new_downloads() {
             return;
@@ -231,20 +243,24 @@ impl Synchronisation<'_> {
 
         client.has_new_downloads = false;
         self.subscription.change(client.subscribe_to(&self.filters));
+        // Without a connection, there is nothing to plan yet.
         if self.peer.session.is_none() {
             return;
         }
 
-        // History is fetched once its subscription is open, so that no event falls between the two. While the
-        // relay refuses subscriptions, the next poll covers that time.
+        // Plan the download of a new filter's older events only once its subscription is open, so that no event falls
+        // between the two. If the relay refuses subscriptions, plan it at once. The mirror then polls for new events,
+        // and the next poll covers the time in between.
         self.close_gap_if_subscribed();
         if self.subscription.refusal.is_some() {
             self.plan_added_downloads();
         }
     }
 
-    /// Adapts the tasks and the log reader to the settings. The checkpoint's uploads are complete up to
-    /// `position`.
+    /// Adapts the tasks and the log reader to the app's latest settings.
+    ///
+    /// The reader continues at `position`, up to which the change log has been searched for uploads. `None` stands for
+    /// the end of the log.
     pub(crate) async fn apply_settings(&mut self, position: Option<LogPosition>) -> Result<(), Error> {
         let position = match position {
             Some(position) => position,
@@ -262,6 +278,7 @@ impl Synchronisation<'_> {
                 .unwrap_or_else(PoisonError::into_inner);
             (settings.clone(), mem::take(&mut *replaced))
         };
+
         let reconnects = self.peer.reconnect_requests.take();
         if reconnects {
             client.short_connections = 0;
@@ -271,7 +288,7 @@ impl Synchronisation<'_> {
             client.checkpoint.compared_at = None;
         }
 
-        // Matching ignores a search, so such a filter would upload far more than it says.
+        // Drop the filters with a search. Local matching ignores the search, so they would upload far too much.
         client.has_search = false;
         for filters in [&mut settings.downloads, &mut settings.uploads] {
             client.has_search |= filters.iter().any(|filter| filter.search.is_some());
@@ -279,7 +296,8 @@ impl Synchronisation<'_> {
         }
 
         client.uploads = settings.uploads;
-        // Downloads are followed too, to notice events from other sources, whose deletions must be looked up.
+        // The log reader also gets the download filters. It thus notices matching events that did not come from this
+        // relay, whose deletion requests must be looked up.
         let followed = [client.uploads.as_slice(), &settings.downloads].concat();
         if followed.is_empty() {
             following.ignore_log();
@@ -287,6 +305,7 @@ impl Synchronisation<'_> {
             following.follow_log(&self.store, position, &followed);
         }
 
+        // A filter that the app has dropped, even briefly, leaves the checkpoint. The app may have deleted its events.
         for downloads in replaced.iter().chain([&settings.downloads]) {
             client.checkpoint.forget_dropped(downloads);
         }
@@ -305,9 +324,10 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    /// Narrows the unfinished tasks to the current filters, and takes the rest out of the checkpoint. The other
-    /// tasks keep their progress.
+    /// Narrows each task that reaches beyond the current filters, and takes the cancelled part out of the checkpoint.
+    /// The tasks that are still wanted in full keep their progress.
     pub(crate) fn cancel_unwanted_tasks(&mut self) {
+        // If the current task is about to change, discard its work in progress.
         if self
             .catch_up
             .tasks
@@ -324,6 +344,7 @@ impl Synchronisation<'_> {
                 continue;
             };
 
+            // A task's origin is the app's filter that it serves.
             let origin = task.origin.as_deref();
             let wanted = if task.direction == Direction::Up {
                 client.checkpoint.restrict_uploads(&client.uploads, origin);
@@ -349,8 +370,10 @@ impl Synchronisation<'_> {
         };
         let is_covered = |filter: &Filter| sets::difference(filter, wanted).is_empty();
         match task.purpose {
+            // A task that reads deletion requests cannot be compared with the filters, so it stays while any is left.
             Purpose::Deletions => !wanted.is_empty(),
-            // Once the task of a filter with a limit is under way, only its origin identifies it.
+            // The task of a filter with a limit changes its own filter as it progresses. So a task is also wanted if
+            // its origin, the app's filter that it serves, is covered.
             Purpose::Events | Purpose::DeletionLookup { .. } => {
                 is_covered(&task.filter) || task.origin.as_deref().is_some_and(is_covered)
             }

@@ -1,4 +1,6 @@
 //! A WebSocket connection to another relay.
+//!
+//! Opening fails with an `Error`. An open connection fails with `Failure::Lost`, after which the caller may reconnect.
 
 use std::time::Duration;
 

@@ -17,8 +17,8 @@ pub struct Figures {
     pub unavailable: u64,
     /// Events that the relay accepted.
     pub sent: u64,
-    /// Events that the relay refused, by the prefix of its reason. A mirror counts an event again in each
-    /// pass that retries it.
+    /// Events that the relay refused, by the prefix of its reason, such as `blocked`. A continuous synchronisation
+    /// counts an event again in each pass that retries it.
     pub refused: BTreeMap<String, u64>,
 }
 

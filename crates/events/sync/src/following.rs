@@ -1,13 +1,26 @@
-//! What a mirror adds to a single run: it follows the store's log, and plans a new pass after a gap.
+//! Keeps a mirror up to date: finds the store's new events to upload, and plans when to compare all events again.
 //!
-//! A single run syncs the store with a relay once, and a *mirror* keeps doing so. A *client's* mirror, which an app
-//! controls, plans its work in `client/planning.rs` instead. A mirror downloads new events through a subscription,
-//! or *polls* if the relay refuses one. It finds new uploads in the store's change log, and queues them in the
-//! *outbox*.
+//! A *single run* syncs the store with a relay once, and a *mirror* keeps doing so. A mirror downloads new events
+//! through a subscription. If the relay refuses one, the mirror *polls*: it asks for the events again and again. It
+//! finds new uploads in the store's change log, and queues them in the *outbox*. Ephemeral events are not in the log,
+//! so an observer of the store collects them.
 //!
-//! A *pass* compares all events of the filters, as tasks of the *catch-up*. A *gap* is a time without a
-//! subscription. `contact` is the time up to which every event that reached the relay is stored or has a task.
-//! `next_pass` is the earliest time of the next pass, where 0 means at once. Both are in unix seconds.
+//! Older events are the work of the *catch-up*, a stack of *tasks* that each transfer the events of one filter. A
+//! *pass* is a catch-up that compares all events of the filters. A pass becomes due for three reasons:
+//!
+//! - There was a *gap*, a time without a subscription. The recent events are fetched at once, but only a pass finds an
+//!   event that arrived during the gap with an old date.
+//! - The store has failed over or was restored, so its log does not tell what has changed.
+//! - Events were *left out*: the relay refused them, did not send them or sent invalid ones, or the last pass may have
+//!   missed some. They are retried after a long pause.
+//!
+//! The methods below use these fields of `Synchronisation`:
+//!
+//! - `following` is set in a mirror, and `None` in a single run.
+//! - `client` is set in a *client's* mirror, which an app controls. It plans its passes in `client/planning.rs`.
+//! - `peer.session` is set while the relay is connected.
+//! - `contact` is the unix time up to which every event that reached the relay is stored or has a task.
+//! - `next_pass` is the earliest unix time of the next pass, where 0 means at once.
 
 use std::{
     mem,
@@ -27,22 +40,22 @@ use crate::{Direction, Error, Seen, Synchronisation};
 pub(crate) const OVERLAP: i64 = 600;
 /// The precision of the time of the last contact, in seconds, so that an idle mirror seldom writes.
 pub(crate) const CONTACT_STEP: i64 = 300;
-/// The pause after a pass is this many times as long as its pages took, so that a large relay without NIP-77
-/// is not read again after every short interruption.
+/// The pause after a pass is this many times as long as the pass spent on reading the relay page by page. A large relay
+/// without NIP-77 (set reconciliation) is then not read again after every short interruption.
 const PASS_PAUSE_FACTOR: u32 = 100;
 /// The pauses before the events that were left out are tried again.
 const RETRY: Backoff = Backoff::new(Duration::from_hours(1), Duration::from_hours(24));
 /// The pauses after passes that were interrupted.
 const INTERRUPTED_PASS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_hours(1));
 
-/// The most ephemeral events that wait for the mirror's next step.
+/// The most ephemeral events that wait for the next call of `follow_store`.
 const MAX_WAITING_EPHEMERAL: usize = 1_000;
-/// The most pages of the log that are read between two steps.
+/// The most pages of the log that one call of `follow_store` reads.
 const LOG_PAGES_PER_STEP: usize = 16;
 
 /// The state that only a mirror has.
 pub(crate) struct Following {
-    /// The store's log, for a mirror that sends, and for a client's.
+    /// The reader of the store's log. A mirror that uploads has one, and so does a client's mirror.
     tail: Option<LogTail>,
     /// True if the log may have unread changes.
     is_tail_due: bool,
@@ -50,7 +63,7 @@ pub(crate) struct Following {
     news: Arc<(Mutex<StoreNotices>, Notify)>,
     /// Keeps the observer registered until it is dropped.
     _observing: Observing,
-    /// The latest events of the relay, which are not sent back.
+    /// The ids of the latest events that the relay has sent, which are not sent back.
     from_relay: Seen,
     /// The events that the relay has accepted since the latest pass began. The log and the pass can both
     /// find an event, and only the first sends it. Each pass starts with an empty set, because the relay may
@@ -62,7 +75,8 @@ pub(crate) struct Following {
     retry_at: Option<Instant>,
     /// The pauses for `retry_at`.
     retry: Backoff,
-    /// The earliest start of a pass after interrupted ones, whose own requests may have been the cause.
+    /// The earliest start of the next pass after an interrupted one. The requests of that pass may have caused the
+    /// interruption, so it is not repeated at once.
     rest_until: Instant,
     /// The pauses for `rest_until`. It is reset by a pass that was not interrupted.
     rest: Backoff,
@@ -71,6 +85,7 @@ pub(crate) struct Following {
 /// What the store tells its observers, and its log does not.
 #[derive(Default)]
 struct StoreNotices {
+    /// The ephemeral events that the store has accepted. They get no offset in the log.
     ephemeral: Vec<Arc<Event>>,
     /// True if the database has changed its primary, and so may have lost commits.
     has_failed_over: bool,
@@ -81,6 +96,8 @@ fn lock(news: &Mutex<StoreNotices>) -> MutexGuard<'_, StoreNotices> {
 }
 
 impl Following {
+    /// Starts to observe the store. The observer adds the id of each ephemeral event to `ephemeral`, so that the event
+    /// is recognised if the relay sends it back.
     pub(crate) fn new(store: &Arc<dyn EventStore>, ephemeral: Arc<Seen>, begins_with_pass: bool) -> Self {
         let news = Arc::<(Mutex<StoreNotices>, Notify)>::default();
         let shared = Arc::clone(&news);
@@ -128,6 +145,7 @@ impl Following {
         self.tail = None;
     }
 
+    /// Returns the position up to which the log was read, if the log is followed.
     pub(crate) fn position(&self) -> Option<LogPosition> {
         self.tail.as_ref()?.position()
     }
@@ -137,7 +155,7 @@ impl Following {
         self.from_relay.add(id);
     }
 
-    /// Returns when the store has news. Its log is ignored while the outbox is full. This is cancel safe.
+    /// Waits until the store has news. The log is ignored unless the outbox `has_free_slots`. This is cancel safe.
     pub(crate) async fn wait(&mut self, has_free_slots: bool) {
         let Some(tail) = self.tail.as_ref().filter(|_| has_free_slots) else {
             return self.news.1.notified().await;
@@ -166,6 +184,7 @@ impl Synchronisation<'_> {
             self.next_pass = 0;
         }
 
+        // An ephemeral event is of no use later, so it is dropped if it cannot be sent now.
         for event in news.ephemeral {
             if self.direction.uploads()
                 && self.peer.session.is_some()
@@ -176,6 +195,7 @@ impl Synchronisation<'_> {
             }
         }
 
+        // Read the log until it ends or the outbox is full.
         for _ in 0..LOG_PAGES_PER_STEP {
             let Some(Following {
                 tail: Some(tail),
@@ -199,14 +219,17 @@ impl Synchronisation<'_> {
                         let Change::Accepted(accepted) = change else {
                             continue;
                         };
+                        // A client's mirror may have to ask the relay whether this event was deleted.
                         self.note_arrival(&accepted.event);
                         if self.is_for_relay(&accepted.event) {
                             self.queue_upload(accepted.event.id());
                         }
                     }
                 }
+                // Changes that were read before are lost. The next read continues from where the log has forked.
                 Tailed::WentBack => {}
-                // The store was restored, so the position is invalid. A pass finds what the log cannot tell.
+                // The position is invalid, for example after a restore. Skip to the end of the log, and let a pass find
+                // the events in between.
                 _ => {
                     tail.seek(Some(self.store.log().end().await?));
                     *is_stale = true;
@@ -219,6 +242,7 @@ impl Synchronisation<'_> {
 
     /// Returns `true` if an event matches an upload filter, and did not come from the relay.
     fn is_for_relay(&self, event: &Event) -> bool {
+        // `left_out` returns the kinds that are configured not to be transferred.
         let is_meant =
             |filter: &Filter| filter.matches(event) && !self.left_out(filter).contains(&event.kind());
         self.upload_filters().iter().any(is_meant) && !self.is_from_relay(event.id())
@@ -240,17 +264,20 @@ impl Synchronisation<'_> {
         }
 
         let now = self.clock.now();
+        // A pass is about to begin if both of its pauses are over and the catch-up has no task.
         let has_rested =
             |following: &Following| following.rest_until <= Instant::now() && now >= self.next_pass;
         let is_pass_next = self.following.as_ref().is_some_and(has_rested) && self.catch_up.is_done();
-        // A mirror only downloads here, because the store's log tells it what to upload.
+
+        // A mirror's task only downloads, because the store's log tells the mirror what to upload.
         let direction = if self.following.is_some() {
             Direction::Down
         } else {
             self.direction
         };
 
-        // The recent events need no task of their own if a whole pass is about to begin.
+        // Add a task for each filter's events since the last contact. None is needed if a pass is about to begin, or in
+        // a mirror that only uploads.
         if let Some(contact) = self
             .contact
             .filter(|_| (self.direction.downloads() || direction.uploads()) && !is_pass_next)
@@ -272,7 +299,7 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Begins a pass if one is due. Otherwise returns the time at which that may change.
+    /// Begins a pass if one is due. Returns the time at which to call again, if only a pause delays the next pass.
     pub(crate) fn plan_pass(&mut self) -> Option<Instant> {
         if self.client.is_some() {
             self.plan_client_pass();
@@ -281,18 +308,23 @@ impl Synchronisation<'_> {
 
         let following = self.following.as_mut()?;
         let now = self.clock.now();
+        // A pass begins only once the subscription is open, or the relay has refused it and is polled.
         let is_listening = self.subscription.is_open() || self.subscription.refusal.is_some();
         if self.peer.session.is_none() || !is_listening {
             return None;
         }
 
+        // An open subscription delivers each new event, so the time of contact advances.
         if self.subscription.is_open() && self.contact.is_some_and(|contact| now - contact >= CONTACT_STEP) {
             self.contact = Some(now);
         }
+
+        // The current catch-up must end first. `is_catching_up` stays set until its last event is stored.
         if !self.catch_up.is_done() || self.is_catching_up {
             return None;
         }
 
+        // Schedule a retry for as long as events are left out.
         if !self.status.has_left_out() {
             following.retry_at = None;
             following.retry.reset();
@@ -305,6 +337,7 @@ impl Synchronisation<'_> {
             return following.retry_at;
         }
 
+        // A pass is needed, but it waits for both `rest_until` and `next_pass`.
         let due = following
             .rest_until
             .max(Instant::now() + Duration::from_secs((self.next_pass - now).max(0).unsigned_abs()));
@@ -312,6 +345,7 @@ impl Synchronisation<'_> {
             return Some(due);
         }
 
+        // Forget the results of the last pass. `rest` has taken a pause only if that pass was interrupted.
         let was_interrupted = following.rest.taken() > 0;
         following.is_stale = false;
         following.delivered = Seen::default();
@@ -322,9 +356,11 @@ impl Synchronisation<'_> {
         }
         self.status.figures.unavailable = 0;
         self.status.figures.invalid = 0;
+        // With `true`, a failed NIP-77 reconciliation is not tried again, since it may have caused the interruption.
         self.catch_up.start_over(was_interrupted && !retries);
 
-        // A poll stands in for the subscription, so it only downloads.
+        // A poll stands in for the subscription, so it only downloads. A retry is not a poll. Nor is a pass while
+        // `next_pass` is 0, as after a fail-over, because it must also find the uploads that the log cannot tell.
         let is_poll = self.subscription.refusal.is_some() && self.next_pass > 0 && !retries;
         self.begin_pass(if is_poll { Direction::Down } else { self.direction });
         None
@@ -333,6 +369,7 @@ impl Synchronisation<'_> {
     /// Sets the earliest start of the next pass, once the catch-up has no task left.
     pub(crate) fn end_catch_up(&mut self) {
         let rest = PASS_PAUSE_FACTOR * mem::take(&mut self.catch_up.paging_time);
+        // A catch-up of only the recent events does not delay the next pass.
         if mem::take(&mut self.is_whole_pass) {
             self.next_pass = self.clock.now().saturating_add_unsigned(rest.as_secs());
             match &mut self.following {
@@ -348,12 +385,14 @@ impl Synchronisation<'_> {
 
     /// The reasons why a mirror cannot know that it is up to date, apart from those of its catch-up.
     pub(crate) fn mirror_possible_gaps(&self) -> impl Iterator<Item = String> {
+        // A pass is needed, but its pause is not over.
         let is_resting = self.following.as_ref().is_some_and(|following| {
             following.is_stale && (self.clock.now() < self.next_pass || Instant::now() < following.rest_until)
         });
         let resting = "events with an old date from the last interruption are found by a later pass";
         let polling = self.subscription.refusal.iter().map(|reason| {
             let polled = "the relay refuses a subscription, so it is polled";
+            // A client's mirror omits the relay's reason if a message of the catch-up already ends with it.
             let is_repeated = self
                 .catch_up
                 .possible_gaps

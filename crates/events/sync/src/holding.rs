@@ -1,14 +1,23 @@
 //! Keeps events that are downloaded from another relay, and may belong to a private room, from becoming public in
 //! the local store. A *room* is a NIP-29 group, and a *stranger* is a client that has not authenticated.
 //!
-//! A reply inherits the room of its parent, so a reply without its parent may be private. The store can *hold* such
-//! a reply: only its author can read it until the parent arrives (RELAY-154, 155). To *mark* a reply is to ask the
-//! store for that. An event is *exposed* if strangers could read it in the local store even with that mark. If it
-//! may be private, it is *declined*, which means that it is not stored (RELAY-194).
+//! A reply inherits the room of its parent, so a reply without its parent may be private. An event that may be private
+//! is protected in one of two ways:
 //!
-//! Two checks clear an event of suspicion. A second connection, which never authenticates, shows which events the
-//! relay serves to everybody. Of the remaining events, the module `source` clears those that cannot belong to a
-//! room.
+//! - The store *holds* it: only its author can read it until the parent arrives (RELAY-154, 155). To *mark* a reply is
+//!   to ask the store for that.
+//! - It is *declined*, which means that it is not stored (RELAY-194). That is necessary if the event is *exposed*:
+//!   strangers could read it in the local store even with the mark.
+//!
+//! Two checks show that an event needs no protection. A second connection, which never authenticates, finds the events
+//! that the other relay serves to everybody. Of the remaining events, the module `source` finds those that cannot
+//! belong to a room. An event that passes neither check is *unconfirmed*.
+//!
+//! A deletion request may name private events, and cannot be held. It is stored in the room of its targets if there is
+//! one. If it stays unconfirmed instead, it deletes its targets without being stored.
+//!
+//! The entry point is `ReplyMarker::mark`, which a synchronisation calls for each downloaded batch. A *mirror* is a
+//! synchronisation that keeps running.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -32,7 +41,8 @@ use crate::{
 
 /// The most ids of one request.
 const IDS_AT_ONCE: usize = 200;
-/// The time for which checks fail at once after one has given up, so that they do not delay other events.
+/// After the anonymous connection has failed, its checks fail at once for this long, so that they do not delay other
+/// events.
 const COOL_DOWN: Duration = Duration::from_mins(1);
 
 /// The key in `Status::declined` of the events that may belong to a private room.
@@ -56,13 +66,14 @@ pub struct HoldCriteria {
     pub by_kind: bool,
     /// Holds the replies that the relay does not serve anonymously.
     pub by_source: bool,
-    /// Declines the events of rooms that pass this test, and their replies, unless the relay serves them
-    /// anonymously. `None` declines nothing.
+    /// Tests whether strangers could read an event in the local store. The events of rooms that pass this test are
+    /// declined, and so are their replies, unless the other relay serves them anonymously. `None` declines nothing.
     pub is_exposed: Option<ExposureTest>,
-    /// Checks deletion requests even without `is_exposed`, for a store whose readers are not all in its private rooms.
+    /// Checks deletion requests even if `is_exposed` is `None`. Strangers cannot read such a store, but its readers
+    /// need not be members of every private room.
     pub checks_deletions: bool,
-    /// The store in which to find ancestors and the targets of deletions, if the synchronisation only has a
-    /// public view of it.
+    /// The unrestricted store, in which to find ancestors and the targets of deletions. It is needed if the
+    /// synchronisation's own store shows only public events.
     pub whole_store: Option<Arc<dyn EventStore>>,
 }
 
@@ -76,7 +87,7 @@ pub(crate) struct ReplyHoldState {
     pub(crate) sighting: RoomSighting,
     /// The anonymous connection. It is created once the main connection has authenticated.
     reader: Option<Arc<Mutex<AnonymousReader>>>,
-    /// The check of the module `source`. It is created with `reader`, if the relay's document can be fetched.
+    /// The check of the module `source`. It is created with `reader`, if there is a `DocumentFetcher`.
     inspector: Option<Arc<Mutex<SourceInspector>>>,
 }
 
@@ -84,7 +95,9 @@ pub(crate) struct ReplyHoldState {
 #[derive(Default)]
 pub(crate) struct ReplyMarker {
     criteria: HoldCriteria,
+    /// Runs the first check. `None` if the main connection has not authenticated, or if no criterion needs the checks.
     reader: Option<Arc<Mutex<AnonymousReader>>>,
+    /// Runs the second check.
     inspector: Option<Arc<Mutex<SourceInspector>>>,
 }
 
@@ -102,8 +115,8 @@ impl Synchronisation<'_> {
         self
     }
 
-    /// Reads the relay's information document with this function. Without one, the relay is assumed to have
-    /// rooms (RELAY-196).
+    /// Reads the other relay's information document (NIP-11) with this function, to learn whether that relay has rooms.
+    /// Without a function, it is assumed to have them (RELAY-196).
     #[doc(hidden)]
     #[must_use]
     pub fn fetching_document_with(mut self, fetch: DocumentFetcher) -> Self {
@@ -139,12 +152,13 @@ impl Synchronisation<'_> {
 }
 
 impl ReplyMarker {
-    /// Returns `true` if it may apply deletion requests itself, for which earlier batches must be committed.
+    /// Returns `true` if `mark` may delete events from the store. Earlier batches must then be committed first, so that
+    /// it finds their events.
     pub(crate) fn applies_deletions(&self) -> bool {
         self.reader.is_some() && (self.criteria.checks_deletions || self.criteria.is_exposed.is_some())
     }
 
-    /// Returns the events to store, and records the others in `result`.
+    /// Returns the events to store, with a mark on those that the store must hold. Records the others in `result`.
     pub(crate) async fn mark(
         self,
         store: &dyn EventStore,
@@ -158,25 +172,30 @@ impl ReplyMarker {
             return Ok(events);
         };
 
-        // `unconfirmed` collects the events that may be private. Each check removes those that it clears.
-        // It starts with the replies that lack a parent, and gains the exposed events.
+        // `unconfirmed` collects the events that may be private: the replies that lack a parent, and the exposed
+        // events. The two checks then remove the ids that they find harmless.
         let mut unconfirmed = orphans(store, &events).await?;
         let store = self.criteria.whole_store.as_deref().unwrap_or(store);
         let mut exposed = HashSet::new();
         if let Some(is_exposed) = &self.criteria.is_exposed {
+            // `Ancestry` follows each reply up its thread in the local store. A reply is harmless if all its ancestors
+            // are known and outside rooms.
             let ancestry = Ancestry::load(store, &events, is_exposed).await?;
             unconfirmed.retain(|id| !ancestry.is_outside_rooms(*id));
+            // A deletion request that moves into its private room is protected by that room.
             for event in &mut events {
                 if !move_into_room(event, &ancestry, is_exposed) && ancestry.exposes(event, is_exposed) {
                     exposed.insert(event.id());
                 }
             }
         } else if self.criteria.checks_deletions {
-            exposed = Box::pin(sort_deletions(store, &mut events)).await?;
+            // Strangers can read nothing, so only deletion requests can reach the wrong readers.
+            exposed = Box::pin(move_deletions_into_rooms(store, &mut events)).await?;
         }
         unconfirmed.extend(exposed.iter().copied());
 
-        // If a check fails, `checked` holds the end of the sentence "cannot check whether the other relay …".
+        // Run the two checks. If one cannot be completed, `checked` holds the end of the sentence "cannot check whether
+        // the other relay …".
         let served = reader.lock().await.remove_public(&events, &mut unconfirmed).await;
         let mut checked = served.map_err(|reason| format!("serves this event anonymously: {reason}"));
         if let Some(inspector) = self.inspector.filter(|_| !unconfirmed.is_empty()) {
@@ -185,8 +204,9 @@ impl ReplyMarker {
             checked = checked.and(inspected.map_err(|error| format!("has this event from a room: {error}")));
         }
 
-        // The events that are still unconfirmed are held if `by_source` allows it and they are not exposed. All
-        // other unconfirmed events are not stored.
+        // An unconfirmed event is stored only if holding protects it: the checks were completed, `by_source` is set,
+        // and the event is neither a deletion request, ephemeral nor exposed. After a failed check, the prefix `error:`
+        // causes the event to be fetched again later.
         let mut kept = Vec::with_capacity(events.len());
         let mut requests = Vec::new();
         for event in events {
@@ -218,12 +238,14 @@ impl ReplyMarker {
     }
 }
 
-/// Puts a deletion request into the private room that has all its targets, and returns whether there is one.
+/// If the event is a deletion request whose targets are all in one private room, assigns it to that room and returns
+/// `true`.
 fn move_into_room(event: &mut Arc<Event>, ancestry: &Ancestry, is_exposed: &ExposureTest) -> bool {
     if event.kind() == kind::DELETION
         && let Some(room) = ancestry.room_of_targets(event)
     {
-        // The request has no former offset, and is not a reply that arrived before its parent.
+        // The room becomes the request's *audience*, which limits its readers. `None` says that it was not stored
+        // before, and `false` that it is not a reply that arrived before its parent.
         let in_room = event.with_audience(room, None, false);
         if !is_exposed(&in_room) {
             *event = Arc::new(in_room);
@@ -235,11 +257,12 @@ fn move_into_room(event: &mut Arc<Event>, ancestry: &Ancestry, is_exposed: &Expo
 
 /// Puts deletion requests into their rooms, in a store that strangers cannot read. Returns the ids of the other
 /// requests that may belong to a private room (RELAY-223).
-async fn sort_deletions(
+async fn move_deletions_into_rooms(
     store: &dyn EventStore,
     events: &mut [Arc<Event>],
 ) -> Result<HashSet<EventId>, StoreError> {
     let mut doubtful = HashSet::new();
+    // A request that names its room in an `h` tag needs no check.
     let is_untagged_request = |event: &Event| event.kind() == kind::DELETION && !names_room(event);
     if !events.iter().any(|event| is_untagged_request(event)) {
         return Ok(doubtful);
@@ -316,30 +339,30 @@ impl AnonymousReader {
             return Err(reason.clone());
         }
 
-        // `open` holds the events that are yet to be asked for, grouped by kind. After a refusal, `separates_kinds`
+        // `unasked` holds the events that are yet to be asked for, grouped by kind. After a refusal, `separates_kinds`
         // limits each request to one kind.
-        let mut open = events.to_vec();
-        open.sort_by_key(|event| event.kind());
+        let mut unasked = events.to_vec();
+        unasked.sort_by_key(|event| event.kind());
         let mut separates_kinds = false;
         loop {
-            open.retain(|event| ids.contains(&event.id()));
-            if open.is_empty() {
+            unasked.retain(|event| ids.contains(&event.id()));
+            if unasked.is_empty() {
                 return Ok(());
             }
 
-            let of_first_kind = open.partition_point(|event| event.kind() == open[0].kind());
+            let of_first_kind = unasked.partition_point(|event| event.kind() == unasked[0].kind());
             let candidates = if separates_kinds {
                 of_first_kind
             } else {
-                open.len()
+                unasked.len()
             };
             let asked = candidates.min(self.ids_at_once);
             let before = ids.len();
 
             // Some relays refuse a filter without kinds.
             let filter = Filter::default()
-                .ids(open[..asked].iter().map(|event| event.id()))
-                .kinds(open[..asked].iter().map(|event| event.kind()));
+                .ids(unasked[..asked].iter().map(|event| event.id()))
+                .kinds(unasked[..asked].iter().map(|event| event.kind()));
             let mut confirm = |event: &Event| {
                 ids.remove(&event.id());
             };
@@ -347,17 +370,18 @@ impl AnonymousReader {
                 Ok(()) => {
                     // The relay may cap its answers, so only an empty one shows that the rest is hidden.
                     if ids.len() == before {
-                        open.drain(..asked);
+                        unasked.drain(..asked);
                     }
                 }
                 // One restricted kind can make a relay refuse a whole request.
                 Err(ReadError::Refused(refusal)) if refusal.cause != RefusalCause::Size => {
                     // If the request had only one kind, the relay hides these events, and their ids stay in `ids`.
                     if asked <= of_first_kind {
-                        open.drain(..asked);
+                        unasked.drain(..asked);
                     }
                     separates_kinds = true;
                 }
+                // The request was too large.
                 Err(ReadError::Refused(_)) if asked > 1 => self.ids_at_once = asked / 2,
                 Err(
                     ReadError::Refused(RelayRefusal { text: reason, .. }) | ReadError::Unavailable(reason),

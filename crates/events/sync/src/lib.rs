@@ -20,9 +20,9 @@
 //! - `client` plans the tasks of an app's mirror, whose filters differ by direction and can change.
 //!   It also serves the app's calls, such as waiting for a delivery.
 //! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
-//! - `holding` holds or declines the events that may be private, and `ancestry` finds the replies that may
-//!   belong to a room.
-//! - `source` exempts the ordinary events of a relay without rooms. Both checks use a `side_reader`.
+//! - `holding` hides or declines the downloaded events that may belong to a private *room* (a NIP-29 group).
+//!   `ancestry` finds the replies that may belong to a room, and `source` exempts the events that cannot.
+//!   `holding` and `source` query the relay through a `side_reader`, which is a separate connection.
 //! - `peer`, `connection` and `answer`: the other relay.
 
 mod ancestry;
@@ -164,7 +164,8 @@ enum Failure {
     Lost(String),
     /// The relay has sent a challenge (NIP-42), so its answers may differ after authentication.
     Challenged,
-    /// A client's app has asked for a new connection. The step is not to blame, so this counts as no attempt.
+    /// The application that controls the mirror has asked for a new connection. This does not count as a failed
+    /// attempt.
     Interrupted,
     /// The relay has refused the request.
     Refused(RelayRefusal),

@@ -1,4 +1,7 @@
 //! Turns a filter that a relay refuses into filters that it may accept.
+//!
+//! The synchronisation with another relay uses this when that relay refuses a request. Relays word their refusals
+//! freely, so the remedy is guessed from keywords in the text.
 
 use esker_nostr::{Filter, SortedList};
 
@@ -106,6 +109,7 @@ fn listed_kinds(text: &str) -> impl Iterator<Item = u16> {
 /// apply that limit.
 fn by_time(filter: &Filter, now: i64) -> Option<[Filter; 2]> {
     let since = filter.since.unwrap_or(0).max(0);
+    // `now` only serves to find the middle. Without an `until`, the later half stays open-ended.
     let until = filter.until.unwrap_or(now.max(since.saturating_add(1)));
     if since >= until || filter.limit.is_some() {
         return None;
@@ -174,6 +178,7 @@ pub(crate) fn by_list(filter: &Filter) -> Option<[Filter; 2]> {
         .map(|(_, halves)| halves)
 }
 
+/// Splits a list in the middle. Returns `None` if it has fewer than two values.
 fn halves<T: Ord + Clone>(list: &SortedList<T>) -> Option<[SortedList<T>; 2]> {
     let halves: [&[T]; 2] = list.split_at(list.len() / 2).into();
     (list.len() > 1).then(|| halves.map(|half| half.iter().cloned().collect()))

@@ -2,7 +2,14 @@
 //!
 //! A `Peer` outlives its connections, and a `Session` is the state of one connection. Only one request is awaited
 //! at a time. Messages that do not belong to it arrive in between, and `receive` records them for later: challenges
-//! (NIP-42), notices, and *live* events, which come from the long-lived subscriptions for new events.
+//! (NIP-42), notices, and *live* events, which come from the long-lived subscriptions for new events. The
+//! synchronisation's main loop collects those records with the `take_…` methods.
+//!
+//! A *request* is a message, or a batch of messages, that the relay should answer. A failed request is either
+//! `Failure::Refused`, which leaves the connection usable, or `Failure::Lost`, which needs a new connection.
+//!
+//! Some relays hang up on a message that is too large, without saying why. `sent_bytes` and `accepted_bytes` tell
+//! whether that may be the cause of a lost connection.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -36,7 +43,8 @@ pub(crate) struct Peer {
     pub(crate) connect: Connect,
     /// False if the caller has replaced `connect` with a function that need not use the URL.
     pub(crate) dials_url: bool,
-    /// Ends any wait for the network when a client's app asks for a new connection.
+    /// The requests for a new connection, from an app that controls this synchronisation. Such a request ends any wait
+    /// inside `interrupt` with `Failure::Interrupted`.
     pub(crate) reconnect_requests: ReconnectRequests,
     /// The keys that answer the relay's challenge.
     pub(crate) keys: Option<Keys>,
@@ -54,7 +62,7 @@ pub(crate) struct Peer {
     /// The live events since they were last taken.
     arrived: Vec<Vec<u8>>,
     arrived_bytes: usize,
-    /// The `EVENT` messages without an event, since they were last counted.
+    /// The number of `EVENT` messages without a valid event. The main loop takes this count, and resets it.
     pub(crate) broken: u64,
 }
 
@@ -73,11 +81,11 @@ pub(crate) struct Session {
     closing: Vec<String>,
     /// The ids and filters of the subscriptions for new events.
     live: Vec<(String, Filter)>,
-    /// The reason for which the relay has ended one of them.
+    /// The reason for which the relay has closed one of the subscriptions in `live`.
     live_ended: Option<RelayRefusal>,
     /// The id of a reconciliation (NIP-77) whose first answer took too long, and is no longer awaited.
     overdue: Option<String>,
-    /// True if that answer has arrived after all.
+    /// True if the answer of the `overdue` reconciliation has arrived after all.
     has_late_answer: bool,
 }
 
@@ -92,6 +100,7 @@ pub(crate) enum ResponsePart {
 /// A `REQ` that is being answered.
 pub(crate) struct Request {
     id: String,
+    /// True once the relay has sent an event for this request.
     has_events: bool,
 }
 
@@ -147,8 +156,8 @@ impl Peer {
         format!("e{}", self.requests)
     }
 
-    /// Returns `true` if the last message was larger than any that the relay has answered, and so may be why
-    /// it hung up.
+    /// Returns `true` if each message of the last request was larger than any that the relay has answered. Their size
+    /// may then be why it hung up.
     pub(crate) fn may_be_too_large(&self) -> bool {
         self.sent_bytes > self.accepted_bytes
     }
@@ -164,7 +173,7 @@ impl Peer {
         requests.interrupt(session.connection.send(all)).await?
     }
 
-    /// Queues the message that closes a request, to be sent with the next request.
+    /// Queues the message that closes a request, to be sent with the next request. `verb` is `CLOSE` or `NEG-CLOSE`.
     pub(crate) fn close_later(&mut self, verb: &str, id: &str) {
         if let Some(session) = &mut self.session {
             session.closing.push(closing_message(verb, id));
@@ -172,8 +181,10 @@ impl Peer {
     }
 
     /// Waits for the next message that `belongs` accepts. A `CLOSED` is returned as a refusal, and so is a `NOTICE`
-    /// that no proper answer follows. With a `refusal_timeout`, silence for that long is a refusal too. Without
-    /// one, silence for `ANSWER_TIMEOUT` counts as a lost connection.
+    /// that no proper answer follows.
+    ///
+    /// Pass a `refusal_timeout` for a request that a relay may ignore: silence for that long is then a refusal too.
+    /// Without one, silence for `ANSWER_TIMEOUT` counts as a lost connection.
     pub(crate) async fn answer(
         &mut self,
         refusal_timeout: Option<Duration>,
@@ -183,8 +194,8 @@ impl Peer {
         loop {
             // Some relays refuse with only a `NOTICE`, so a notice shortens the wait for a proper answer.
             if let Some(notice) = &self.session()?.notice {
-                // If the caller expects a refusal and the notice names a definite cause, a quarter of a second is
-                // enough.
+                // If the request may be ignored, and the notice names a definite cause, the notice is most likely the
+                // refusal. A quarter of a second (`SHORT_TIMEOUT / 20`) is then enough.
                 let is_clear = refusal_timeout.is_some()
                     && RelayRefusal::notice(notice.clone()).cause != RefusalCause::Transient;
                 let wait = if is_clear {
@@ -195,7 +206,8 @@ impl Peer {
                 deadline = deadline.min(Instant::now() + wait);
             }
 
-            // A relay that never stops talking would never let a timeout run out.
+            // `timeout_at` returns a ready message even after the deadline. Without this check, a relay that never
+            // stops sending would prolong the wait forever.
             let received = if Instant::now() < deadline {
                 timeout_at(deadline, self.receive()).await.ok()
             } else {
@@ -283,14 +295,15 @@ impl Peer {
             .is_some_and(|session| session.has_authenticated && session.key_refusal.is_none())
     }
 
-    /// Answers the relay's challenge, and returns whether there was one (NIP-42).
+    /// Answers the relay's challenge (NIP-42). Returns `false` if there are no keys or no challenge, and otherwise
+    /// `true`, even if the relay refuses the key.
     pub(crate) async fn authenticate(&mut self, clock: &Clock) -> Result<bool, Failure> {
         let Some(keys) = self.keys.clone() else {
             return Ok(false);
         };
 
         let deadline = Instant::now() + SHORT_TIMEOUT;
-        // Some relays send the challenge after their refusal.
+        // Some relays refuse a request first, and send the challenge afterwards, so wait a moment for it.
         while !self.session()?.has_authenticated
             && self.session()?.challenge.is_none()
             && Instant::now() < deadline
@@ -338,7 +351,8 @@ impl Peer {
         Ok(true)
     }
 
-    /// A refusal's text, with what it means for authentication.
+    /// Returns a refusal's text. If the refusal is about authentication or says `restricted`, adds which key was used,
+    /// or why authentication failed.
     pub(crate) fn explain(&self, refusal: &RelayRefusal) -> String {
         let text = &refusal.text;
         let key_refusal = self
@@ -382,7 +396,8 @@ impl Peer {
                 request.has_events = true;
                 Ok(ResponsePart::Event(json))
             }
-            // khatru, a relay framework, reports a failed query with a notice, and then ends it like an empty one.
+            // khatru, a relay framework, reports a failed query with a notice, and then ends it like an empty one. So a
+            // notice counts as a refusal if no event came, and the `EOSE` does not say that the results are complete.
             RelayMessage::Eose(_, hints) => match self
                 .session()?
                 .notice
@@ -402,7 +417,8 @@ impl Peer {
             return Ok(());
         }
 
-        // With a limit of 0, nostr-rs-relay sends no `EOSE`, and so no sign that it has agreed.
+        // Stored events are not wanted, but the limit is 1: with a limit of 0, nostr-rs-relay sends no `EOSE`, and so
+        // no sign that it has agreed. Events before the `EOSE` are kept as live ones.
         let mut request = self.request(&filter.clone().limit(1)).await?;
         let deadline = Instant::now() + ANSWER_TIMEOUT;
         while Instant::now() < deadline {

@@ -4,6 +4,9 @@
 //! remaining steps, so events reach the store in the order of their arrival. Those steps are the *screen*, which is
 //! the caller's check of each event; the `ReplyMarker`, which hides or drops events that may belong to a private
 //! room (a NIP-29 group); and the insert. An event that the screen or the marker drops is *declined*.
+//!
+//! A *mirror* is a synchronisation that keeps running, and has `self.following` set. `self.holding` is set if the
+//! marker is to protect private events. "The relay" is always the other relay.
 
 use std::{collections::VecDeque, future::pending, mem, sync::Arc};
 
@@ -21,14 +24,16 @@ use crate::{
     status,
 };
 
-/// The events, and the bytes, that are verified on one thread and stored together.
+/// A batch is full at this many events, or this many bytes of JSON. It is verified on one thread and stored together.
 const BATCH_EVENTS: usize = 1_000;
 const BATCH_BYTES: usize = 4 << 20;
 /// The batches that are under way at once.
 const MAX_BATCHES_IN_FLIGHT: usize = 8;
-/// The key in `Figures::not_stored` of the deletion requests that the relay hides from strangers.
+/// The key in `Figures::not_stored` of the deletion requests that the relay hides from unauthenticated clients. Such a
+/// request may name private events, so the marker deletes its targets and does not store the request itself.
 const PRIVATE_DELETIONS: &str = "private deletion requests, applied but not stored";
 
+/// The downloaded events that are not stored yet.
 #[derive(Default)]
 pub(crate) struct Receiver {
     /// The batch that is being filled. `bytes` is the size of its JSON.
@@ -81,7 +86,8 @@ impl Synchronisation<'_> {
         if let Some(holding) = &self.holding {
             holding.sighting.note(&event);
         }
-        // An app's mirror subscribes to everybody's deletion requests, and drops those that do not concern it.
+        // A mirror that an app controls also subscribes to everybody's deletion requests. It drops those that match
+        // none of its filters and delete no stored event.
         if self.is_unrelated_deletion(&event).await? {
             return Ok(());
         }
@@ -98,7 +104,8 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    /// Begins to store the events that have arrived, and counts the batches that are done.
+    /// Counts the batches that are done, and starts the task for the current batch. If too many batches are in flight,
+    /// it first waits for the oldest.
     pub(crate) async fn begin_storing(&mut self) -> Result<(), Error> {
         while self.receiver.storing.len() >= MAX_BATCHES_IN_FLIGHT
             || self.receiver.storing.front().is_some_and(JoinHandle::is_finished)
@@ -109,6 +116,7 @@ impl Synchronisation<'_> {
 
         if !self.receiver.batch.is_empty() {
             let (done, submitted) = oneshot::channel();
+            // The first screen checks downloads, and the second uploads.
             let screen = self.screens.as_ref().map(|(down, _)| Arc::clone(down));
             let marker = self.reply_marker();
             let events = mem::take(&mut self.receiver.batch);
@@ -156,6 +164,7 @@ impl Synchronisation<'_> {
                 Outcome::Stored => figures.stored += 1,
                 Outcome::Ephemeral | Outcome::Duplicate => {}
                 Outcome::Failed(reason) => return Err(StoreError::Engine(reason.into()).into()),
+                // Any other outcome is counted under the text of the `OK` message that a relay would send for it.
                 other => *figures.not_stored.entry(other.reply().1).or_default() += 1,
             }
         }
@@ -167,7 +176,7 @@ impl Synchronisation<'_> {
             if key == DECLINED_AS_PRIVATE && !has_warned && self.following.is_some() {
                 tracing::warn!("events that may belong to a private room are left out; {PRIVATE_REMEDY}");
             }
-            // The prefix `error:` means that the check itself failed, so the event may be wrongly missing.
+            // The prefix `error:` means that the check itself failed, so the user is told that events may be missing.
             if ReasonPrefix::of(&reason) == Some(ReasonPrefix::Error) {
                 self.note_possible_gap(&format!(
                     "some events could not be checked here, and are fetched again later ({reason})"
@@ -230,7 +239,8 @@ async fn store(
     let next_waits_for_commit = marker.applies_deletions();
     let accepted = Box::pin(marker.mark(&*store, accepted, &mut stored)).await?;
     if !accepted.is_empty() {
-        // Inserts take effect in the order in which they are first polled.
+        // Inserts take effect in the order in which they are first polled. So one poll submits this batch, and the next
+        // batch can then be released.
         let mut insert = store.insert_batch(accepted);
         let outcomes = (&mut insert).now_or_never();
         if !next_waits_for_commit {
@@ -244,7 +254,7 @@ async fn store(
     Ok(stored)
 }
 
-/// The error of a task that was stopped.
+/// The error for a task that has panicked or was cancelled.
 fn failed(error: JoinError) -> StoreError {
     StoreError::Engine(Box::new(error))
 }

@@ -1,7 +1,8 @@
-//! What a relay means when it refuses something.
+//! Classifies the refusals of a remote relay, so that a sync can decide whether to authenticate, wait, ask for less or
+//! give up.
 //!
-//! NIP-01's prefixes settle few cases, and many relays do not use them. So the words of a reason count too.
-//! The phrases here are those of strfry, khatru, nostr-rs-relay and Esker.
+//! NIP-01's prefixes, such as `rate-limited:`, settle few cases, and many relays do not use them. So the words of a
+//! reason count too. The phrases here are those of the relays strfry, khatru, nostr-rs-relay and Esker.
 
 use std::time::Duration;
 
@@ -117,6 +118,7 @@ impl RelayRefusal {
     }
 
     fn new(text: String, is_notice: bool) -> Self {
+        // A quoted filter begins at `{`. Cut it off, because it may contain words such as `limit`.
         let words = text.split('{').next().unwrap_or_default().to_lowercase();
         let mut refusal = Self {
             text,
@@ -159,7 +161,7 @@ impl RelayRefusal {
     }
 
     fn is_about_size(&self) -> bool {
-        // `limited to 20 filters` names a size, and `limited to members` a right.
+        // `limited to 20 filters` is about size, but `limited to members` is about permission.
         let limited_to = self.words.split_once("limited to ");
         self.has_phrase(SIZE) && limited_to.is_none_or(|(_, rest)| rest.starts_with(char::is_numeric))
     }

@@ -6,7 +6,12 @@
 //! of an app, whose filters can change. The *screen* is the caller's check of each event before its upload.
 //!
 //! `self.refused` remembers the events that were given up, and `self.status.refused` *tallies* them by the prefix
-//! of their reasons.
+//! of their reasons, such as `blocked`. Both shrink when an event is delivered after all, whereas `status.figures` has
+//! running totals.
+//!
+//! The *outbox* holds the events that wait for their upload, and `self.peer` is the connection to the relay. A refusal
+//! is *certain* if an `OK` names the event. After a `NOTICE` or a lost connection, any event of the batch may be the
+//! cause. `RelayRefusal::own` is a refusal whose reason Esker has written itself.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -37,7 +42,7 @@ const OK_TIMEOUT: Duration = Duration::from_secs(30);
 /// they take half an hour.
 const ATTEMPTS: u32 = 4;
 const MIRROR_ATTEMPTS: u32 = 13;
-/// The attempts for an event that may be too large, or that needs another key.
+/// The attempts for an event that needs authentication, or whose refusal is not certain.
 const FEW_ATTEMPTS: u32 = 3;
 
 /// The most refused events that are remembered, so that they are not sent and counted again.
@@ -47,8 +52,8 @@ const MAX_RETRIED_REFUSALS: usize = 1_000;
 
 /// An event that the relay has refused.
 pub(crate) struct Refused {
-    /// The key of its tally in `Status::refused`. `None` if the event is replaced, deleted or expired, and so is
-    /// not missing at the relay.
+    /// The prefix of the reason, under which `Status::refused` tallies the event. `None` if the relay says that the
+    /// event is replaced, deleted or expired. Such an event is not tallied, because the relay does not need it.
     key: Option<String>,
     /// False if the relay may take it in the next pass.
     is_permanent: bool,
@@ -119,7 +124,8 @@ impl Synchronisation<'_> {
 
         for event in unanswered.into_values() {
             let Some(refusal) = &refusal else { break };
-            // Any event of the batch may have caused the failure, so each is retried alone to find out which.
+            // A lone event takes the blame, and a rate limit applies to all events (`false`: not certain). Otherwise
+            // any event of the batch may have caused the failure, so each is retried alone to find out which.
             if is_alone || refusal.cause == RefusalCause::Rate {
                 self.handle_refusal(&event, refusal, false, &mut feedback);
             } else if let Some(entry) = self.outbox.get(event.id()) {
@@ -144,7 +150,7 @@ impl Synchronisation<'_> {
         let query = Query::new([Filter::default().ids(ids.iter().copied())]).with_limits(BATCH_LIMITS);
         let page = self.store.page(query).await?;
         if self.has_new_settings() {
-            // The new upload filters decide, once the next step has applied them.
+            // The app has changed its settings. Send nothing until the main loop has applied the new filters.
             return Ok(Vec::new());
         }
         for json in page.events {
@@ -176,6 +182,7 @@ impl Synchronisation<'_> {
     /// itself fails (`error:`), that counts as a transient refusal of the event.
     async fn passes_screen(&mut self, event: &Arc<Event>) -> bool {
         let is_screened = self.outbox.get(event.id()).is_some_and(|entry| entry.is_screened);
+        // `screens` has the checks for downloads and for uploads. An event that has passed is not checked again.
         let Some((_, screen)) = self.screens.clone().filter(|_| !is_screened) else {
             return true;
         };
@@ -229,10 +236,12 @@ impl Synchronisation<'_> {
                 continue;
             };
 
+            // The relay has answered a message of this size. `may_be_too_large` suspects only larger ones.
             let message_bytes = event.json().len() + r#"["EVENT",]"#.len();
             self.peer.accepted_bytes = self.peer.accepted_bytes.max(message_bytes);
 
             let refusal = RelayRefusal::of(reason);
+            // `is_delivery` is true for a refusal that leaves nothing to do, such as `duplicate:`.
             if is_taken || refusal.is_delivery() {
                 self.delivered(id);
             } else {
@@ -300,6 +309,7 @@ impl Synchronisation<'_> {
                 return;
             }
             RefusalCause::Transient => transient_attempts,
+            // The relay blames itself (`error:`), or gives no reason.
             _ if is_certain && refusal.is_error() => transient_attempts,
             RefusalCause::Auth if self.peer.keys.is_some() => FEW_ATTEMPTS,
             _ if !is_certain => FEW_ATTEMPTS,
@@ -335,10 +345,9 @@ impl Synchronisation<'_> {
         }
 
         if self.refused.len() < MAX_REMEMBERED_REFUSALS {
-            // An uncertain refusal is permanent too. Otherwise an event that makes the relay hang up would
-            // cause a new pass, which would send it again.
-            // Only an event that the relay has explicitly refused with a transient error is sent again in the next
-            // pass.
+            // The next pass sends the event again only if its refusal was both transient and certain. An uncertain
+            // refusal counts as permanent. Otherwise an event that makes the relay hang up would cause a new pass,
+            // which would send it again, without end.
             self.refused.insert(
                 id,
                 Refused {

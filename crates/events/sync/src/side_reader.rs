@@ -1,9 +1,13 @@
 //! An extra connection to the other relay of a synchronisation, which checks a batch of downloaded events while the
 //! main connection is busy.
 //!
-//! Both checks look for events of private rooms. An anonymous reader learns which events the relay serves to
-//! everybody. An authenticated reader looks up the events of rooms and the ancestors of replies, so for it a missed
-//! event could make a private reply look public.
+//! A *synchronisation* copies events between the local store and another relay, the `Peer`. A *room* is a NIP-29 group,
+//! and a reply to an event of a private room must stay private too. There are two kinds of reader:
+//!
+//! - An *anonymous* reader learns which events the relay serves to everybody. An event that it misses counts as
+//!   private, which is safe.
+//! - An *authenticated* reader looks up the events of rooms and the ancestors of replies. A missed event could make a
+//!   private reply look public, so this reader fails rather than miss one.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -17,12 +21,12 @@ use crate::{
     refusal::{RefusalCause, RelayRefusal},
 };
 
-/// The time limit for one request, and for the pause before a retry.
+/// The time limit for one request, and the longest pause before a retry.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The failures in a row after which a read gives up.
 const ATTEMPTS: u32 = 4;
-/// The pause before the second retry. The first has none, because the relay may only have closed an idle
-/// connection.
+/// The amount by which the pause grows with each retry. The first retry has no pause, because the relay may only have
+/// closed an idle connection.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The reason why a read failed.
@@ -44,7 +48,7 @@ pub(crate) struct SideReader {
 }
 
 impl SideReader {
-    /// A reader that never authenticates.
+    /// A reader that never authenticates. It connects in the same way as the main connection, `first`.
     pub(crate) fn anonymous(first: &Peer) -> Self {
         let mut peer = Peer::new(&first.url);
         peer.connect = Arc::clone(&first.connect);
@@ -73,6 +77,7 @@ impl SideReader {
         visit: &mut (dyn FnMut(&Event) + Send),
     ) -> Result<(), ReadError> {
         let mut filter = filter.clone();
+        // The requested ids whose events have not arrived. This is empty for a filter without ids.
         let mut missing: HashSet<_> = filter.ids.iter().flat_map(|ids| ids.iter().copied()).collect();
         let mut failures = 0;
         loop {
@@ -96,6 +101,7 @@ impl SideReader {
                 }
                 Ok(Err(Failure::Lost(reason))) => reason,
                 Ok(Err(Failure::Final(error))) => error.to_string(),
+                // The request timed out, or was cut short by an `AUTH` challenge or by a request to reconnect.
                 Ok(Err(Failure::Challenged | Failure::Interrupted)) | Err(_) => {
                     "it did not answer in time".to_owned()
                 }
@@ -129,7 +135,8 @@ impl SideReader {
             self.peer.session = Some(Session::new(connection));
 
             if let Some(clock) = self.auth_clock.clone() {
-                // Some relays send their challenge only after a request.
+                // Some relays send their challenge only after a request. So make one, and ignore its events and any
+                // refusal.
                 if let Err(lost @ Failure::Lost(_)) = self.request(filter, &mut |_| {}).await {
                     return Err(lost);
                 }

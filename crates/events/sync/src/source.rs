@@ -1,11 +1,17 @@
 //! Recognises the downloaded events that cannot belong to a private room (a NIP-29 group), and so need no
 //! protection. They are called *ordinary*, and the relay that they come from is the *source* (RELAY-196).
 //!
-//! The module `holding` suspects a reply of being private if the source hides it from anonymous readers. But a
-//! closed relay hides all its events, so this module adds a second check. If the source hosts rooms, every suspect
-//! stays one. If it hosts none, only its copies of other relays' rooms can be private, and `threads` follows each
-//! suspect's ancestors to find those. If the source has such a copy (`room_events`), any missing ancestor may have
-//! been part of that room (RELAY-222).
+//! A reply belongs to the room of its ancestors. The module `holding` treats a downloaded reply as possibly private, a
+//! *suspect*, if the source hides it from anonymous readers. But a relay for members only hides all its events, so
+//! this module adds a second check:
+//!
+//! - If the source hosts rooms, all suspects remain suspects.
+//! - Otherwise it can only have private events that it has copied from another relay's room. The module `threads`
+//!   follows each suspect's ancestors, and clears the suspect if they lead to no room.
+//! - If the source is known to have such copies (the module `room_events`), a suspect with a missing ancestor is not
+//!   cleared, because that ancestor may have been in a room (RELAY-222).
+//!
+//! After a check has found rooms or has failed, the checks *pause* for a minute, and no suspect is cleared.
 
 pub(crate) mod document;
 pub(crate) mod room_events;
@@ -28,7 +34,7 @@ use crate::{
 
 /// The kind of a room's metadata (NIP-29).
 const ROOM_METADATA: u16 = 39_000;
-/// The time for which an information document, a sign of rooms or a failure is cached.
+/// The time for which an information document without rooms is cached, and the length of a pause.
 const CACHE_TIME: Duration = Duration::from_mins(1);
 
 /// The reason why the relay's events could not be inspected.
@@ -46,22 +52,25 @@ pub(crate) enum InspectionError {
 
 /// Asks the other relay whether it has rooms, and for the ancestors of its events.
 pub(crate) struct SourceInspector {
+    /// Downloads the relay's information document (NIP-11).
     fetch_document: DocumentFetcher,
     /// An extra, authenticated connection to the relay.
     reader: SideReader,
+    /// Searches a relay that hosts no rooms for copies of the events of rooms.
     room_events: RoomEventSearch,
     /// The time until which the last document, which listed no rooms, is trusted.
     document_valid_until: Instant,
-    /// The end of the pause that follows a sign of rooms or a failure.
+    /// The end of the current pause.
     paused_until: Instant,
     /// True if the last check that succeeded found no rooms.
     was_without_rooms: bool,
-    /// True once a failed check was logged, which happens only once.
+    /// True if a failed check was logged. Only the first failure is.
     has_warned: bool,
 }
 
 impl SourceInspector {
-    /// Prepares an inspector that uses the URL and the keys of the main connection, `peer`.
+    /// Prepares an inspector that uses the URL and the keys of the main connection, `peer`. `sighting` is a shared
+    /// flag, which is set once the relay has sent a room's event on any connection.
     pub(crate) fn beside(
         peer: &Peer,
         clock: Clock,
@@ -89,8 +98,8 @@ impl SourceInspector {
         batch: &[Arc<Event>],
         suspects: &mut HashSet<EventId>,
     ) -> Result<(), InspectionError> {
-        // A pause may also follow a sign of rooms. `was_without_rooms` is false then, so this error is not
-        // returned.
+        // If the pause began because rooms were found, `was_without_rooms` is false, so `FailedRecently` is discarded
+        // below.
         let error = if Instant::now() < self.paused_until {
             InspectionError::FailedRecently
         } else {

@@ -82,7 +82,9 @@ impl Status {
     }
 
     /// Returns `true` if events are missing that no rule of the operator excludes (RELAY-198).
-    /// That includes the events that were declined because they may belong to a private room.
+    ///
+    /// That includes two kinds of declined events: those that may belong to a private room (NIP-29 group), and the
+    /// ephemeral events of rooms.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.has_left_out()
             || self.declined.contains_key(DECLINED_AS_PRIVATE)

@@ -1,15 +1,17 @@
-//! The main loop of a synchronisation. Subscribing, sending and catching up take turns on one connection.
+//! The main loop of a `Synchronisation`, which transfers events between the local store and one relay, its `peer`.
+//! Subscribing, sending and catching up take turns on one connection.
 //!
-//! Each iteration collects the new events of both sides, publishes the status, and then takes the step that
-//! is due or waits for one. A step sends only a few requests, and can be repeated after any failure.
+//! Each iteration collects the new events of both sides, publishes the status, and then takes the step that is due or
+//! waits for one. A step sends only a few requests, and can be repeated after any failure.
 //!
-//! A *single run* ends once it has caught up. A *mirror* (`self.following` is set) runs forever. A *client*
-//! (`self.client` is set) is the mirror of an app, which can change its settings and wait for the delivery of an
-//! event.
+//! There are three modes. A *single run* ends once it has caught up. A *mirror* (`self.following` is set) runs forever.
+//! A *client* (`self.client` is set too) is the mirror of an app, which can change its settings and wait for the
+//! *delivery* of an event to the relay.
 //!
-//! The *catch-up* finds the older events that only one side has, and a *pass* is a catch-up over all matching
-//! events. The *outbox* holds the events that wait for upload. The *subscription* brings the relay's new, or
-//! *live*, events. The *sync position* is the unfinished work, which is saved in the store to survive a restart.
+//! The *catch-up* finds the older events that only one side has, by a stack of *tasks*. A *pass* is a catch-up over all
+//! matching events. The *outbox* holds the events that wait for upload, and the *receiver* stores the downloads in
+//! batches. The *subscription* brings the relay's new, or *live*, events. The *sync position* is the unfinished work,
+//! which is saved in the store to survive a restart. A *challenge* is the relay's request to authenticate (NIP-42).
 
 use std::{future::pending, time::Duration};
 
@@ -41,9 +43,11 @@ pub(crate) struct LoopTiming {
     progress_at: Instant,
     /// The time at which the sync position was last saved.
     saved_at: Instant,
+    /// The growing pause before the next attempt to connect.
     reconnect: Backoff,
     /// The time of the next attempt to connect. `None` if the URL is invalid, so that no attempt can succeed.
     connect_at: Option<Instant>,
+    /// The time at which the latest connection was opened.
     connected_at: Instant,
     /// The number of consecutive failed attempts to connect.
     failed_connects: u32,
@@ -76,11 +80,15 @@ impl LoopTiming {
     }
 }
 
+/// A unit of the loop's work.
 #[derive(Clone, Copy)]
 enum Step {
     Connect,
+    /// Opens the subscription.
     Subscribe,
+    /// Uploads a batch from the outbox.
     Send,
+    /// Advances the current task of the catch-up.
     CatchUp,
 }
 
@@ -95,10 +103,11 @@ impl Synchronisation<'_> {
     async fn step_loop(&mut self) -> Result<(), Error> {
         self.timing.progress_at = Instant::now();
         loop {
-            // Note first which deliveries an app waits for. The settings and events from before those calls are
-            // then taken in below, before `queue_awaited` decides whether each awaited event is sent.
+            // List the events whose delivery the app awaits before reading its settings and the store. Every event and
+            // setting from before the app's call is then known when `queue_awaited` decides whether to send it.
             let awaited = self.awaited_deliveries();
 
+            // Collect the relay's live events, the app's changed settings, and the store's new events.
             self.take_live_events().await?;
             let applied = self.follow_settings().await;
             self.handle(applied).await?;
@@ -114,8 +123,9 @@ impl Synchronisation<'_> {
                     self.save_sync_position().await?;
                 }
             }
-            // `plan_pass` begins no pass while the flag is set, so it is cleared first, and set again if there are
-            // tasks.
+            // `plan_pass` begins a pass if one is due, and otherwise returns when to ask again. It begins none while
+            // `is_catching_up` is set, so the flag is cleared first if no task is left, and set again if there are new
+            // ones.
             self.is_catching_up &= !self.catch_up.is_done();
             let pass_due = self.plan_pass();
             self.is_catching_up |= !self.catch_up.is_done();
@@ -150,9 +160,9 @@ impl Synchronisation<'_> {
                     return Ok(());
                 }
                 None => {
-                    // Sleep until the next step, the next pass, the end of the wait for a late NIP-77 answer, or
-                    // the next save. Right after a save there is nothing new to save, so only the log's interval
-                    // applies.
+                    // Sleep until the next step, the next pass, the deadline for the relay's overdue answer to a
+                    // reconciliation (NIP-77), or the next save. Right after a save there is nothing new to save, so
+                    // `REPORT_INTERVAL` takes its place.
                     let until = [
                         next.map(|(_, at)| at),
                         pass_due,
@@ -196,7 +206,8 @@ impl Synchronisation<'_> {
         let catch_up =
             (!self.catch_up.is_done() && !is_blocked).then_some((Step::CatchUp, self.catch_up.not_before));
 
-        // Among the steps that are already due, the first in the list wins.
+        // Sending and catching up alternate. `now.max` makes all steps that are already due tie, and the first of them
+        // in the list wins.
         let (first, second) = if self.timing.has_sent_last {
             (catch_up, send)
         } else {
@@ -241,6 +252,7 @@ impl Synchronisation<'_> {
         let is_connected = self.peer.session.is_some();
         let has_free_slots = !self.outbox.is_full();
         let following = self.following.as_mut();
+        // A mirror also wakes when the store has new events.
         let news = async {
             match following {
                 Some(following) => following.wait(has_free_slots).await,
@@ -254,7 +266,8 @@ impl Synchronisation<'_> {
             () = called_by_app(self.client.as_deref()) => {}
             stored = self.receiver.next_stored() => self.count_stored(stored?)?,
             message = self.peer.receive(), if is_connected => {
-                // `receive` keeps live events for `take_live_events`. Other messages answer no open request.
+                // `receive` keeps live events for `take_live_events`. Other messages are ignored,
+                // because no request is open.
                 message?;
                 for _ in 0..MAX_LIVE_BURST {
                     let Some(message) = self.peer.receive().now_or_never() else { break };
@@ -294,6 +307,7 @@ impl Synchronisation<'_> {
     /// Makes one attempt to connect. After a failure, a mirror always retries. A single run fails at once if it has
     /// never been connected, and otherwise after `CONNECT_ATTEMPTS` attempts.
     async fn connect(&mut self) -> Result<(), Failure> {
+        // An invalid URL stops a mirror's attempts. `dials_url` is false if the caller supplies its own connections.
         if self.following.is_some()
             && self.peer.dials_url
             && let Err(error) = check_url(&self.peer.url)
@@ -311,9 +325,10 @@ impl Synchronisation<'_> {
                 self.timing.connected_at = Instant::now();
                 self.timing.failed_connects = 0;
                 self.status.phase = Phase::CatchingUp;
+                // A client retries what the relay has refused on earlier connections.
                 self.retry_refused();
-                // Opening the last subscription normally plans this. A mirror with none to open has to plan it
-                // here.
+                // A mirror must fetch the events that it missed while disconnected. That is normally planned once the
+                // subscription is open. If it counts as open already, there is nothing to subscribe to.
                 if self.following.is_some() && self.subscription.is_open() {
                     self.plan_missed_events();
                 }
@@ -347,6 +362,7 @@ impl Synchronisation<'_> {
         if self.peer.session.is_some() && (was_stable || has_progressed) {
             timing.reconnect.reset();
             if let Some(client) = &mut self.client {
+                // This count limits how often `retry_refused` retries on connections that keep failing.
                 client.short_connections = 0;
             }
         }
@@ -378,10 +394,12 @@ impl Synchronisation<'_> {
         self.outbox.lose_connection();
     }
 
+    /// Restarts the time after which a single run gives up.
     pub(crate) fn made_progress(&mut self) {
         self.timing.progress_at = Instant::now();
     }
 
+    /// Passes the counts of transferred events to the progress callback.
     pub(crate) fn report_figures(&mut self) -> Result<(), Error> {
         Ok((self.on_progress)(Progress::Transferred(&self.status.figures))?)
     }
@@ -395,7 +413,8 @@ impl Synchronisation<'_> {
             .cloned()
             .chain(self.mirror_possible_gaps())
             .collect();
-        // A mirror listens if it is subscribed, or polls after a refusal, with the current download filters.
+        // A mirror learns of the relay's new events if it is subscribed, or if it polls because the relay has refused
+        // the subscription. Neither counts until the app's changed download filters are in use.
         let is_listening =
             (self.subscription.is_open() || self.subscription.refusal.is_some()) && !self.has_new_downloads();
 
@@ -433,27 +452,30 @@ impl Synchronisation<'_> {
         let status = &self.status;
         let timing = &mut self.timing;
 
-        let is_amiss =
+        let has_problem =
             status.phase != Phase::CaughtUp || status.is_incomplete() || status.waiting_reason.is_some();
-        let has_rested = timing
+        // True if the last line is old enough. A mirror that has logged nothing yet stays quiet until it has caught up.
+        let may_log_again = timing
             .reported
             .as_ref()
             .map_or(status.phase == Phase::CaughtUp, |(_, at)| {
                 at.elapsed() >= REPORT_INTERVAL
             });
-        let is_news = status.is_up_to_date() && !timing.was_up_to_date;
+        let became_up_to_date = status.is_up_to_date() && !timing.was_up_to_date;
 
-        // `is_news`: the mirror has just become up to date. A problem is logged once the interval has passed
-        // (`has_rested`), or at once if a mirror that was up to date has it without being interrupted.
-        if is_news || is_amiss && (has_rested || timing.was_up_to_date && status.phase == Phase::CaughtUp) {
+        // A problem is logged once the interval has passed. It is logged at once if the mirror was up to date and is
+        // still caught up, for example when an upload has to wait.
+        if became_up_to_date
+            || has_problem && (may_log_again || timing.was_up_to_date && status.phase == Phase::CaughtUp)
+        {
             let line = status.to_string();
-            if is_news {
+            if became_up_to_date {
                 tracing::info!(status = line, "a mirror is up to date");
             } else if timing.reported.as_ref().is_none_or(|(last, _)| *last != line) {
                 tracing::warn!(status = line, "a mirror is behind");
             }
             timing.reported = Some((line, Instant::now()));
-            timing.was_up_to_date = is_news;
+            timing.was_up_to_date = became_up_to_date;
         }
     }
 }

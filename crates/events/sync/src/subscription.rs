@@ -1,12 +1,16 @@
-//! A mirror's subscription to the new events of another relay. A *mirror* is a synchronisation that runs forever,
-//! and a *client* (`self.client`) is the mirror of an app, whose filters can change.
+//! A mirror's subscription to the new events of another relay.
 //!
-//! Each *wanted* filter begins as one *part*, which is one `REQ`. If the relay refuses a part, it is split into
-//! narrower parts. The main loop opens one part in each step. The time in which parts are closed is a *gap*. Once
-//! all are open, `plan_missed_events` has the *catch-up*, which downloads stored events, fetch what arrived in the
-//! gap.
+//! A *mirror* is a `Synchronisation` that runs forever. Its main loop alternates between this subscription, uploads,
+//! and the *catch-up* (`self.catch_up`), which downloads the events that the relay has stored. `self.peer` is the
+//! connection to the relay. `self.client` is set if the mirror serves an app, and only then can its filters change.
 //!
-//! While the relay refuses a subscription, the mirror *polls*: it calls `plan_missed_events` at each attempt.
+//! A *wanted* filter is one whose events the mirror should get. Each begins as one *part*, which is one `REQ`. If the
+//! relay refuses a part, it is split into narrower parts. The main loop calls `subscribe` once for each part. The time
+//! in which parts are closed is a *gap*. Once all are open, `plan_missed_events` tells the catch-up to fetch the events
+//! that the relay received in the gap.
+//!
+//! If a refused part cannot be narrowed, the mirror closes all parts and *polls*: it tries to subscribe again after a
+//! back-off, and calls `plan_missed_events` at each attempt.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,36 +27,39 @@ use crate::{
 
 /// The pauses before a refused subscription is tried again.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
-/// The most subscriptions into which a filter is divided.
+/// The number of parts at which refused filters are not split any further.
 const MAX_SUBSCRIPTIONS: usize = 16;
-/// The lost connections in a row after which a long filter is taken to be their cause.
+/// Some relays hang up instead of refusing a filter. This many lost connections in a row count as a refusal.
 const MAX_LOST_CONNECTIONS: u32 = 2;
 
+/// The state of all parts, and of the attempts to open them.
 pub(crate) struct Subscription {
-    /// The parts that are yet to be subscribed to.
+    /// Those of `parts` that are yet to be subscribed to. The last one is next.
     unopened: Vec<SubscriptionPart>,
-    /// The time of the next attempt.
+    /// The earliest time for the next attempt to subscribe.
     from: Instant,
     /// The time at which all parts were open again after the last gap.
     opened: Instant,
+    /// The growing pause between attempts.
     retry: Backoff,
     /// The connections that were lost while subscribing, since all parts were last open.
     losses: u32,
-    /// The parts that the relay is thought to accept.
+    /// All parts, open or not. A part that was split is replaced by its pieces.
     parts: Vec<SubscriptionPart>,
-    /// True if the relay allows only one `REQ` at a time. The subscription then yields it to the catch-up.
+    /// True if the relay allows only one `REQ` at a time. The mirror then leaves that `REQ` to the catch-up, and polls.
     yields: bool,
-    /// The reason why there is no subscription.
+    /// The text of the relay's last refusal, until all parts are open again.
     pub(crate) refusal: Option<String>,
     /// The wanted filter whose subscription the relay has refused last.
     refused: Option<Arc<Filter>>,
-    /// True from an interruption until all parts are open again. A change of filters is not an interruption.
+    /// True at the start and after an interruption. The mirror of an app clears it in `plan_missed_events`, once all
+    /// parts are open. A change of filters is not an interruption.
     pub(crate) has_gap: bool,
     /// True if the relay may still have subscriptions for earlier filters.
     has_outdated: bool,
-    /// The start of the series of requests that is under way.
+    /// The time at which the mirror began to open the unopened parts. `None` if it is not opening any.
     opening_since: Option<Instant>,
-    /// The time until which other work goes before the next change of filters.
+    /// The end of the *rest* after opening parts. Until then, other work takes priority over a change of filters.
     rest_until: Instant,
 }
 
@@ -60,11 +67,12 @@ pub(crate) struct Subscription {
 #[derive(Clone, PartialEq, Eq)]
 struct SubscriptionPart {
     filter: Filter,
-    /// The same filter, or the one that was divided because the relay refused it.
+    /// The wanted filter that this part belongs to. It equals `filter` unless it was split.
     wanted: Arc<Filter>,
 }
 
 impl SubscriptionPart {
+    /// Creates the only part of a filter that has not been split.
     fn whole(filter: Filter) -> Self {
         Self {
             wanted: Arc::new(filter.clone()),
@@ -98,7 +106,7 @@ impl Subscription {
         self.unopened.is_empty()
     }
 
-    /// Subscribes again as soon as possible.
+    /// Marks all parts as unopened, which begins a gap.
     pub(crate) fn reopen(&mut self) {
         self.unopened.clone_from(&self.parts);
         self.has_gap = true;
@@ -115,7 +123,7 @@ impl Subscription {
     /// Replaces the wanted filters. Those that stay keep their subscriptions.
     pub(crate) fn change(&mut self, wanted: Vec<Filter>) {
         let parts_before = self.parts.len();
-        // True if no new filter overlaps the one that the relay has refused.
+        // True if there is a refused filter, and no wanted filter overlaps it any longer. It is then forgotten.
         let is_refused_gone = self
             .refused
             .take_if(|refused| !wanted.iter().any(|filter| sets::may_overlap(filter, refused)))
@@ -141,7 +149,7 @@ impl Subscription {
         }
     }
 
-    /// Ends a series of requests, and leaves as much time to other work.
+    /// Ends the opening of parts, and begins a rest that lasts as long as the opening took.
     fn rest(&mut self) {
         if let Some(began) = self.opening_since.take() {
             self.rest_until = Instant::now() + began.elapsed();
@@ -156,14 +164,16 @@ impl Subscription {
 }
 
 impl Synchronisation<'_> {
-    /// The time at which to subscribe. If the relay allows only one subscription, the catch-up comes first.
+    /// Returns the time at which the main loop should call `subscribe`. Returns `None` if all parts are open, or if the
+    /// relay allows only one `REQ` and the catch-up still needs it.
     pub(crate) fn subscription_due(&self) -> Option<Instant> {
         let subscription = &self.subscription;
         let yields = subscription.yields && subscription.refusal.is_some() && !self.catch_up.is_done();
         (!subscription.is_open() && !yields).then_some(subscription.from)
     }
 
-    /// Subscribes to the next filter.
+    /// Tries to open the next part. A refusal is handled by authenticating, splitting the part or backing off, and is
+    /// not an error.
     pub(crate) async fn subscribe(&mut self) -> Result<(), Failure> {
         let Some(part) = self.subscription.unopened.last().cloned() else {
             return Ok(());
@@ -178,6 +188,8 @@ impl Synchronisation<'_> {
         }
 
         self.subscription.opening_since.get_or_insert_with(Instant::now);
+        // `result` is returned after the refusal has been handled. It is an error if the connection was lost, so that
+        // the caller reconnects.
         let (refusal, result) = match self.peer.subscribe(filter).await {
             Ok(()) => {
                 self.finish_subscribing();
@@ -189,6 +201,8 @@ impl Synchronisation<'_> {
                 if self.subscription.losses < MAX_LOST_CONNECTIONS {
                     return Err(Failure::Lost(reason));
                 }
+                // Treat the repeated loss as a refusal. If the `REQ` was larger than any message that the relay has
+                // answered, its size is the likely cause.
                 let cause = if self.peer.may_be_too_large() {
                     RefusalCause::Size
                 } else {
@@ -199,8 +213,8 @@ impl Synchronisation<'_> {
             Err(failure) => return Err(failure),
         };
 
-        // The first demand for authentication is met and the part retried. Setting `refusal` prevents a second
-        // round.
+        // Authenticate at the first demand, and leave the part unopened so that it is retried. Setting
+        // `subscription.refusal` keeps a second demand from causing a loop.
         if refusal.cause == RefusalCause::Auth
             && self.subscription.refusal.is_none()
             && self.authenticate().await?
@@ -210,7 +224,8 @@ impl Synchronisation<'_> {
         }
 
         let subscription = &mut self.subscription;
-        // Try narrower filters, unless there are too many parts already or the relay only limits the rate.
+        // Try narrower filters, unless there are too many parts already or the relay only limits the rate. `None` keeps
+        // `narrow` from splitting the range of time.
         match narrow(filter, &refusal, None)
             .filter(|_| subscription.parts.len() < MAX_SUBSCRIPTIONS && refusal.cause != RefusalCause::Rate)
         {
@@ -226,7 +241,9 @@ impl Synchronisation<'_> {
                 subscription.unopened.extend(pieces);
                 self.close_gap_if_subscribed();
             }
-            // A client's feeds stay live even if the relay does not serve everybody's deletion requests.
+            // An app's mirror adds a filter for everybody's deletion requests. If the relay refuses that filter for a
+            // lasting reason, and the app has not asked for it itself (`subscribed`), drop it so that the app's own
+            // filters stay live.
             None if let Some(client) = &mut self.client
                 && client.deletion_filter.as_ref() == Some(filter)
                 && !client.subscribed.contains(filter)
@@ -239,7 +256,8 @@ impl Synchronisation<'_> {
                 subscription.parts.retain(|other| *other != part);
                 self.finish_subscribing();
             }
-            // Only the changed filter waits for a rate limit. The others stay open.
+            // A change of filters has hit a rate limit, and not a limit on the number of subscriptions. Only the
+            // unopened parts wait, and the others stay open.
             None if !subscription.has_gap
                 && refusal.cause == RefusalCause::Rate
                 && !refusal.is_about_subscriptions() =>
@@ -250,7 +268,7 @@ impl Synchronisation<'_> {
             None => {
                 subscription.refused = Some(Arc::clone(&part.wanted));
                 self.lose_subscription(&refusal);
-                // A poll would only use up more of the rate.
+                // Poll, unless the relay limits the rate of requests, which a poll would only use up further.
                 if refusal.cause != RefusalCause::Rate || refusal.is_about_subscriptions() {
                     self.plan_missed_events();
                 }
@@ -278,6 +296,8 @@ impl Synchronisation<'_> {
         subscription.refusal = None;
         subscription.refused = None;
 
+        // After a gap, the back-off is kept until the subscription has proved to last (see `lose_subscription`).
+        // Without a gap, a change of filters is complete, and the rest begins.
         if subscription.has_gap {
             subscription.opened = Instant::now();
             subscription.opening_since = None;
@@ -288,8 +308,9 @@ impl Synchronisation<'_> {
         self.plan_missed_events();
     }
 
-    /// Closes the subscriptions for earlier filters, and returns whether there were any. Each stays until its
-    /// successors are open, so that the events which both match have no gap.
+    /// Closes the subscriptions for filters that are no longer wanted, and returns whether it has closed any. Each
+    /// stays until its *successors*, the unopened parts that overlap it, are open. The events that both match thus have
+    /// no gap.
     pub(crate) fn close_outdated_subscriptions(&mut self) -> bool {
         let subscription = &mut self.subscription;
         if !subscription.has_outdated {
@@ -330,7 +351,8 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Passes the live events that have arrived to the receiver, and notices if the subscription has ended.
+    /// Passes on the live events that have arrived, to be verified and stored, and notices if the relay has ended the
+    /// subscription.
     pub(crate) async fn take_live_events(&mut self) -> Result<(), Error> {
         let arrived = self.peer.take_arrived();
         for json in &arrived {
@@ -344,6 +366,7 @@ impl Synchronisation<'_> {
             self.begin_storing().await?;
         }
 
+        // `broken` counts the `EVENT` messages without a usable event.
         let broken = std::mem::take(&mut self.peer.broken);
         self.status.figures.received += broken;
         self.status.figures.invalid += broken;
@@ -354,8 +377,11 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    /// Returns `true` if a live event is not too old, and matches a download filter or a client's filter for
-    /// deletion requests. A `horizon` of `None` is below every time, and so excludes nothing.
+    /// Returns `true` if a live event is not too old, and matches one of the mirror's filters or its filter for
+    /// deletion requests.
+    ///
+    /// `horizon` returns the oldest `created_at` that is transferred. `None` compares below every time, and so excludes
+    /// nothing.
     fn wants(&self, event: &Event) -> bool {
         let deletions = self
             .client

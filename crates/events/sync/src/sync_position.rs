@@ -3,10 +3,22 @@
 //! The position never runs ahead of the store, because received events are stored before it is saved. A
 //! crash can therefore repeat work, but cannot skip any.
 //!
-//! A *single run* ends once it has caught up. A *mirror* (`self.following` is set) runs forever, and a *client*
-//! (`self.client` is set) is the mirror of an app. The *catch-up* has a list of *tasks*, each a filter whose events
-//! are yet to be compared with the relay's. A *pass* is a catch-up over all matching events. The *outbox* holds the
-//! events that wait for upload. A *possible gap* is a reason why unknown events may be missing.
+//! A `Synchronisation` transfers events between the local store and a relay, in one of three modes:
+//!
+//! - A *single run* ends once it has caught up.
+//! - A *mirror* (`self.following` is set) runs forever. It finds new events to upload in the store's change log, and
+//!   its *log position*, one field of the sync position, says how far it has read.
+//! - A *client* (`self.client` is set too) is the mirror of an app, whose filters can change.
+//!
+//! The unfinished work consists of:
+//!
+//! - The *tasks* of the *catch-up*, each a filter whose events are yet to be compared with the relay's. A task uses
+//!   reconciliation (NIP-77), or reads the relay's events page by page. A *pass* is a catch-up over all matching
+//!   events.
+//! - The *outbox*, which holds the events that wait for upload.
+//! - The *possible gaps*, which are messages that say why unknown events may be missing.
+//!
+//! The position is loaded and saved only if `self.resumes` is set. `self.saved` has its JSON as it is in the store.
 
 use esker_events_api::LogPosition;
 use esker_nostr::{EventId, Filter};
@@ -36,10 +48,12 @@ struct SyncPosition {
     waiting: Vec<String>,
     /// The position in the store's log up to which each event is delivered, refused or waiting.
     position: Option<String>,
-    /// The time up to which every event that reached the relay is stored or has a task, in unix seconds.
+    /// The time of the last contact, in unix seconds. Every event that reached the relay by then is stored or has a
+    /// task.
     contact: Option<i64>,
     /// The earliest time for a mirror's next pass, in unix seconds.
     next_pass: i64,
+    /// Set only for a client.
     #[serde(skip_serializing_if = "Option::is_none")]
     client: Option<ClientPosition>,
 }
@@ -53,17 +67,18 @@ struct ClientPosition {
     purposes: Vec<Purpose>,
 }
 
-/// Reads a saved filter. Long tag names count as indexed, because the filter would otherwise match nothing.
+/// Parses a saved filter. A condition on a tag name longer than one letter matches nothing unless the name is marked as
+/// indexed, so all such names are marked.
 pub(crate) fn parse_filter(text: &str) -> Option<Filter> {
     let filter = Filter::parse(text.as_bytes()).ok()?;
     Some(filter.with_indexed_tags(|_| true))
 }
 
 impl Synchronisation<'_> {
-    /// The key of the saved position, which depends on the relay, the direction, the filters and the public
-    /// key. It is a hash, because the URL may hold a secret.
+    /// Returns the name under which the store has the position. It depends on the relay, the direction, the filters and
+    /// this side's public key. It is a hash, because the URL may hold a secret.
     ///
-    /// A client's filters change, so its mirror has a name instead (SYNC-04).
+    /// A client's filters change, so the client's name takes their place in the hash (SYNC-04).
     fn sync_position_key(&self) -> String {
         let filters: Vec<_> = self.filters.iter().map(ToString::to_string).collect();
         let key = self.peer.keys.as_ref().map(|keys| keys.public().to_string());
@@ -105,9 +120,10 @@ impl Synchronisation<'_> {
             };
             Some(Task::new(parse_filter(filter)?, direction))
         };
+        // If any saved filter cannot be parsed, the whole position is ignored.
         let Some(mut tasks) = sync_position.tasks.iter().map(task).collect::<Option<Vec<_>>>() else {
             if self.client.is_some() {
-                // This makes the next contact the first, which compares everything.
+                // Without a time of last contact, the client compares all events when it next connects.
                 self.contact = None;
             }
             return Ok(None);
@@ -117,6 +133,7 @@ impl Synchronisation<'_> {
             let saved = sync_position.client.unwrap_or_default();
             client.checkpoint = saved.checkpoint;
             client.saved_position.clone_from(&sync_position.position);
+            // `normalise` sorts the tag conditions, so that equivalent filters compare equal.
             for (task, purpose) in tasks.iter_mut().zip(saved.purposes) {
                 task.purpose = purpose;
                 task.filter = sets::normalise(task.filter.clone());
@@ -134,8 +151,10 @@ impl Synchronisation<'_> {
         }
         self.contact = sync_position.contact;
         self.next_pass = sync_position.next_pass;
+
+        // The resumed tasks do not count as a whole pass, whose end would set a new `next_pass`.
         self.is_whole_pass = false;
-        // Resumed tasks count as paging, so that a single run keeps saving them.
+        // A single run saves its tasks only if `has_paged` is set, so set it for resumed tasks.
         self.catch_up.has_paged = !self.catch_up.is_done();
         Ok(sync_position.position.and_then(|position| position.parse().ok()))
     }
@@ -143,25 +162,29 @@ impl Synchronisation<'_> {
     /// Saves the work that is left, once all events that have arrived are stored.
     pub(crate) async fn save_sync_position(&mut self) -> Result<(), Error> {
         let is_mirror = self.following.is_some();
-        // A single run saves only if it reads the relay page by page. A new reconciliation (NIP-77) skips the
-        // finished work anyway.
+        // A mirror always needs a position. A single run needs one only while it has tasks left and has read the relay
+        // page by page (`has_paged`), because a new reconciliation skips the finished work anyway.
         let is_needed = is_mirror || self.catch_up.has_paged && !self.catch_up.is_done();
-        // Before `has_begun`, a save would overwrite work that is not loaded yet. A position that is not needed
-        // still goes on if an earlier one is in the store (`self.saved`), which must be replaced or deleted.
+        // `has_begun` is set once the position is loaded, and an earlier save would overwrite the unfinished work. If
+        // no position is needed but the store has an earlier one, go on to replace or delete it.
         if !self.resumes || !self.has_begun || !is_needed && self.saved.is_none() {
             return Ok(());
         }
 
         self.store_arrived().await?;
 
-        // The counts of left-out events are not saved, so a possible gap stands in for them after a restart.
+        // An event is *left out* if the relay has refused it, if the relay has named it but not sent it, or if it is
+        // invalid. Those counts are not saved, so a possible gap stands in for them after a restart. The refused events
+        // in `retried` do not count, because a client saves their ids and sends them again.
         let mut possible_gaps = self.catch_up.possible_gaps.clone();
         let retried = self.uploads_to_retry();
         let refused = self.status.refused_events().saturating_sub(retried.len() as u64);
         let left_out = refused + self.status.figures.unavailable + self.status.figures.invalid;
-        // A mirror finds declined events again in its next pass, but a single run has only one pass.
+        // A download is *declined* if local rules keep it from being stored, here because it may belong to a private
+        // room. A mirror finds such events again in its next pass, but a single run has only one pass.
         let has_declined = !is_mirror && self.status.declined.contains_key(DECLINED_AS_PRIVATE);
-        // A mirror that is not a client and has no tasks begins with a new pass, which finds those events again.
+        // Without tasks, a restart begins with a new pass, which finds all these events again, so there is no gap. A
+        // client does not begin with such a pass.
         let restarts_without_pass = self.client.is_some() || !self.catch_up.is_done();
         if (left_out > 0 || has_declined) && restarts_without_pass {
             let possible_gap = if self.client.is_some() {
@@ -200,9 +223,11 @@ impl Synchronisation<'_> {
             }),
         };
 
-        // Every download moves the position. That alone is no reason to write a client's long filters again.
+        // Every download advances the log position. That alone is no reason to write a client's long filters again.
+        // `saved_position` and `saved_deliveries` are the log position and the number of uploads at the last save.
         if let Some(client) = &mut self.client {
-            // Compare with the old log position in place, and skip the write if nothing else has changed.
+            // Put the saved log position in for the comparison. Skip the write if the JSON is then unchanged and no
+            // event was uploaded. Otherwise put the new log position back.
             let position = std::mem::replace(&mut sync_position.position, client.saved_position.clone());
             let has_delivered = client.saved_deliveries != self.status.figures.sent;
             if !has_delivered && serde_json::to_vec(&sync_position).ok() == self.saved {

@@ -1,10 +1,13 @@
-//! A synchronisation between the local store and one relay: its options, its state and its entry points. The work
-//! is done by the methods that other modules add to it, which `step_loop` drives.
+//! A synchronisation between the local store and one remote relay: its options, its state and its entry points. Other
+//! modules add the methods that do the work. `take_steps`, in `step_loop`, calls them in a loop.
 //!
-//! A *single run* (`run`) ends once it has caught up, and a *mirror* (`follow`) runs forever. A *client* is the
-//! mirror of an app. The *catch-up* works through *tasks*, each a filter whose events are compared with the
-//! relay's, and a *pass* is a catch-up over all matching events. The *sync position* is the unfinished work, saved
-//! in the store.
+//! A *single run* (`run`) ends once it has caught up, and a *mirror* (`follow`) runs forever. A *client's mirror* is
+//! one that an app controls through a `ClientMirror`, and whose settings can change while it runs.
+//!
+//! The *catch-up* transfers the events that are already stored on one side. It works through *tasks*, each a filter
+//! whose events are compared with the relay's. A *pass* is a catch-up over all matching events, which a mirror repeats
+//! from time to time. A mirror finds new events to upload in the store's *change log*, the list of its commits. The
+//! *sync position* is saved in the store, and has the unfinished tasks and the position in that log.
 
 use std::{collections::HashMap, convert::Infallible, fmt, io, sync::Arc};
 
@@ -38,6 +41,7 @@ type ProgressCallback<'a> = Box<dyn FnMut(Progress<'_>) -> io::Result<()> + Send
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Synchronisation<'a> {
     pub(crate) store: Arc<dyn EventStore>,
+    /// Whether events are downloaded, uploaded, or both.
     pub(crate) direction: Direction,
     pub(crate) filters: Vec<Filter>,
     /// True in a dry run.
@@ -48,7 +52,8 @@ pub struct Synchronisation<'a> {
     pub(crate) without: SortedList<u16>,
     /// The checks for downloaded events and for uploaded events, in this order.
     pub(crate) screens: Option<(Screen, Screen)>,
-    /// Set if downloaded replies that may belong to a private room are hidden or left out.
+    /// Set if this synchronisation *holds* replies: it hides or leaves out a downloaded reply that may belong to a
+    /// private room (NIP-29 group), so that the reply does not become public.
     pub(crate) holding: Option<ReplyHoldState>,
     /// Fetches the relay's information document (NIP-11), which tells whether the relay hosts rooms.
     pub(crate) fetch_document: Option<DocumentFetcher>,
@@ -82,7 +87,8 @@ pub struct Synchronisation<'a> {
     pub(crate) last_refusal: Option<String>,
     /// The serialised sync position, as it was last loaded or saved.
     pub(crate) saved: Option<Vec<u8>>,
-    /// The time up to which every event that reached the relay is stored, or has a task, in unix seconds.
+    /// The time of the last contact with the relay, in unix seconds. Every event that reached the relay before then is
+    /// either stored or covered by a task.
     pub(crate) contact: Option<i64>,
     /// The earliest time for a mirror's next whole pass, in unix seconds.
     pub(crate) next_pass: i64,
@@ -186,7 +192,8 @@ impl<'a> Synchronisation<'a> {
         self
     }
 
-    /// Asks before an event from the relay is stored, and before one is sent to it.
+    /// Filters the transferred events. An event from the relay is stored only if `down` returns `true`, and an event is
+    /// sent to the relay only if `up` does.
     #[must_use]
     pub fn through(self, down: Gate, up: Gate) -> Self {
         let screen = |gate: Gate| -> Screen {
@@ -217,7 +224,7 @@ impl<'a> Synchronisation<'a> {
         self
     }
 
-    /// Shares the memory of ephemeral events with the store's other mirrors, so that each is accepted once.
+    /// Shares the set of recently seen ephemeral events with the store's other mirrors, so that each is accepted once.
     #[must_use]
     pub fn sharing(mut self, ephemeral: Arc<Seen>) -> Self {
         self.ephemeral = ephemeral;
@@ -267,8 +274,8 @@ impl<'a> Synchronisation<'a> {
         self.filters = filters;
         self.load_sync_position().await?;
         self.status.has_resumed = !self.catch_up.is_done();
-        // Without saved tasks, a new pass covers everything. A resumed run instead adds the events since the last
-        // contact.
+        // Without saved tasks, a new pass covers everything. A resumed run keeps its tasks, and `plan_missed_events`
+        // adds the events since the last contact.
         if self.catch_up.is_done() {
             self.contact = None;
             self.begin_pass(self.direction);
@@ -281,6 +288,7 @@ impl<'a> Synchronisation<'a> {
             session.close().await;
         }
 
+        // Tasks are left only if the loop gave up. `doubts` lists the reasons why events may be missing.
         if !self.catch_up.is_done() {
             let reason = self
                 .last_refusal
@@ -292,7 +300,8 @@ impl<'a> Synchronisation<'a> {
             ));
         }
 
-        // The run fails if the relay has refused a request and served none.
+        // The run fails if the relay has refused a request and served none. `served_any` is `Ok` once a request was
+        // served, and until then has the last refusal, if any.
         match self.catch_up.served_any.clone() {
             Err(Some(reason)) => Err(Error::Refused(reason)),
             _ => Ok(()),
@@ -326,6 +335,7 @@ impl<'a> Synchronisation<'a> {
         let span = tracing::warn_span!("mirror", relay = crate::redact::url(&self.peer.url));
         let mut backoff = RATE_LIMIT_BACKOFF;
         loop {
+            // The step loop handles lost connections itself. An error here is from the store or the callback.
             let Err(error) = Box::pin(self.follow_until_failure())
                 .instrument(span.clone())
                 .await
@@ -335,9 +345,10 @@ impl<'a> Synchronisation<'a> {
 
             // Forget the batches in flight. The next round resumes from the saved sync position.
             self.receiver = Receiver::default();
-            // The connection is replaced anyway, and a pending request would keep the error out of the status.
+            // Discard an app's request to reconnect. The connection is replaced anyway, and a pending request would
+            // keep the error out of the status.
             self.peer.reconnect_requests.take();
-            // Only the output can fail here, and it has just done so.
+            // `lose_connection` fails only if the progress callback does, and a mirror goes on regardless.
             let _ = span.in_scope(|| self.lose_connection(error.to_string()));
             self.publish_status();
             sleep(backoff.pause()).await;
@@ -347,6 +358,7 @@ impl<'a> Synchronisation<'a> {
     /// Resumes from the saved sync position, and takes steps until the store or the progress callback fails. A
     /// mirror without a saved position reads the change log from its end, and leaves older events to the pass.
     async fn follow_until_failure(&mut self) -> Result<(), Error> {
+        // `saved` is the position in the change log at which the search for uploads continues.
         let saved = self.load_sync_position().await?;
         let end = self.store.log().end().await?;
         if self.client.is_some() {
@@ -359,7 +371,7 @@ impl<'a> Synchronisation<'a> {
         self.take_steps().await
     }
 
-    /// The figures so far.
+    /// The numbers of events that were transferred or refused so far.
     pub fn figures(&self) -> &Figures {
         &self.status.figures
     }

@@ -35,11 +35,12 @@ pub enum TurnError {
     Broken,
 }
 
-/// A transaction in which nobody else changes events, on any node. Read, decide, and write events, your own state, jobs, stream
-/// events and offsets: all of it commits together, and dropping the turn rolls all of it back.
+/// A transaction in which nobody else changes events, in any process. In it, you can read, decide, and write events,
+/// your own state (bytes under a name), jobs, stream events and offsets. All of it commits together, and dropping the
+/// turn rolls all of it back.
 ///
-/// Every other writer waits, so keep a turn short. Write only through the turn: a write on either store itself waits for the
-/// turn, and so does `contains`.
+/// Every other writer waits, so keep a turn short. Write only through the turn: a write on either store itself waits
+/// for the turn to end, and so does `EventStore::contains`.
 pub struct Turn<'s> {
     // Fields are dropped in order, so the transaction ends before `events` lets the next turn begin.
     transaction: Transaction,
@@ -158,8 +159,10 @@ impl<'s> Turn<'s> {
         &mut self.transaction
     }
 
-    /// Commits. Everything is durable when this resolves. If the future is dropped, all of it may have been committed, or none.
+    /// Commits. Everything is durable when this resolves. If the future is dropped, all of it may have been committed,
+    /// or none.
     pub async fn commit(mut self) -> Result<(), TurnError> {
+        // This fails if an earlier write has broken the turn.
         self.begin_write()?;
         self.transaction.commit().await?;
         self.events.committed().await;

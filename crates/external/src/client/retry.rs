@@ -86,6 +86,7 @@ pub fn is_transient(status: StatusCode) -> bool {
 
 /// The pause that a response asks for with `Retry-After`.
 pub fn requested_pause(headers: &HeaderMap) -> Option<Duration> {
+    // `i64::MAX` leaves the pause uncapped. `Retries::wait` gives up if the pause exceeds its budget.
     let seconds = retry_after(headers, Clock::system().now(), i64::MAX)?;
     Some(Duration::from_secs(seconds.unsigned_abs()))
 }

@@ -107,7 +107,8 @@ impl ProcessTree {
         }
     }
 
-    /// Ends the tree after its root has exited, and returns the status to report.
+    /// Kills the descendants, if asked to, after the root has exited. It returns `status` unchanged; only the Windows
+    /// version of this method replaces it.
     pub(crate) fn exited(&self, status: ExitStatus, kill_children: bool) -> ExitStatus {
         if kill_children {
             self.signal(Signal::Kill);

@@ -36,6 +36,7 @@ pub fn exit_code(status: ExitStatus) -> Option<i32> {
 pub(crate) struct ProcessTree(Mutex<Option<Job>>);
 
 impl ProcessTree {
+    /// Starts a program in a new job object. With `own_group`, the console's Ctrl-C does not reach the program.
     pub(crate) fn spawn(command: &mut Command, own_group: bool) -> io::Result<(Child, Self)> {
         if own_group {
             command.creation_flags(CREATE_NEW_PROCESS_GROUP);
@@ -63,7 +64,8 @@ impl ProcessTree {
     /// Ends the tree after its root has exited, and returns the status to report.
     pub(crate) fn exited(&self, status: ExitStatus, kill_children: bool) -> ExitStatus {
         let Some(job) = self.0.lock().take() else {
-            // A process that is killed with its job exits with 0.
+            // `signal` has killed the tree. A process that is killed with its job exits with 0, which would look
+            // like a success, so a failure is reported instead.
             return ExitStatus::from_raw(1);
         };
         if !kill_children {

@@ -54,7 +54,8 @@ impl Event {
         let content = fields.content.ok_or(EventError::Missing("content"))?;
         let sig = fields.sig.ok_or(EventError::Missing("sig"))?;
 
-        // The canonical form is never longer than its source.
+        // `Draft` writes the canonical JSON, except for the tags and the content. That JSON is never longer than its
+        // source, so the source's length suffices as the capacity.
         let mut draft = Draft::new(json.len(), &id, &pubkey, created_at_text, kind_text);
         match tags.canonical {
             Some(canonical) => draft.json.extend_from_slice(canonical.as_bytes()),
@@ -199,6 +200,7 @@ impl<'a> ParsedFields<'a> {
                 }
             };
             if !is_new_key {
+                // The key is untrusted, so the error quotes only its beginning.
                 return Err(EventError::Repeated(scan::cut(&key, 32).to_owned()));
             }
         }

@@ -45,8 +45,8 @@ impl TagCondition {
 }
 
 impl Filter {
-    /// Matches only events that have a tag with this name and one of these values. Unless the name is one letter, the store must
-    /// index it.
+    /// Matches only events that have a tag with this name and one of these values. Unless the name is one letter, the
+    /// store must index it.
     #[must_use]
     pub fn long_tag<V: Into<Box<str>>>(mut self, name: &str, values: impl IntoIterator<Item = V>) -> Self {
         if let Some(letter) = crate::event::letter(name.as_bytes()) {
@@ -61,7 +61,8 @@ impl Filter {
         self
     }
 
-    /// Adapts the filter to a store that indexes some long names. The filter can match if all of its long names are indexed.
+    /// Adapts the filter to a store that indexes some long names. The filter can match if all of its long names are
+    /// indexed.
     #[must_use]
     pub fn with_indexed_tags(mut self, is_indexed: impl Fn(&str) -> bool) -> Self {
         if self.long_names().next().is_some() {
@@ -79,9 +80,11 @@ impl Filter {
             .filter_map(TagCondition::long_name)
     }
 
-    /// Adds the condition `&name` if `needs_all` is set, and otherwise `#name`. If the condition has no values, or
-    /// its name contains the separator NUL, nothing can match. All long conditions are then removed and only the
-    /// flag stays, so that no later call can make the filter match.
+    /// Adds a condition that needs all of the values (`&name`) if `needs_all` is set, and otherwise one of them
+    /// (`#name`).
+    ///
+    /// If the condition has no values, or its name contains the separator NUL, nothing can match. All long conditions
+    /// are then removed and only the flag stays, so that no later call can make the filter match.
     pub(super) fn add_long_tag(&mut self, needs_all: bool, name: &str, values: &[Box<str>]) {
         let can_never_match = self.unindexed_tag && self.long_names().next().is_none();
         self.unindexed_tag = true;

@@ -134,8 +134,8 @@ impl<'a> MessageParser<'a> {
         Ok(trim(body))
     }
 
-    /// Reads the id of a subscription or a reconciliation. `subject` turns the id into the subject of later
-    /// refusals.
+    /// Reads the id of a subscription, or of a set reconciliation (negentropy, NIP-77). `subject` turns the id into the
+    /// subject of later refusals.
     fn id(&mut self, subject: impl Fn(&str) -> Subject) -> Result<Cow<'a, str>> {
         self.expect_member("an id")?;
         if self.scanner.peek() != Some(b'"') {

@@ -2,7 +2,8 @@
 //!
 //! A message is a series of ranges of *items*, each of which is an event's time and id. For each range, it has a
 //! *claim*: skip the range, a fingerprint of the sender's items, or their ids. A range whose fingerprints differ is
-//! divided, until it is small enough to list its ids.
+//! divided, until it is small enough to list its ids. A range includes its *bound* `lower` and excludes `upper`. Bounds
+//! have the type `Item` too, but need not be items of the set.
 //!
 //! A `Set` stores its items in *runs* of neighbours. It knows each run's `Sum` (the count and the sum of the ids),
 //! from which fingerprints are made, but may not have loaded the run's items. If an answer touches such a run, the
@@ -67,7 +68,7 @@ impl Set {
         answer.finish()
     }
 
-    /// Answers a message from the other side.
+    /// Answers a message from the other side, in at most `max` bytes. `role` is this side's role.
     pub fn answer(&self, role: Role, message: &[u8], max: usize) -> Result<Step, NegentropyError> {
         let ranges = match message.split_first() {
             Some((&VERSION, ranges)) => ranges,
@@ -121,6 +122,7 @@ struct AnswerBuilder<'s> {
     role: Role,
     /// The size limit of the message, in bytes.
     max: usize,
+    /// The message so far. A range for which nothing is written counts as skipped.
     out: Writer,
     have: Vec<EventId>,
     need: Vec<EventId>,
@@ -143,6 +145,7 @@ impl<'s> AnswerBuilder<'s> {
         self.out.len() + RESERVED_BYTES > self.max || self.view.used.len() >= RUNS_MAX
     }
 
+    /// The sum of this side's items in a range. `view.before(bound)` is the sum of all items below a bound.
     fn sum(&mut self, lower: Item, upper: Item) -> Sum {
         self.view.before(upper) - self.view.before(lower)
     }
@@ -171,6 +174,8 @@ impl<'s> AnswerBuilder<'s> {
             // The number of items before the end of this part. It adds `count * part / PARTS`, computed without
             // overflow.
             let rank = before_lower.count + count / PARTS * part + count % PARTS * part / PARTS;
+            // `after` finds the bound that has exactly `rank` items below it. `start_after` rounds up to the start of a
+            // run, which needs no loaded items. Both also return the sum of the items below the bound.
             let bound = if count > EVEN_DIVISION_MAX {
                 self.view.start_after(rank)
             } else {
@@ -193,10 +198,12 @@ impl<'s> AnswerBuilder<'s> {
 
     /// Lists the responder's ids in a range. If only some of them fit, returns the bound at which the list ends.
     fn list(&mut self, lower: Item, upper: Item) -> Option<Item> {
-        // An id takes 32 bytes. One extra item is read, to learn whether the list is cut short, and where.
+        // An id takes 32 bytes. Half of the reserve is enough, because only one fingerprint follows a list that is cut
+        // short. One extra item is read, to learn whether the list is cut short, and where.
         let ids_max = (self.max - self.out.len()).saturating_sub(RESERVED_BYTES / 2) / 32;
         let mut items = self.view.between(lower, upper, ids_max + 1);
         let first_omitted = (items.len() > ids_max).then(|| items.pop()).flatten();
+        // `Item::between` makes a bound that separates the last listed item from the first omitted one.
         let end = first_omitted
             .zip(items.last())
             .map(|(next, last)| Item::between(last, &next));
@@ -220,6 +227,7 @@ impl<'s> AnswerBuilder<'s> {
         self.need.extend(theirs);
     }
 
+    /// Returns the answer, or discards it if it has touched runs that are not loaded.
     fn finish(self) -> Step {
         if !self.view.missing.is_empty() {
             return Step::Load(self.view.missing);

@@ -1,5 +1,10 @@
 //! A sorted set of items, divided into *runs* of neighbouring items.
 //!
+//! This is one side of a negentropy reconciliation (NIP-77), which compares the fingerprints of ranges. An *item* is an
+//! event's time and id. A *bound* is a position between items, and has the type `Item` too. A `Sum` is the count of
+//! some items with the sum of their ids. An *answer* is the next message for the other side. A run is identified by
+//! its index.
+//!
 //! A fingerprint needs only the [`Sum`] of a range. The set knows the sum of each run, so it reads the items of a run
 //! only if a range begins or ends inside that run.
 //!
@@ -7,10 +12,6 @@
 //! - The sum of a run is known whether or not its items are loaded.
 //! - A [`SetView`] treats a run that is not loaded as empty, and records it. The answer is then discarded, and computed
 //!   again once the run is loaded.
-//!
-//! This is one side of a negentropy reconciliation (NIP-77). An *item* is an event's time and id, a *bound* is a
-//! position between items, and a `Sum` is the count of some items with the sum of their ids. An *answer* is the
-//! next message for the other side. A run is identified by its index.
 
 use super::{Item, Sum};
 

@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Administration {
-    /// Says who is still refused after a kind has been allowed.
+    /// Returns a note for an operator who has allowed an event kind, if non-members still cannot use that kind.
     pub fn note_on_allowed_kind(&self, kind: u16) -> Option<String> {
         self.node.settings().note_on_allowed_kind(kind)
     }
@@ -45,7 +45,8 @@ impl Administration {
         Invites(&self.node.settings()).lapse_of(invite, now)
     }
 
-    /// Makes a change that allows an author, and ends that membership after `seconds`. Returns the change's number.
+    /// Applies `change`, a change of the relay's settings that makes its `entry` a member, and ends that membership
+    /// after `seconds`. Returns the change's number.
     pub async fn allow_for(&self, change: Change, seconds: i64) -> Result<i64, ChangeError> {
         // The record of the membership's end commits together with the change.
         let until =

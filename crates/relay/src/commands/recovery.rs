@@ -1,11 +1,14 @@
-//! Restores, merges and a new key, as the commands of the program `esker` make them.
+//! The relay's part of the commands that restore a backup, merge two stores, and replace the relay's key.
 //!
 //! A *restore* replaces the *previous* store by an older backup, and then *carries over* the later restrictions,
 //! such as bans. A *merge* brings in the events of another store. *Grants* are memberships and roles; they are
 //! carried over only with `takes_grants`.
 //!
-//! The relay signs its own events with the *relay key*, and remembers its former keys. Two stores belong to the
-//! same relay if they share any of these keys.
+//! The relay signs its own events, such as lists of members, with the *relay key*, and remembers its former keys. Two
+//! stores belong to the same relay if they share any of these keys.
+//!
+//! A `Node` is a relay's state, loaded from its stores into memory. The functions here open nodes and check that they
+//! belong together, and the module `state` does the work.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -45,8 +48,8 @@ impl Relay {
 
     /// Gives the relay the key with this secret, unless its state is damaged. Returns a node that has the new key.
     async fn change_key(&self, node: &Node, secret: Vec<u8>) -> Result<Arc<Node>, CommandError> {
-        // Check each kind of state without repairing it (`false`). A problem in derived data, such as a signed
-        // list, does not prevent the change.
+        // Each part is the state of one feature, such as the members. Check it without repairing it (`false`). A
+        // problem in derived data, such as a signed list, does not prevent the change.
         for part in &node.extensions.parts {
             let problems = part.check(node, false).await?;
             if let Some(problem) = problems.into_iter().find(|problem| !problem.is_derived) {
@@ -54,7 +57,8 @@ impl Relay {
             }
         }
 
-        // Adopting a key leaves the node unusable. A new node then deletes what the former keys have signed.
+        // `adopt_key` stores the new key, but `node` keeps the former one in memory. So a new node is opened, which
+        // bans the former keys and deletes what they have signed.
         state::adopt_key(node, secret).await?;
         let node = self.node().await?;
         state::retire_keys(&node).await?;
@@ -74,8 +78,10 @@ fn keys(node: &Node) -> HashSet<PublicKey> {
         .collect()
 }
 
-/// Advances a store's counters after another tool has restored it, so that no stream offset or lock fencing token
-/// is handed out a second time. It does nothing for a store without database tables.
+/// Advances the counters of a coordination store after another tool has restored it from a backup.
+///
+/// The restore has set them back, so the store would otherwise hand out stream offsets and the fencing tokens of locks
+/// a second time. It does nothing for a store without database tables.
 pub async fn jump(store: &Store) -> Result<(), Error> {
     match engine(store).tables() {
         Some(tables) => tables.jump().await,
@@ -91,6 +97,7 @@ pub async fn carry_over(
     restored: &Relay,
     takes_grants: bool,
 ) -> Result<Carried, CommandError> {
+    // `node` is the restored store's node, and `earlier` is the previous store's.
     let mut node = restored.node().await?;
     let Ok(earlier) = previous.node().await else {
         // The previous store's state cannot be read, so only its deletion requests and requests to vanish are repeated.
@@ -98,11 +105,14 @@ pub async fn carry_over(
         let Relay(events, coordination, rules) = previous.clone();
         return Ok(state::carry_over(super::node(events, coordination, rules), node, false, false).await?);
     };
+
+    // Both stores must belong to the same relay, unless the backup has no key to tell by.
     if !keys(&node).is_empty() && keys(&node).is_disjoint(&keys(&earlier)) {
         return Err(CommandError::UnrelatedPreviousStore);
     }
 
-    // If the key was replaced after the backup, the restored store must not sign with the former one again.
+    // If the key was replaced after the backup, the restored store must not sign with the former one again. It then
+    // gets the previous store's key. `secret` is `Some` only in that case.
     let settings = earlier.snapshot();
     let restored_key = node.settings().own_key;
     let is_rotated = restored_key.is_some_and(|key| settings.stored.former_keys.contains(&key))
@@ -121,36 +131,39 @@ pub async fn carry_over(
     Ok(carried)
 }
 
-/// Brings back the events of another copy of the store, unless they were withdrawn or banned (RELAY-105).
+/// Adds the events of `source` to `relay`, unless they were withdrawn by their authors or banned (RELAY-105).
 pub async fn merge(source: &Relay, relay: &Relay, takes_grants: bool) -> Result<Merged, CommandError> {
     let source = source.node().await?;
-    let node = relay.node().await?;
+    let target = relay.node().await?;
 
     // Two stores that never had a key count as the same relay.
-    let has_keys = !keys(&source).is_empty() || !keys(&node).is_empty();
-    let is_same_relay = !has_keys || !keys(&source).is_disjoint(&keys(&node));
+    let has_keys = !keys(&source).is_empty() || !keys(&target).is_empty();
+    let is_same_relay = !has_keys || !keys(&source).is_disjoint(&keys(&target));
     if takes_grants && !is_same_relay {
         return Err(CommandError::GrantsOfOtherRelay);
     }
 
     let mut merged = Box::pin(state::merge(
         source,
-        Arc::clone(&node),
+        Arc::clone(&target),
         is_same_relay,
         takes_grants,
     ))
     .await?;
-    merged.has_undoable_rooms = !node.part::<Rooms>().undoable().is_empty();
+    // Report whether the target has a deleted room (NIP-29 group) that can still be brought back.
+    merged.has_undoable_rooms = !target.part::<Rooms>().undoable().is_empty();
     Ok(merged)
 }
 
 /// Makes a restored store ready for clients (RELAY-164, 166).
 ///
-/// Returns the access rules that were in force at the time of the backup, and that the relay may lack now.
+/// Returns the limits on readers and writers that were in force at the time of the backup, and that the relay may lack
+/// now. The relay warns until they are back, or until `accept_access` is called.
 ///
-/// [`Rules`] have neither private kinds nor plugins, so the caller must compare those.
+/// [`Rules`] do not say which kinds are private or which plugins run, so the caller must compare those settings.
 pub async fn finish_restore(restored: &Relay) -> Result<Vec<AccessRule>, CommandError> {
     let node = restored.node().await?;
+    // The timeline records when the relay ran. This marks the time since the backup as lost to a restore.
     Timeline::note_restore(&node).await?;
     let missing = state::mark_access_restored(&node).await?;
     // `true`: the store went back in time, so clients may have newer lists, and the relay's lists need new dates.
@@ -172,6 +185,7 @@ pub async fn rotate_key(relay: &Relay) -> Result<[PublicKey; 2], CommandError> {
     let node = relay.node().await?;
     let former = node.settings().own_key.ok_or(CommandError::NoKey)?;
 
+    // The keys of the stored TLS certificates may have leaked along with the relay key, so they are dropped too.
     #[cfg(feature = "serve-tls")]
     crate::tls::CertificateState::forget(&node).await?;
     let node = relay.change_key(&node, new_secret().into()).await?;

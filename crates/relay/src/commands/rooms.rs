@@ -7,17 +7,17 @@
 //!
 //! In both, the room is stored before any event becomes visible in it, so a private room's events are never public.
 //!
-//! A *room* is what NIP-29 calls a group. A *record* is a numbered event in which the relay signs a change of its
-//! rooms, as a list of edits. A *list* is a replaceable event in which the relay describes a room to clients, such
-//! as its metadata or members. A *notice* is an event that announces that a key was added to a room (kind 9000) or
-//! removed (kind 9001). An event's *audience* is the room under which the store files it: the room in its `h` tag,
-//! or else the room of the event that it answers. An *answer* is a reply, reaction, zap or report. A deleted room
-//! keeps its events, hidden, and can be brought back until it is *purged*.
+//! # Terms
 //!
-//! `Administration` is a command's access to the relay's stores, through a node that serves no clients. A *turn*
-//! (write turn) is a transaction during which all other writers wait. Dropping it rolls it back. A `RoomDraft`
-//! collects the edits of one turn: `edit` returns their record, `confirm` returns their notices, and `finish` signs
-//! the lists that are out of date.
+//! - A *room* is what NIP-29 calls a group. A deleted room keeps its events, hidden, and can be brought back until it
+//!   is *purged*.
+//! - A *list* is a replaceable event in which a relay describes a room to clients, such as its metadata or members.
+//! - An *answer* is a reply, reaction, zap or report.
+//! - An event's *audience* is the room under which the store files it: the room in its `h` tag, or else the room of
+//!   the event that it answers.
+//!
+//! `Administration` is a command's access to the relay's stores, through a node that serves no clients.
+//! `node.part::<Rooms>()` is that node's state of the rooms.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -57,11 +57,12 @@ pub struct ListedRoom {
     pub name: String,
     /// Its flags, out of `private`, `restricted`, `hidden` and `closed`.
     pub flags: Vec<&'static str>,
-    /// The id of its parent.
+    /// The id of the room that it is nested in.
     pub parent: Option<String>,
     /// The number of its members.
     pub members: usize,
-    /// The number of its members who cannot use the relay, because the relay is closed and they are not its members.
+    /// The number of its members who cannot use the relay, because the relay admits only its own members and they are
+    /// not among those.
     pub outsiders: usize,
     /// Its admins.
     pub admins: Vec<PublicKey>,
@@ -121,7 +122,8 @@ impl Administration {
         Ok(self.node.refresh().await?)
     }
 
-    /// Like [`read_rooms`](Self::read_rooms), and also assigns stored events to their rooms. Work on those events needs that.
+    /// Like [`read_rooms`](Self::read_rooms), and also gives the stored events their audiences. Call it before reading
+    /// or adding the events of rooms.
     async fn index_rooms(&self) -> Result<(), CommandError> {
         self.read_rooms().await?;
         Ok(self.node.part::<Rooms>().assign(&self.node).await?)
@@ -132,7 +134,7 @@ impl Administration {
         self.rooms_with(|room| !room.about.is_deleted).await
     }
 
-    /// The deleted rooms that can be brought back, or still count among `rooms.max`.
+    /// The deleted rooms that can be brought back, or still count towards the limit `rooms.max`.
     pub async fn deleted_rooms(&self) -> Result<Vec<ListedRoom>, CommandError> {
         self.rooms_with(Room::awaits_operator).await
     }
@@ -146,7 +148,7 @@ impl Administration {
         Ok(listed.collect())
     }
 
-    /// The codes of a room, the newest first.
+    /// The invite codes of a room, the newest first.
     pub async fn codes(&self, id: &str) -> Result<Vec<ListedCode>, CommandError> {
         self.read_rooms().await?;
         let listed = |(code, invite): (String, Event)| ListedCode {
@@ -205,8 +207,8 @@ impl Administration {
         rooms.find(|room| room.id == id).ok_or(CommandError::RoomDeleted)
     }
 
-    /// Like [`adopt`](Self::adopt), but takes the members and flags from the stored lists that a former relay has signed
-    /// with the key `origin`.
+    /// Like [`adopt`](Self::adopt), but takes the members and flags from the stored lists that a former relay has
+    /// signed with the key `origin`.
     pub async fn adopt_from(&self, id: &str, origin: PublicKey) -> Result<ListedRoom, CommandError> {
         self.index_rooms().await?;
         operator_actions::check_orphaned(&self.node, id).await?;
@@ -227,7 +229,7 @@ impl Administration {
         Ok(orphans::scan(&self.node).await?)
     }
 
-    /// The keys that have signed stored metadata of a room.
+    /// The keys that have signed a stored metadata list of this room. Each is a candidate for `origin` in `adopt_from`.
     pub async fn describers(&self, id: &str) -> Result<Vec<PublicKey>, CommandError> {
         let filter = Filter::default().kinds([ROOM_METADATA]).tag('d', [id]);
         let found = self.node.store.query([filter].into()).await?;
@@ -246,6 +248,7 @@ impl Administration {
         let screen: Screen = Arc::new(move |event: Arc<Event>| {
             let node = Arc::clone(&node);
             Box::pin(async move {
+                // Bring the state of the rooms up to date before it judges an event of a room.
                 if room_of(&event).is_some() {
                     node.part::<Rooms>()
                         .read(&node)
@@ -253,6 +256,8 @@ impl Administration {
                         .map_err(|error| PrefixedReason::error(&error.to_string()))?;
                 }
 
+                // `admits_answer` judges an answer by its parent's room, and `admits` judges an event that names a
+                // room.
                 let rule = &node.extensions.visibility;
                 // `None`: the event comes from another relay, so it has no time of arrival.
                 rule.admits_answer(&node, &event, None)
@@ -265,7 +270,8 @@ impl Administration {
         Ok(screen)
     }
 
-    /// A view of the store that has only what a stranger may see of rooms, and `filters` as they apply to that view.
+    /// A view of the store that has only what a reader outside of all rooms may see, and `filters` as they apply to
+    /// that view. A sync with another relay reads from it.
     pub async fn public_view(
         &self,
         filters: Vec<Filter>,
@@ -287,8 +293,9 @@ impl Administration {
 
     /// Filters that find the replies and reactions to a room's events in `source`.
     ///
-    /// `asked` has the events whose answers were already requested, and gains the others. The result is empty once
-    /// `asked` has them all.
+    /// Answers may have no `h` tag, so they must be fetched by the events that they name. They can have answers too, so
+    /// the caller fetches into `source` and calls this again, until the result is empty. `asked` has the events whose
+    /// answers were already requested, and this call adds the others.
     pub async fn filters_of_answers(
         source: &dyn EventStore,
         id: &str,
@@ -301,6 +308,7 @@ impl Administration {
         let mut pages = RoomEvents::new(source, id);
         while let Some(events) = pages.next().await? {
             // Events that change the room (`ROOM_CONTROL`) are skipped, except for a moderator's deletions.
+            // `mentions` returns the tags that name an event, and for a deletion also those that name its targets.
             let is_new = |event: &&Event| {
                 (event.kind() == DELETE_EVENT || !ROOM_CONTROL.contains(&event.kind()))
                     && asked.insert(event.id())
@@ -317,8 +325,8 @@ impl Administration {
         Ok(filters.collect())
     }
 
-    /// Makes a room from another relay's events, which are in `source`, and copies them (RELAY-60). `origin` is that relay's key.
-    /// A second call copies only the events that are new.
+    /// Makes a room from another relay's events, which are in `source`, and copies them (RELAY-60). `origin` is that
+    /// relay's key. A second call copies only the events that are new.
     pub async fn move_in(
         &self,
         source: &dyn EventStore,
@@ -328,7 +336,8 @@ impl Administration {
         self.move_in_with(source, id, origin, false).await
     }
 
-    /// Like [`move_in`](Self::move_in). With `takes_all`, it also copies the events whose authors had no right to send them.
+    /// Like [`move_in`](Self::move_in). With `takes_all`, it also copies the events whose authors had no right to send
+    /// them.
     pub async fn move_in_with(
         &self,
         source: &dyn EventStore,
@@ -341,6 +350,7 @@ impl Administration {
         self.index_rooms().await?;
 
         // The other relay's invites and state are not copied, nor anything that is deleted or banned here.
+        // `room.erased` has the ids that moderators have deleted, and `hides` finds the ban that covers an event.
         let belongs = |event: &Event| {
             let is_left_behind = matches!(event.kind(), CREATE_INVITE | ROOM_RECORD | kind::VANISH)
                 || room.erased.contains(&event.id());
@@ -387,7 +397,15 @@ impl Administration {
 
     /// Makes a room from the lists and the moderation events in `source`, or updates one that an earlier call has made.
     ///
-    /// Returns the room, and the keys whose moderation counts.
+    /// `origin` is the key of the relay that has signed the lists. Without it, only one key may have signed the room's
+    /// metadata. Returns the room, and the keys whose moderation counts: `origin`, its admins, and their appointees.
+    ///
+    /// The room is written in one *turn*, a transaction during which all other writers wait, and which rolls back if it
+    /// is dropped. A `RoomDraft` collects the turn's edits, and signs three sorts of events:
+    ///
+    /// - `edit` returns the *record*, a numbered event with the edits, in which the relay keeps its rooms' state.
+    /// - `confirm` returns the *notices*, which tell clients that a key was added (kind 9000) or removed (kind 9001).
+    /// - `finish` signs the lists that are out of date.
     async fn make_room(
         &self,
         source: &dyn EventStore,
@@ -425,8 +443,9 @@ impl Administration {
             if room.about.origin != Some(origin.to_string()) || room.about.is_deleted {
                 return Err(CommandError::RoomExists(id.to_owned()));
             }
-            // The room is managed here now, so only deletions still count.
-            let is_new = |id: &str| EventId::from_hex(id).is_some_and(|id| !room.erased.contains(&id));
+            // An earlier call has made the room, and its members and flags are managed here since then. So only the
+            // other relay's new deletions of events are imported.
+            let is_new = |hex: &str| EventId::from_hex(hex).is_some_and(|id| !room.erased.contains(&id));
             edits.retain(|edit| matches!(edit, Edit::Erase(id) if is_new(id)));
         }
 
@@ -444,6 +463,7 @@ impl Administration {
             insert_own(&mut turn, [vec![record], notices].concat()).await?;
         }
 
+        // `touch` returns the edited room, and makes `finish` check its lists even if there was no edit.
         let room = Arc::clone(draft.touch(id));
         draft.finish(&mut turn).await?;
         turn.commit().await?;
@@ -469,9 +489,12 @@ async fn assign_audiences(source: &dyn EventStore, id: &str) -> Result<(), Comma
 fn had_right(room: &Room, moderators: &BTreeSet<PublicKey>, event: &Event) -> bool {
     let kind = event.kind();
     match kind {
+        // Anybody may ask to delete or vanish (a withdrawal), and a moderator may send anything.
         _ if is_withdrawal(kind) || moderators.contains(&event.pubkey()) => true,
         JOIN_ROOM | LEAVE_ROOM => true,
+        // Only moderators may change the room.
         _ if ROOM_CONTROL.contains(&kind) => false,
+        // `took` is true if the room would have accepted an ordinary event of this author at the event's time.
         _ => room.took(event),
     }
 }

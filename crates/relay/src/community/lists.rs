@@ -26,8 +26,8 @@ const BYTES_MAX: usize = 450_000;
 
 /// The seconds by which a burst of changes may date a list ahead. Further versions keep the date (RELAY-113).
 pub(super) const AHEAD: i64 = 30;
-/// A list that is this many seconds further ahead was dated by a wrong clock. Waiting for its date would take
-/// too long.
+/// A list that is at least `AHEAD + SKEW` seconds ahead was dated by a wrong clock. Waiting for its date would take
+/// too long, so its next version gets a later date as usual, and is not provisional.
 const SKEW: i64 = 300;
 /// The content of a version that has kept the date of the version before. Clients may ignore it, so a later
 /// version must follow.
@@ -152,8 +152,8 @@ impl SignedLists {
     }
 }
 
-/// Describes the lists that differ from the state as problems of a check. Each list is given by its kind and
-/// name.
+/// Turns the lists that differ from the relay's state into problems, which a check of the store reports. Each list is
+/// given by its kind and name.
 pub(super) fn problems(lists: Vec<(u16, String)>, is_repaired: bool) -> Vec<Problem> {
     let problem = |(kind, name): (u16, String)| Problem {
         text: match &*name {

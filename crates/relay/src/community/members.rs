@@ -1,12 +1,14 @@
 //! The members of the relay: invites, requests to join and to leave, and the lists that name them (NIP-43,
 //! RELAY-53, 54).
 //!
-//! The settings decide who is a member. They also store the invites, as their [`Annex`].
+//! A `Node` is one running relay. Its *settings* say who is a member, and are built from a stored stream of *records*,
+//! each of which is one change. The invites are records in the same stream (`InviteRecord`). The state that they build
+//! is kept within the settings as an [`Annex`], and `Invites` reads it.
 //!
-//! The settings are a stream of *records*. The annex is the state that this feature builds from its own records in
-//! that stream. A *list* is a replaceable event in which the relay publishes its members or roles, and a *notice*
-//! announces that one key was added or removed. A *turn* (write turn) is a transaction during which all other
-//! writers wait. Dropping it rolls it back.
+//! A *list* is a replaceable event in which the relay publishes its members or roles, and a *notice* announces that one
+//! key was added or removed. A *turn* (write turn) is a transaction during which all other writers wait. Dropping it
+//! rolls it back. `change_in_turn` passes the newest settings to a function within a turn, and commits the records that
+//! the function returns.
 
 pub(super) mod handler;
 pub(crate) mod invites;
@@ -32,19 +34,23 @@ use crate::{
     settings::{Annex, Call, Change, MemberRecord, Operator, Record, Settings},
 };
 
-/// Connects memberships to a node. As `Membership`, it answers the node's calls about invites and lists. As `Part`,
-/// it takes part in checks, restores and requests to vanish (NIP-62).
+/// Connects memberships to a node through two traits. With `Membership`, the node delegates invites and lists to this
+/// module. With `Part`, which each feature with stored state implements, the module takes part in consistency checks,
+/// restores and requests to vanish (NIP-62).
 pub(crate) struct Members;
 
 impl Membership for Members {
+    /// Returns the initial state, which has no invites.
     fn annex(&self) -> Arc<dyn Annex> {
         Arc::new(InviteState::default())
     }
 
+    /// True if the relay publishes lists, so that each change of the settings must call `sign_lists`.
     fn signs_lists(&self, settings: &Settings) -> bool {
         settings.rules.has_members || settings.rules.has_rooms
     }
 
+    /// Signs and stores each list that differs from the settings, and returns their kinds and names.
     fn sign_lists<'t>(
         &'t self,
         node: &'t Node,
@@ -71,7 +77,8 @@ impl Membership for Members {
             .collect()
     }
 
-    /// Answers a method of the management API (NIP-86) that creates, deletes or lists invites.
+    /// Answers a method of the management API (NIP-86) that creates, deletes or lists invites. `by` is the caller, and
+    /// `code` is the invite's code.
     fn call<'n>(
         &'n self,
         node: &'n Node,
@@ -83,7 +90,8 @@ impl Membership for Members {
             match call {
                 Call::Invite => invite(node, Invite::new(Some(code), by)).await?,
                 Call::Uninvite => uninvite(node, by, &code).await?,
-                // The remaining method lists the codes that are still valid.
+                // The remaining method lists the codes that the caller may see and that are still valid. `lapse`
+                // returns the reason why an invite can no longer be used.
                 _ => {
                     let settings = node.settings();
                     let open = Invites(&settings)
@@ -96,11 +104,13 @@ impl Membership for Members {
         })
     }
 
-    /// True if a `REQ` asks for an invite. `answer` then returns the event with the code.
+    /// True if a `REQ` asks for an invite, which `answer` then supplies.
     fn is_asked(&self, settings: &Settings, filters: &[Filter]) -> bool {
         settings.rules.has_members && filters.iter().any(asks_for_invite)
     }
 
+    /// Returns the event with an invite code for a client that has authenticated `keys`. A client that may not invite
+    /// gets an error, or `None` if its `REQ` has other filters too.
     fn answer<'n>(
         &'n self,
         node: &'n Node,
@@ -115,8 +125,8 @@ fn asks_for_invite(filter: &Filter) -> bool {
     filter.kinds.as_deref() == Some(&[INVITE])
 }
 
-/// This part of the state consists of the signed lists and notices. They are events, which are copied with all
-/// others, so it owns no other stored item and needs no copier.
+/// The stored state of this part is its signed lists and notices. A copy into another store takes them along with all
+/// other events. So the part owns no other stored `Item`, and needs no `Copier`.
 impl Part for Members {
     fn owns(&self, _: Item<'_>) -> bool {
         false
@@ -126,13 +136,15 @@ impl Part for Members {
         None
     }
 
+    /// Reports each stored list that differs from the settings. With `repair`, it replaces those lists.
     fn check<'n>(&'n self, node: &'n Node, repair: bool) -> Work<'n, Vec<Problem>> {
         Box::pin(async move {
             if !node.signs_lists() {
                 return Ok(Vec::new());
             }
 
-            // The check signs the wrong lists in a turn, and commits that turn only for a repair.
+            // Signing a draft without changes replaces exactly the wrong lists, and returns them. Without `repair`, the
+            // turn is rolled back, so nothing changes.
             let mut turn = node.begin_short().await?;
             let draft = SettingsDraft::begin(node, &mut turn).await?;
             let wrong = draft.sign_lists(&mut turn).await?;
@@ -143,19 +155,21 @@ impl Part for Members {
         })
     }
 
-    /// Repeats the later revocations and uses of invites, so that a restore makes no code valid again.
+    /// After a backup is restored, applies the revocations and uses of invites that happened since the backup, so that
+    /// no code becomes valid again. Invites that were created since are lost.
     fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(async move {
             let settings = restore.node.snapshot();
             let mut records = Vec::new();
-            // `restore.later` has the records that the backup lacks. `keep` and `lose` count what is carried over
-            // and what is lost, for the report.
+            // `restore.node` is the restored relay, and `restore.later` has the records that its backup lacks. `keep`
+            // and `lose` count what is carried over and what is lost, for the report.
             for record in &restore.later {
+                // The settings store an `InviteRecord` as JSON that they do not interpret.
                 let Record::Members(MemberRecord::Other(json)) = record else {
                     continue;
                 };
 
-                let (name, code) = match serde_json::from_value(json.clone()) {
+                let (label, code) = match serde_json::from_value(json.clone()) {
                     Ok(InviteRecord::Uninvite(code)) => ("revoked invites", code),
                     Ok(InviteRecord::Claimed(code) | InviteRecord::ClaimedBy { code, .. }) => {
                         ("uses of invites", code)
@@ -168,7 +182,7 @@ impl Part for Members {
                 };
 
                 if Invites(&settings).get(&code).is_some() {
-                    restore.keep(name, 1);
+                    restore.keep(label, 1);
                     records.push(record.clone());
                 }
             }
@@ -180,11 +194,13 @@ impl Part for Members {
         })
     }
 
-    /// Signs the outdated lists again after a recovery, by running the check with a repair.
+    /// Signs the outdated lists again after a restore or a merge of two stores, by running the check with a repair.
     fn republish<'n>(&'n self, node: &'n Node, _went_back: bool) -> Work<'n> {
         Box::pin(async move { self.check(node, true).await.map(drop) })
     }
 
+    /// The kinds to sign again when the relay's key is replaced. The lists are not among them, because they follow from
+    /// the settings.
     fn signed_kinds(&self) -> &'static [u16] {
         &[MEMBER_ADDED, MEMBER_REMOVED]
     }

@@ -47,7 +47,7 @@ async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
     let lists = Filter::default()
         .authors([own])
         .kinds(ROOM_LISTS.chain([MEMBERS, ROLE, ROOM_CREATORS]));
-    // A command may have left a provisional list while no relay ran.
+    // The first search goes back 30 days, because a command may have left a provisional list while no relay ran.
     let mut since = node.clock.now().saturating_sub(30 * DAY);
     loop {
         let now = node.clock.now();
@@ -68,9 +68,11 @@ async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
 /// Signs the provisional lists again that can be dated one second later without being too far ahead.
 async fn sign_again(node: &Node, filter: Filter) -> Result<(), ServiceError> {
     let keys = node.signer().await?.keys();
+    // A turn is a write transaction during which all other writers wait, so no list changes before it is replaced.
     let mut turn = node.begin_short().await?;
     let due = turn.query([filter.until(node.clock.now() + AHEAD - 1)]).await?;
 
+    // The new version has the same tags, and its empty content removes the provisional mark.
     let later = |list: &Event| {
         let tags: Tags = list.tags().map(owned).collect();
         Arc::new(keys.sign(list.kind(), list.created_at() + 1, &tags, ""))

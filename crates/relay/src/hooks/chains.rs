@@ -21,6 +21,7 @@ const REMEMBERED: usize = 10_000;
 /// The first eight bytes of an answer's id, and then its depth as a big-endian `u32`.
 type Entry = [u8; 12];
 
+/// Returns the depth of the event for which a job runs.
 pub(super) fn depth_of(job: &Attempt) -> u32 {
     u32::try_from(job.priority.saturating_neg()).unwrap_or(0)
 }
@@ -28,6 +29,7 @@ pub(super) fn depth_of(job: &Attempt) -> u32 {
 /// The depths of the answers that wait for the follower.
 pub(super) struct Depths {
     entries: Vec<Entry>,
+    /// True if `entries` differs from the stored blob.
     is_changed: bool,
 }
 
@@ -39,6 +41,7 @@ impl Depths {
         })
     }
 
+    /// Records the depth of a new answer.
     pub(super) fn add(&mut self, id: EventId, depth: u32) {
         let mut entry = Entry::default();
         entry[..8].copy_from_slice(&id.0[..8]);
@@ -63,6 +66,7 @@ impl Depths {
         self.is_changed |= self.entries.len() < before;
     }
 
+    /// Writes the newest `REMEMBERED` entries if any has changed, or deletes the blob if none is left.
     pub(super) async fn save(self, turn: &mut Turn<'_>) -> Result<(), TurnError> {
         if self.is_changed {
             let newest = &self.entries[self.entries.len().saturating_sub(REMEMBERED)..];

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::Hook;
 use crate::{node::Transfer, services::ServiceError};
 
+/// The name under which the store keeps the history.
 const BLOB: &str = "relay.hooks.filters";
 
 /// The filters of each hook, by name.
@@ -61,7 +62,8 @@ impl FilterHistory {
         Filter::parse(filter.as_bytes()).ok()
     }
 
-    /// Copies the history to another store, with that store's offsets.
+    /// Copies the history when a relay's store is copied to another database. The same event has a different offset
+    /// there, so each offset is translated.
     pub(super) async fn copy(transfer: &Transfer) -> Result<(), ServiceError> {
         let Some(mut history) = transfer.source.blob::<Self>(BLOB).await? else {
             return Ok(());

@@ -2,10 +2,13 @@
 //!
 //! Every node (a process of the relay) runs a follower, so hooks do not pause while a leader is chosen.
 //!
-//! A *hook* is a filter whose matches become jobs for a program, a web hook or a queue. The events that a program
-//! prints are its *answers*. The change log lists the stored events in commit order, and an *offset* is a place in that
-//! log. A *write turn* (`Turn`) is a transaction that excludes all other writers. It can save jobs and named blobs
-//! ("states").
+//! - A *hook* is a filter whose matches become jobs for a program, a web hook or a queue.
+//! - A program's *answers* are the events that it prints, and that the relay then stores. An answer is signed with the
+//!   hook's own key, unless the program has signed it with another.
+//! - The *change log* lists the stored events in commit order, and an *offset* is a place in that log.
+//! - A *write turn* (`Turn`) is a transaction that excludes all other writers. It can save jobs and named blobs
+//!   ("states"). `Node::begin_short` begins one.
+//! - The *quarantine* holds removed events, such as banned ones, so that they can be restored.
 //!
 //! # Invariants
 //!
@@ -48,7 +51,8 @@ const UNSAVED_MAX: i64 = 20_000;
 /// The pause after changes without a match, so that a busy relay's next changes are skipped together.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The offset up to which each hook has its jobs, by name. Other nodes may have other hooks.
+/// The offset up to which each hook has its jobs, by name. All nodes share this map, so it can have hooks that are not
+/// configured on this node.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Positions(pub(super) BTreeMap<String, i64>);
 
@@ -71,8 +75,8 @@ impl Positions {
     }
 }
 
-/// The answers that a hook has printed with another key's signature, and that its own filter matches. They are remembered
-/// until the follower has passed them, so that the hook gets no job for them.
+/// The answers that a hook has printed with another key's signature, and that its own filter matches. They are
+/// remembered until the follower has passed them, so that the hook gets no job for them.
 pub(super) struct OwnAnswers {
     /// The name of the blob that holds the ids, 32 bytes each.
     name: String,
@@ -97,7 +101,8 @@ impl OwnAnswers {
     }
 }
 
-/// Returns the follower as a background service. Its preparation step gives new hooks their positions.
+/// Returns the follower as a background service. Its preparation step gives new hooks their positions before the node
+/// serves clients, so that they miss no event.
 pub(super) fn service(hooks: Hooks) -> Service {
     let prepared = Arc::clone(&hooks);
     let service = Service::on_every_node("hooks", move |node| follow(node, Arc::clone(&hooks)));
@@ -127,7 +132,8 @@ async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> 
 
     filters.save(&mut turn).await?;
     positions.commit(turn).await?;
-    // Hooks get no jobs for removals, so the reader does not need the removals before the end of the log.
+    // Hooks get no jobs for removals, so it does not matter if the log has forgotten old ones. The *epoch* identifies
+    // this log.
     Ok(LogPosition::new(end.epoch(), first).without_removals(end))
 }
 
@@ -140,12 +146,13 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
     let mut tail = LogTail::new(Arc::clone(&node.store), Some(start)).ignoring_removals();
     // The offset of the last commit of the positions.
     let mut saved = start.offset();
-    // An event moves to a new offset when the store later assigns it to a room. The follower has read every event up to
-    // `seen` at its original offset, so it ignores those events when they appear again.
+    // An event moves to a new offset when the store later assigns it to a room (a NIP-29 group). The follower has read
+    // every event up to `seen` at its original offset, so it ignores those events when they appear again.
     let mut seen = start.offset();
 
     loop {
         // `HookIndex` observes each commit. If it knows that no hook matches the next changes, they need not be read.
+        // `skipped` is then the offset of the last of them.
         let before = tail.position().unwrap_or(start);
         let skipped = matching.skip(before.offset());
         if matching.has_lost_commits() {
@@ -159,10 +166,13 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
             changes.retain(|change| !is_moved_from(change, seen));
             matching.find(&changes)
         } else {
+            // The log has gone back, or cannot continue here. The service is started again after an error.
             return Err(LOST.into());
         };
 
         let offset = tail.position().unwrap_or(start).offset();
+        // `seen` advances only when the follower has caught up. While it lags, an event may move before the follower
+        // reaches its original offset, and must then count as new at its new offset.
         if skipped.is_some() || tail.is_at_end() {
             seen = offset;
         }
@@ -184,10 +194,12 @@ fn is_moved_from(change: &Change, seen: i64) -> bool {
 }
 
 /// Enqueues the jobs that no other node has enqueued, and moves all hooks to this offset.
+///
+/// `matches` has the matching events up to `offset`, each with its own offset, by the index of their hook in `hooks`.
 async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64) -> Result<(), ServiceError> {
     let mut turn = node.begin_short().await?;
     let mut positions = Positions::read(&mut turn).await?;
-    // `restored` has the events that return from the quarantine, where bans hide events. The log shows them as new.
+    // `restored` has the events that return from the quarantine. The log shows them as new, although they are not.
     let restored = Restored::read(node, &mut turn, offset).await?;
     let filters = FilterHistory::read(&mut turn).await?;
     // An answer's depth is the number of answers in a row that led to it. Its jobs inherit the depth, so that hooks
@@ -226,6 +238,7 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
         }
 
         // Drop the events that the hook may not see, or that its filter did not match when they arrived.
+        // `catch_up` waits until the access rules, such as the rooms' members, include every change up to `offset`.
         let visibility = hook.visibility(node, &hook.filter);
         visibility.catch_up(offset).await?;
         // Private kinds, such as direct messages, reach a hook only if its filter lists kinds.
@@ -246,6 +259,7 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
                     .is_none_or(|former| was_wanted(former, event))
         });
 
+        // A job's payload is the event. Only programs answer, so only their jobs need a depth.
         let job = |(_, event): &(i64, Arc<Event>)| {
             let job = NewJob::new(event.json().to_vec());
             if hook.is_program() {
@@ -258,11 +272,13 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
         hook.jobs(node)?.enqueue_batch_in(turn.effects(), jobs).await?;
     }
 
-    // The jobs carry the depths from this commit on.
+    // Each job now has the depth of its event, so the saved depths of these events are no longer needed.
     for id in ids {
         depths.forget(id);
     }
     depths.save(&mut turn).await?;
+
+    // Another node may be further ahead, so a position never moves back.
     for hook in hooks.iter() {
         let position = positions.0.entry(hook.name.clone()).or_default();
         *position = offset.max(*position);

@@ -63,6 +63,7 @@ impl HookIndex {
                 // A store reports lost commits with an empty list.
                 summary.has_lost_commits |= changes.is_empty();
                 for change in changes {
+                    // An ephemeral event has no offset, because it is not in the log.
                     let Some(offset) = change.offset() else { continue };
                     let mut may_match = false;
                     if let Change::Accepted(accepted) = change {

@@ -6,7 +6,9 @@
 //! job never stores its answers twice.
 //!
 //! Answers can match hooks too. An event's *depth* is the number of answers in a row that led to it, and `max_chain`
-//! limits that depth. `JobError::retry` runs a job again later, and `JobError::fail` ends it for good.
+//! limits that depth. The *follower* is the task that reads newly stored events and enqueues the hooks' jobs.
+//!
+//! `JobError::retry` runs a job again later, and `JobError::fail` ends it for good.
 
 use std::{io, process::Stdio, sync::Arc, time::Duration};
 
@@ -71,6 +73,7 @@ pub(super) async fn deliver(
         )));
     }
 
+    // `stopped` is set if the timeout has ended the program. `errors` is from its standard error.
     let Finished {
         status,
         stopped,
@@ -151,7 +154,8 @@ async fn make_distinct(
                 && (!kind::is_addressable(event.kind()) || other.identifier() == event.identifier())
         });
 
-        // A new version gets a later date, and a duplicate gets a nonce.
+        // A new version is dated one second after its newest rival. If that is too far ahead, it takes the rival's
+        // date, and the rival is deleted. A duplicate of any other kind gets a nonce.
         let mut at = event.created_at();
         let mut tags: Vec<_> = event.tags().map(owned).collect();
         match rivals.map(|rival| (rival.created_at(), rival.id())).max() {
@@ -185,9 +189,11 @@ async fn store(
     let mut turn = handlers.begin(None).await?;
     let answers = make_distinct(&mut turn, keys, answers).await?;
 
-    // The answers that the follower, which enqueues the hooks' jobs, would otherwise give back to this hook. It
-    // recognises the answers with the hook's own key without help.
+    // A hook must get no job for its own answers. The follower recognises those that the hook's key has signed.
+    // `returning` collects the answers that match the hook's filter but have another signer. They are saved in
+    // `OwnAnswers`, where the follower looks them up.
     let mut returning = Vec::new();
+    // The follower copies the depths that are saved here into the answers' jobs.
     let mut depths = Depths::read(&mut turn).await?;
     for (answer, handled) in answers.iter().zip(handlers.insert(&mut turn, &answers).await?) {
         let reason = match handled {
@@ -207,6 +213,7 @@ async fn store(
             // `reply` returns the fields of the `OK` message: whether the relay has the event, and the text.
             Handled::Inserted(outcome) if !outcome.reply().0 => outcome.reply().1,
             Handled::Refused(reason) => reason.into_owned(),
+            // The answer was accepted but not newly stored, as a duplicate is. It causes no job.
             Handled::Inserted(_) | Handled::Accepted(_) => continue,
         };
         return Err(JobError::fail(format!(

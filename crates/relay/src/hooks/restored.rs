@@ -1,12 +1,15 @@
 //! Keeps hooks from getting an event twice when it returns from the quarantine (RELAY-52).
 //!
-//! A ban moves events into the *quarantine*. Lifting the ban restores them, and the change log then shows them as new.
-//! The *follower*, which reads that log and enqueues the hooks' jobs, must skip them.
+//! A *hook* turns matching events into jobs. The *follower* enqueues those jobs as it reads the store's change log, in
+//! which each change has an increasing *offset*. A ban moves events into the *quarantine*. Lifting the ban restores
+//! them, and the log then shows them as new, so the follower must skip them.
 //!
-//! Events return in numbered batches, called *slices*. Before a slice is restored, it is *announced* in a blob of its
-//! own. The blob has the offset of the log's end at that time, and the prefixes of the events' ids. A slice's events
-//! therefore lie between its own offset and that of the next slice. The follower reads a slice only while it is within
-//! that range, so the work is linear. A `Turn` is a transaction that excludes other writers.
+//! Events return in numbered batches, called *slices*. Before a slice is restored, it is *announced* in a *blob*, a
+//! named value in the event store. The blob has the offset of the log's end at that time, and the prefixes of the
+//! events' ids. A slice's events therefore lie between its own offset and that of the next slice. The follower loads a
+//! slice once it has reached the slice's offset, and deletes the slice once it has reached the next one's.
+//!
+//! A `Turn` is a transaction that excludes other writers. Its `save_state` writes a blob, or deletes it with `None`.
 
 use std::{collections::HashSet, ops::Range};
 
@@ -19,11 +22,13 @@ use crate::{
     services::ServiceError,
 };
 
-/// The blob in which a copy of a store gets the source's announcements, all in one. Its offset is the end of the copy's
-/// log, so no announced event lies beyond it. This name is also the prefix of the slices' names.
+/// The blob with the announcements that were carried over from another store, when that store was copied into this one.
+///
+/// Offsets differ between stores, so all slices are joined into this one blob. Its offset marks where the announced
+/// events end, whereas a slice's offset marks where they begin. This name is also the prefix of the slices' names.
 pub(super) const CARRIED: &str = "relay.restored";
 
-/// The blob with the numbers of the first slice and of the next one.
+/// The blob with the range of the numbers of the slices that exist.
 const SLICES: &str = "relay.restored.slices";
 
 /// The first eight bytes of an event's id.
@@ -38,7 +43,7 @@ fn name(slice: u64) -> String {
     format!("{CARRIED}.{slice}")
 }
 
-/// The offset and the prefixes in a blob.
+/// Decodes a blob that `join` has encoded. Returns `None` if the blob is missing or too short.
 fn split(blob: Option<&Vec<u8>>) -> Option<(i64, &[Prefix])> {
     let (offset, prefixes) = blob?.as_chunks().0.split_first()?;
     Some((i64::from_be_bytes(*offset), prefixes))
@@ -58,6 +63,7 @@ async fn slices(node: &Node) -> Result<Range<u64>, esker_events_api::Error> {
     Ok(node.blob(SLICES).await?.unwrap_or_default())
 }
 
+/// Saves the range of slices, or deletes its blob if the range is empty.
 async fn save_slices(turn: &mut Turn<'_>, slices: &Range<u64>) -> Result<(), TurnError> {
     let blob = serde_json::to_vec(slices).ok().filter(|_| !slices.is_empty());
     turn.save_state(SLICES, blob).await
@@ -67,6 +73,7 @@ async fn save_slices(turn: &mut Turn<'_>, slices: &Range<u64>) -> Result<(), Tur
 /// marks where the restored events end. Does nothing in a store that never had a hook.
 pub(super) async fn announce(node: &Node, ids: &[EventId]) -> Result<(), ServiceError> {
     let log = node.store.log();
+    // This blob has the hooks' positions in the log, so it is missing if there never was a hook.
     if log.state_of(follower::POSITIONS_BLOB.to_owned()).await?.is_none() {
         return Ok(());
     }
@@ -83,7 +90,8 @@ pub(super) async fn announce(node: &Node, ids: &[EventId]) -> Result<(), Service
     Ok(turn.commit().await?)
 }
 
-/// Gives the destination the announcements that the source's hooks have not passed.
+/// Saves all remaining announcements of the source store as the target's `CARRIED` blob. It runs after the events were
+/// copied, so none of them lies beyond the end of the target's log.
 pub(super) async fn copy(transfer: &Transfer) -> Result<(), ServiceError> {
     let mut prefixes = Vec::new();
     for name in slices(&transfer.source)
@@ -101,13 +109,15 @@ pub(super) async fn copy(transfer: &Transfer) -> Result<(), ServiceError> {
     Ok(log.save_state(CARRIED.to_owned(), blob).await?)
 }
 
-/// The announced events.
+/// The id prefixes of the announced events, which the follower must skip.
 #[derive(Default)]
 pub(super) struct Restored(HashSet<Prefix>);
 
 impl Restored {
-    /// Reads the announcements up to `offset`, to which this turn moves the hooks. Deletes the slices that end before
-    /// it.
+    /// Loads the announcements that the follower needs in order to advance to `offset` in this turn. Deletes those that
+    /// it will not need afterwards.
+    ///
+    /// For example, with slices at the offsets 10, 20 and 30, an `offset` of 25 loads two slices and deletes the first.
     pub(super) async fn read(node: &Node, turn: &mut Turn<'_>, offset: i64) -> Result<Self, TurnError> {
         let mut restored = Self::default();
         if let Some((last, prefixes)) = split(turn.state(CARRIED).await?.as_ref()) {
@@ -127,7 +137,8 @@ impl Restored {
                 break;
             }
             restored.0.extend(prefixes);
-            // The events of the latest slice may still be coming, so it stays unless it is the empty one at the end.
+            // The follower has passed the events of all earlier slices. This slice may have events beyond `offset`, so
+            // it is kept, unless it is the empty end marker.
             first = slice + u64::from(prefixes.is_empty());
         }
 

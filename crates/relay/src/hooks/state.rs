@@ -1,9 +1,12 @@
-//! Hooks as a part of the relay's state: their keys, positions and jobs (RELAY-100).
+//! Hooks as a part of the relay's state: their secrets, positions and jobs (RELAY-100).
 //!
-//! A *hook* turns matching events into jobs. Its *position* is the offset in the change log up to which it has its
-//! jobs. Each feature implements `Part` for its stored data, so that operations on the whole relay include that data.
-//! For hooks, those are a copy to another store, a request to vanish (NIP-62), and the return of banned events.
-//! `Vanished` maps each key that has asked to vanish to the time up to which its events are deleted.
+//! A *hook* turns matching events into jobs. The *follower* is the task that reads the store's change log and enqueues
+//! those jobs. A hook's *position* is the offset in that log up to which its jobs are enqueued. The positions are saved
+//! in a *blob*, a named value in the store. A hook's *answers* are the events that its program prints.
+//!
+//! Each feature implements `Part` for its stored data, so that operations on the whole relay include that data. For
+//! hooks, those are a copy to another store, a request to vanish (NIP-62), and storing events again, as after a lifted
+//! ban. `Vanished` maps each author who has asked to vanish to the time up to which their events are deleted.
 
 use std::collections::BTreeSet;
 
@@ -27,8 +30,9 @@ use crate::{
 /// The names of a hook's queue and of its secret begin like this.
 pub(super) const PREFIX: &str = "hook.";
 
+/// The `Part` for the data of all hooks.
 pub(crate) struct HookState {
-    /// The queues of this node's hooks. Some may be those of an app.
+    /// The queues of the configured hooks. A hook may feed an application's queue, whose name lacks `PREFIX`.
     queues: Vec<String>,
 }
 
@@ -44,6 +48,7 @@ impl HookState {
 fn owns(item: Item<'_>) -> bool {
     match item {
         Item::Queue(name) | Item::Secret(name) => name.starts_with(PREFIX),
+        // The blobs whose names begin with `CARRIED` list the events that `restoring` has noted.
         Item::Blob(name) => name.starts_with(follower::POSITIONS_BLOB) || name.starts_with(restored::CARRIED),
         Item::Stream(_) | Item::Lock(_) => false,
     }
@@ -71,7 +76,7 @@ impl Part for HookState {
         })
     }
 
-    /// Notes events that are about to return after a ban, so that they get no second job.
+    /// Notes events that are about to be stored again, so that they get no second job.
     fn restoring<'n>(&'n self, node: &'n Node, ids: &'n [EventId]) -> Work<'n> {
         Box::pin(restored::announce(node, ids))
     }
@@ -83,7 +88,8 @@ pub(super) fn has_vanished(event: &Event, vanished: &Vanished) -> bool {
     event.kind() != esker_nostr::kind::VANISH && until.is_some_and(|until| event.created_at() <= *until)
 }
 
-/// Deletes a queue's jobs for the events of vanished authors. Live jobs come first, since one may die meanwhile.
+/// Deletes a queue's jobs for the events of vanished authors. It cancels the live jobs first and then deletes the dead
+/// (finally failed) ones, so that it does not miss a job that dies meanwhile.
 async fn delete_jobs(node: &Node, name: &str, vanished: &Vanished) -> Result<(), ServiceError> {
     let queue = node.coordination.inspected_queue(name)?;
     // `None` lists the live jobs.
@@ -110,6 +116,7 @@ async fn delete_jobs(node: &Node, name: &str, vanished: &Vanished) -> Result<(),
     Ok(())
 }
 
+/// Copies the hooks' data from `transfer.source` to `transfer.target`.
 struct HookCopier;
 
 impl Copier for HookCopier {
@@ -125,19 +132,21 @@ impl Copier for HookCopier {
             transfer
                 .copy_objects(ObjectKind::Queue, |name| owns(Item::Queue(name)))
                 .await?;
-            // The follower also needs the ids of restored events, the hooks' former filters, and the lengths of the
-            // chains in which hooks answer each other.
+            // The follower also needs the ids of the events that were stored again, the hooks' former filters, and the
+            // counts that keep hooks from answering each other forever.
             restored::copy(transfer).await?;
             FilterHistory::copy(transfer).await?;
             transfer.copy_blob(chains::BLOB).await?;
 
-            // Offsets differ between stores, so the positions are translated.
+            // Offsets differ between stores, so the positions are translated. A position that the target already has
+            // never moves back.
             let mut moved: Positions = transfer
                 .target
                 .blob(follower::POSITIONS_BLOB)
                 .await?
                 .unwrap_or_default();
             for (name, offset) in positions {
+                // This blob lists the hook's own answers, for which it must get no job.
                 transfer.copy_blob(&OwnAnswers::blob_name(&name)).await?;
                 let position = moved.0.entry(name).or_default();
                 *position = transfer.translate(offset).await?.max(*position);

@@ -70,6 +70,8 @@ async fn begin(
         stall: relay.limits.stall_timeout(),
     };
 
+    // The stream stands in for a WebSocket: its `source` yields the request, and its `sink` writes the relay's replies
+    // into `body`. Its memory is charged to the connection's account.
     let stream = EventStream::new(&changes_request, settings, peer.permit.account());
     tokio::spawn(async move {
         // The stream has its own stall timeout, so the HTTP connection's time limit is suspended while it runs.
@@ -83,6 +85,7 @@ async fn begin(
             stream.sink,
         )
         .await;
+        // Restart the time limit.
         peer.progress.note();
     });
 

@@ -1,7 +1,8 @@
 //! The health report, which the console, `esker doctor` and the metrics share (RELAY-107).
 //!
 //! The report is a list of *findings*. Each is the result of one check, with a level, a text and possibly a remedy. A
-//! *node* is one process of the relay, and the *leader* is the node that does the shared background work.
+//! *node* is one process of the relay, and the *leader* is the node that does the shared background work. A *service*
+//! is one background task. The `Site` is the state that all HTTP handlers of a node share.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -49,14 +50,17 @@ const CLOCK_JUMP_MIN: i64 = 60;
 /// The time for which a jump of the clock is reported.
 const CLOCK_JUMP_SHOWN: Duration = Duration::from_hours(1);
 
+/// The remedy for a problem whose cause only the log can tell.
 const READ_LOG: &str = "the relay's log names the cause";
 
 /// The state that the health checks keep between requests.
 #[derive(Default)]
 pub(crate) struct Health {
+    /// The result of the last check whether the store is writable.
     write_failure: Cached<Option<WriteFailure>>,
     /// Limits how often a failure to write is logged.
     write_warning: Warning,
+    /// The last report.
     report: Cached<Vec<Finding>>,
     /// The check of the events that bans and removals have hidden, and that await deletion.
     quarantine: QuarantineCheck,
@@ -112,7 +116,8 @@ impl Health {
         }
     }
 
-    /// Returns the seconds by which the wall clock has jumped within the last hour, or 0.
+    /// Records `now` as the latest reading of the wall clock. Returns the seconds by which that clock has jumped within
+    /// the last hour, or 0. A jump back is negative.
     fn jump(&self, now: i64) -> i64 {
         let before = self.clock.lock().replace((Instant::now(), now));
         // A jump is the difference between how far the wall clock and the monotonic clock have moved.
@@ -128,6 +133,7 @@ impl Health {
 
     /// Warns if the clock has jumped, or is behind the last time that the relay has stored.
     async fn clock(&self, node: &Node) -> Result<Finding, Error> {
+        // `stored.now` is the time at which the relay last recorded that it was running.
         let stored: Timeline = node.blob(Timeline::BLOB).await?.unwrap_or_default();
         let now = node.clock.now();
         let found = match (self.jump(now), stored.now - now) {
@@ -153,9 +159,9 @@ impl Health {
 pub(super) async fn report(site: &Site) -> Vec<Finding> {
     let ask = async {
         // *Probes* are blocking checks that features add. If they panic or time out, the report omits them.
-        let probes = site.surface.probes.clone();
-        let running = spawn_blocking(move || probes.iter().map(|probe| probe()).collect::<Vec<_>>());
-        let (writes, outside, stored) = tokio::join!(
+        let checks = site.surface.probes.clone();
+        let running = spawn_blocking(move || checks.iter().map(|probe| probe()).collect::<Vec<_>>());
+        let (writes, probed, stored) = tokio::join!(
             site.health.writes(&site.node),
             timeout(TIMEOUT, running),
             timeout(TIMEOUT, store_findings(site))
@@ -169,7 +175,8 @@ pub(super) async fn report(site: &Site) -> Vec<Finding> {
             ]
         };
         let mut findings = vec![writes];
-        findings.extend(outside.into_iter().flatten().flatten());
+        // This unwraps two results: that of the timeout, and that of the blocking task.
+        findings.extend(probed.into_iter().flatten().flatten());
         findings.extend(stored.ok().and_then(Result::ok).unwrap_or_else(unread));
         findings
     };
@@ -179,6 +186,7 @@ pub(super) async fn report(site: &Site) -> Vec<Finding> {
 /// The checks that read the store.
 async fn store_findings(site: &Site) -> Result<Vec<Finding>, ServiceError> {
     let node = &site.node;
+    // An overview of the queues and locks. It shows the leader, which is the holder of a lock.
     let inspection = inspect_without_streams(&node.coordination).await?;
     let mut statuses = site.services.statuses(node, leader(&inspection)).await?;
 
@@ -229,6 +237,7 @@ pub(crate) async fn deadline(node: &Node, since: i64) -> Result<String, Error> {
 async fn damage(node: &Node) -> Result<Finding, Error> {
     let events = node.damaged().await?.len() as u64;
     let problem = |found: &str| Level::Problem.of("damage", found).remedy("run `esker check`");
+    // An unreadable record of the settings or the rooms may have revoked access, so the relay denies that access.
     let finding = if node.extensions.parts.iter().any(|part| part.is_damaged(node)) {
         problem("a damaged record closes the relay or some of its rooms")
     } else if events > 0 {

@@ -101,7 +101,8 @@ pub(crate) fn problem(status: StatusCode, text: &str) -> Response {
     response
 }
 
-/// A text with a button that copies it. The button is hidden until the page's script shows it.
+/// A text with a button that copies it. `what` names the text in the button's tooltip. The button is hidden until the
+/// page's script shows it.
 pub(crate) fn copyable(text: &str, what: &str) -> Markup {
     let text = text.replace(is_direction_mark, "");
     html! { div.copy { code { (text) } button type="button" data-copy=(text) title={ "Copy " (what) } hidden { "Copy" } } }

@@ -1,8 +1,17 @@
 //! The management of the relay by programs (NIP-86, RELAY-10).
 //!
-//! A *call* is one JSON-RPC request, signed with an operator's key (NIP-98). `METHODS` maps each method's name to a
+//! A *call* is one JSON-RPC request, signed with the caller's key (NIP-98). `METHODS` maps each method's name to a
 //! `Call`, which says what the method does. Most methods make one *change* of the settings: they allow, deny or clear
-//! an *entry* (such as a key) of a *subject* (such as the authors). NIP-86 calls an invite a claim.
+//! an *entry* (such as a key) of a *subject* (such as the authors). The `Node` is this process of the relay, and all
+//! nodes share the stored settings.
+//!
+//! A *role* is a named set of methods. A *right* is a role or a method that was given to a key, or a method that was
+//! given to a role. An *operator* is a key that the configuration names as one, or that has a right beyond the methods
+//! for invites. An *invite*, which NIP-86 calls a claim, is a code with which a key becomes a member.
+//!
+//! - An operator may call every method that only reads, and make the changes that its rights cover.
+//! - The methods for invites need memberships to be enabled, and their own right unless the caller is an admin. An
+//!   ordinary member may have that right, and can then call only those methods and `supportedmethods`.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +39,7 @@ use crate::{
     settings::{Action, Call, Change, METHODS, Operator, Settings, Subject, Value},
 };
 
+/// The media type that marks a request as a call.
 const RPC: &str = "application/nostr+json+rpc";
 
 /// The most bytes of a call.
@@ -73,7 +83,7 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
     let node = &site.node;
     let (parts, body) = request.into_parts();
     let refuse = |status| move |error: String| (status, error);
-    // Any key gets this far, so the cause goes only to the log.
+    // The store can fail before the caller is known to be an operator, so the cause goes only to the log.
     let failed = |error: esker_coord_api::Error| {
         tracing::warn!(error = error.report(), "a management call failed");
         (StatusCode::SERVICE_UNAVAILABLE, STORE_FAILED.to_owned())
@@ -83,15 +93,17 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
     let body = body.map_err(|_| format!("the request is too large: the limit is {CALL_MAX} bytes"));
     let body = body.map_err(refuse(StatusCode::PAYLOAD_TOO_LARGE))?;
     let signed = SignedRequest::check(node, &parts, &body).map_err(refuse(StatusCode::UNAUTHORIZED))?;
+    // `Operator::Key` only names the caller. Its rights are checked below.
     let by = Operator::Key(signed.key);
 
     // Another node may have changed the operator's rights a moment ago.
     node.read_changes().await.map_err(failed)?;
     let settings = node.snapshot();
-    // Every operator has the right `Look`. A key without it gets further only if it may create invites.
-    let may_look = settings.may(by, Action::Look);
+    // Every operator may `Look`, so `as_operator` is an error, with the reason, for any other caller. Such a caller is
+    // refused here, unless it may create invites.
+    let as_operator = settings.may(by, Action::Look);
     if !settings.may_invite(by) {
-        may_look.clone().map_err(refuse(StatusCode::FORBIDDEN))?;
+        as_operator.clone().map_err(refuse(StatusCode::FORBIDDEN))?;
     }
 
     let rpc: RpcRequest = serde_json::from_slice(&body)
@@ -109,17 +121,19 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
         return Err((StatusCode::OK, error));
     };
 
-    // A caller who is not an operator is refused. An operator continues, except with the methods for invites, because
-    // all operators may read, and each change checks the operator's rights itself.
+    // Without the right to this method, a caller who is not an operator is refused, and so is any call for invites. An
+    // operator's other calls continue, because making the change checks the operator's rights again, and gives the
+    // reason for a refusal.
     if !settings.may_call(by, method) {
-        may_look.map_err(refuse(StatusCode::FORBIDDEN))?;
+        as_operator.map_err(refuse(StatusCode::FORBIDDEN))?;
         if call.is_for_invites() {
             let error = format!("`{name}` needs `members.enabled = true`, and a role that has `createclaim`");
             return Err((StatusCode::OK, error));
         }
     }
 
-    // A replay could change something later, even if the call changes nothing now.
+    // The signature of a writing call works only once. It is used up even if the call changes nothing now, because a
+    // replay could change something later.
     if !call.reads() && !signed.mark_used(node).await.map_err(failed)? {
         return Err((StatusCode::UNAUTHORIZED, REPLAYED.into()));
     }
@@ -129,7 +143,8 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
         .map_err(refuse(StatusCode::OK))
 }
 
-/// Runs a call. One that only reads returns early, and most others become one change of the settings.
+/// Runs a call. Most methods that write become one `Change` of the settings, which is made at the end. The other
+/// methods return early.
 async fn run_call(
     site: &Site,
     by: Operator,
@@ -147,6 +162,7 @@ async fn run_call(
     let needed = |index| parameter(index).ok_or_else(|| format!("`{method}` needs {} parameters", index + 1));
     // The entry of a right is its holder, a space, and the role or method that is granted.
     let right = || Ok::<_, String>(format!("{} {}", needed(0)?, needed(1)?));
+    // The methods that allow or deny an entry take the reason as their second parameter.
     let reason = parameter(1).unwrap_or_default();
     // Lists a subject's allowed or denied entries. `field` is the JSON key under which each entry appears.
     let list = |subject, field: &str, allowed: bool| {
@@ -161,9 +177,11 @@ async fn run_call(
         Call::Methods => return Ok(settings.methods_of(by).into()),
         Call::Allowed(subject, field) => return list(subject, field, true),
         Call::Denied(subject, field) => return list(subject, field, false),
+        // `decided_kinds` lists the allowed kinds for `true`, and the denied ones for `false`.
         Call::AllowedKinds => return Ok(settings.decided_kinds(true).into()),
         Call::DeniedKinds => return Ok(settings.decided_kinds(false).into()),
         Call::Given => return Ok(given(&settings)),
+        // These methods list, create and delete invites. Listing takes no invite code.
         Call::Invites | Call::Invite | Call::Uninvite => {
             let code = if matches!(call, Call::Invites) {
                 String::new()
@@ -171,8 +189,11 @@ async fn run_call(
                 needed(0)?
             };
             let answer = node.extensions.membership.call(node, by, call, code).await;
+            // `done` only turns the error into its text.
             return answer.or_else(|error| done(Err::<(), _>(error)));
         }
+        // Lists the events that users have reported, each with the reason of its first report. Reports whose target is
+        // not an event are left out.
         Call::Reported => {
             let reports = ConsoleQueries::new(&site.relay, by)
                 .reports()
@@ -190,6 +211,7 @@ async fn run_call(
         }
         Call::Allow(subject) => Change::new(subject, needed(0)?, Some(Value::Allowed(reason))),
         Call::Deny(subject) => Change::new(subject, needed(0)?, Some(Value::Denied(reason))),
+        // Sets one of the relay's own texts, such as its name.
         Call::Describe(name) => Change::new(Subject::Relay, name, Some(Value::Text(needed(0)?))),
         Call::Role => {
             // The parameters are the role's id, name, description, colour and order. The name and the description are
@@ -199,11 +221,16 @@ async fn run_call(
                 .join(": ");
             let text = text.trim_matches([':', ' ']).to_owned();
             let change = Change::new(Subject::Role, needed(0)?, Some(Value::Text(text)));
+
+            // The colour and the order count only if they are integers. They are stored in a record of their own, which
+            // commits together with the change.
             let style = [3, 4].map(|index| parameter(index).filter(|text| text.parse::<i32>().is_ok()));
-            let looks = |change: &Change, _| node.extensions.membership.style_role(&settings, change, style);
-            return done(node.change_with(by, change, looks).await);
+            let style_records =
+                |change: &Change, _| node.extensions.membership.style_role(&settings, change, style);
+            return done(node.change_with(by, change, style_records).await);
         }
         Call::DeleteRole => Change::new(Subject::Role, needed(0)?, None),
+        // `Give` adds a right, and `Take` removes one. A value of `None` clears an entry.
         Call::Give => Change::new(Subject::Right, right()?, Some(Value::Allowed(String::new()))),
         Call::Take => Change::new(Subject::Right, right()?, None),
     };
@@ -215,7 +242,7 @@ fn done<T>(result: Result<T, ChangeError>) -> Result<Json, String> {
     result.map(|_| true.into()).map_err(|error| error.to_string())
 }
 
-/// The keys with the methods that were given to them.
+/// Lists each holder of rights with the methods that were given to it directly. Rights that are roles are left out.
 fn given(settings: &Settings) -> Json {
     let mut methods: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (key, right) in settings.stored.grants() {

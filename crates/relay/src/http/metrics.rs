@@ -23,6 +23,7 @@ use crate::{
 /// Serves the metrics. A client outside the relay's own network (`is_inside` is false) gets fewer of them, and none if
 /// the relay limits its readers.
 pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extension<Peer>) -> Response {
+    // The client has connected to the relay's TLS port.
     if peer.is_encrypted {
         return plain(
             StatusCode::NOT_FOUND,
@@ -51,7 +52,8 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
     MetricFamily::new(&mut text, "esker_leader", "1 if this node is the leader.").sample(&[], is_leader);
     levels(&mut text, &findings, peer.is_inside);
 
-    // Optional features, such as mirrors and uploads, append their own metrics.
+    // Optional features append their own metrics: each panel of the console, such as that of the mirrors, and the
+    // interceptor, which serves file uploads.
     for panel in &site.surface.panels {
         panel.metrics(&mut text, peer.is_inside);
     }

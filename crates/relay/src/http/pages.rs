@@ -35,7 +35,8 @@ pub(super) async fn document(site: &Site, request: Request, next: Next) -> Respo
             if let Some(response) = refuse_wrong_path(&site.node, request.uri()) {
                 return response;
             }
-            // The epoch is cached for a second. `known` is the expired value.
+            // The epoch is cached for a second, and the closure refreshes it. `known` is the expired entry, if there is
+            // one, which itself is `None` if no read has succeeded yet.
             let epoch = site.epoch.get(|known| refresh_epoch(site, known.flatten())).await;
             let mut response = with_type(
                 site.node.settings().document(epoch).to_string().into(),
@@ -94,7 +95,10 @@ pub(super) async fn health(State(site): State<Arc<Site>>) -> Response {
     }
 }
 
-/// `/readyz`: whether a load balancer may send clients here. Nobody is served before the settings are loaded.
+/// `/readyz`: whether a load balancer may send clients here.
+///
+/// The phases after `Running` are those of the shutdown. The start needs no check, because the relay answers no request
+/// before it has loaded its settings.
 pub(super) async fn ready(State(site): State<Arc<Site>>) -> Response {
     if *site.relay.phase.borrow() > Phase::Running {
         return with_cors(plain(

@@ -1,10 +1,11 @@
 //! The line of the health report about events that await deletion (RELAY-170).
 //!
-//! Such events are in the quarantine, grouped in *cases*. A case comes from a ban, or from a *sudden removal*: events that
-//! became overdue all at once, which suggests a changed rule or a wrong clock.
+//! The relay hides some events before it deletes them. The *quarantine* keeps those for some days, so that they can be
+//! restored, and groups them in *cases*. A case comes from a ban, or from a *sudden removal*: many events became due
+//! for deletion at once, which suggests a changed retention rule or a wrong clock.
 //!
-//! The *quarantine* keeps hidden events for some days, so that they can be restored. A case has the number of the
-//! change of the settings that created it.
+//! Each ban and each sudden removal is stored as a numbered change of the relay's settings, and its case has the same
+//! number. A `Finding` is one line of the report, with a level, and optionally a remedy and a metric.
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::{
     settings::{Cause, Hold, Settings},
 };
 
+/// The name of this check in the report.
 const CHECK: &str = "quarantine";
 
 /// Counting walks the whole quarantine, so a result is reused for this many times as long as it took.
@@ -30,17 +32,18 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(super) struct QuarantineCheck(Mutex<Option<(Instant, Finding)>>);
 
-/// A case that is deleted when its time is over.
+/// A case whose events will be deleted once their time in the quarantine is over.
 struct PendingCase {
     number: i64,
     events: u64,
     /// The time at which its events were hidden.
     since: i64,
-    /// `None` for a ban.
+    /// The reason for a sudden removal, or `None` for a ban.
     cause: Option<Cause>,
 }
 
 impl QuarantineCheck {
+    /// Returns the last finding if it is still fresh. Otherwise it counts the cases anew.
     pub(super) async fn run(&self, node: &Node) -> Result<Finding, Error> {
         let began = Instant::now();
         let last = self.0.lock().clone();
@@ -65,8 +68,8 @@ impl QuarantineCheck {
 /// The cases of bans and of sudden removals, the next to be deleted first.
 fn pending(settings: &Settings, cases: &[Case]) -> Vec<PendingCase> {
     let stored = &settings.stored;
-    // In a full store, a ban hides events without moving them into the quarantine. `deferred` has those bans, and the
-    // history has their numbers of events.
+    // While the store has no free space, a ban hides its events without moving them into the quarantine. `deferred` has
+    // the numbers of those bans, and the history of changes has their event counts.
     let unmoved = stored
         .deferred
         .keys()
@@ -77,7 +80,8 @@ fn pending(settings: &Settings, cases: &[Case]) -> Vec<PendingCase> {
 
     let mut pending = Vec::new();
     for (number, events) in moved.map(|case| (case.number, case.events)).chain(unmoved) {
-        // Only a case that is waiting for its time counts, and not one that is being restored or purged.
+        // `Hold::Since` means that the case awaits deletion. Skip any other case, such as one that is being restored,
+        // or that an operator has asked to delete at once.
         if let Hold::Since(since) = settings.hold(number) {
             let cause = stored.removals.get(&number).map(|removal| removal.cause);
             pending.push(PendingCase {
@@ -103,6 +107,7 @@ async fn describe(node: &Node, cases: &[Case]) -> Result<Finding, Error> {
     for (group, reason) in [(&removals, "removed suddenly"), (&bans, "hidden by bans")] {
         if let Some(first) = group.first() {
             let events: u64 = group.iter().map(|case| case.events).sum();
+            // `deadline` says in words when the oldest case will be deleted.
             let when = deadline(node, first.since).await?;
             let start = if group.len() > 1 { ", starting" } else { "" };
             sentences.push(format!(

@@ -26,7 +26,7 @@ use crate::{
     settings::{Access, Operator, Target},
 };
 
-/// The events that are shown of an author, of a room, or for a search.
+/// The number of events that are shown of an author, of a room, or for a search.
 pub(crate) const EVENTS: u64 = 50;
 
 /// The store, as one operator sees it.
@@ -43,6 +43,7 @@ pub(crate) struct ConsoleQueries<'r> {
 impl<'r> ConsoleQueries<'r> {
     pub(crate) fn new(relay: &'r Relay, operator: Operator) -> Self {
         let access = relay.node.settings().access(operator.key().as_slice());
+        // `with_reports` lets the operator see the reports (NIP-56) in every room that the operator can read.
         let visibility = relay.node.visibility(access.keys().clone()).with_reports();
         let store = visibility.clone().store();
         Self {
@@ -53,13 +54,15 @@ impl<'r> ConsoleQueries<'r> {
         }
     }
 
+    /// Returns `true` if the operator may read an event that was read without `store`, such as one from the quarantine.
     fn sees(&self, event: &Event) -> bool {
         self.access.reader().sees(event) && self.visibility.sees(Canonical::new(event.stored()))
     }
 
     /// Calls `visit` for each event that a filter finds. Only one page of events is in memory at a time.
     pub(crate) async fn each(&self, mut filter: Filter, mut visit: impl FnMut(Event)) -> Result<(), Error> {
-        // Each page waits for a permit in the same fair queue as clients' queries. `share` tracks this query's usage.
+        // Each page waits for a permit in the same queue as clients' queries. `share` tracks this query's usage, so
+        // that the queue can be fair.
         let share = Share::default();
         self.access.restrict(&mut filter);
         let mut pager = Pager::new((!filter.matches_nothing()).then(|| Query::new([filter])));
@@ -85,6 +88,7 @@ impl<'r> ConsoleQueries<'r> {
         let node = &self.relay.node;
         let mut people = People::default();
 
+        // `allows` is `Some(false)` for a banned key, and `None` if no operator has decided about it.
         let banned = keys
             .iter()
             .filter(|key| node.settings().stored.allows(Target::Author(**key)) == Some(false));
@@ -148,7 +152,7 @@ impl<'r> ConsoleQueries<'r> {
             let last = changes.last().and_then(Change::offset);
             offsets.retain(|offset| last.is_some_and(|last| *offset > last));
 
-            // The rooms' state must be at least as new as the events that it judges.
+            // `sees` depends on the rooms' members and flags, so first bring those up to date with these events.
             self.visibility.catch_up(last.unwrap_or_default()).await?;
             found.extend(changes.into_iter().filter_map(|change| match change {
                 Change::Accepted(new) if self.sees(&new.event) && test(&new.event) => {
@@ -162,7 +166,8 @@ impl<'r> ConsoleQueries<'r> {
         Ok(found)
     }
 
-    /// The first events in a case of the quarantine, which has the hidden events of one ban.
+    /// Reads up to `events` events from the start of a *case*, the part of the quarantine with the hidden events of one
+    /// ban. Returns those that the operator may read.
     pub(crate) async fn examples(&self, case: i64, events: usize) -> Result<Vec<Event>, Error> {
         let Some(quarantine) = self.relay.node.store.quarantine() else {
             return Ok(Vec::new());

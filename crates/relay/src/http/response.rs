@@ -121,7 +121,8 @@ pub(super) fn with_cors(mut response: Response) -> Response {
     response
 }
 
-/// An error that any path can get. Outside the console, pages of every origin can read it.
+/// Builds an error response for any path. Pages of every origin can read it, unless the path belongs to the operators'
+/// console, `/admin`.
 pub(super) fn refusal(uri: &Uri, status: StatusCode, text: &'static str) -> Response {
     let response = plain(status, text);
     if console::has_path(uri.path()) {
@@ -138,6 +139,7 @@ pub(crate) fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response {
     response
 }
 
+/// A response with this media type, which browsers must not override by guessing.
 pub(crate) fn with_type(body: Bytes, media: &'static str) -> Response {
     let mut response = Response::new(Body::from(body));
     let headers = response.headers_mut();

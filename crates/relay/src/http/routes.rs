@@ -1,7 +1,15 @@
 //! The routes of each relay, and the choice of a relay by the host that a request names (RELAY-09, 33).
 //!
-//! One server can host several relays. A `Site` is the HTTP state of one of them, and its `surface` has what optional
-//! features and the embedding program add to the routes.
+//! One server can host several relays. A `Site` is the HTTP state of one of them. Its `surface` has further routes:
+//! `routes` from optional features, and `mounted` from a program that embeds the relay. A `Peer` is the client of a
+//! connection, with the `permit` that counts it against the connection limits.
+//!
+//! A request passes these stages until one answers it:
+//!
+//! 1. `intercept`, for requests that are recognised by more than their path, such as WebSocket upgrades.
+//! 2. The routes with fixed paths.
+//! 3. `endpoint`, for the path of the relay's URL.
+//! 4. The `mounted` routes.
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -25,10 +33,12 @@ use crate::{client::Client, net::proxies::is_forwarded, url::Url};
 pub(crate) struct Hosts {
     /// The routes of the first relay, which serves every host that no other relay claims.
     fallback: Router,
+    /// The routes of the other relays, by the host of each of their configured URLs.
     by_host: HashMap<String, Router>,
 }
 
 impl Hosts {
+    /// Builds the routes of all sites, of which there must be at least one.
     pub(crate) fn new(sites: &[Arc<Site>]) -> Self {
         let mut by_host = HashMap::new();
         for site in &sites[1..] {
@@ -80,7 +90,8 @@ fn routes(site: &Arc<Site>) -> Router {
                 .layer(from_fn_with_state(Arc::clone(site), endpoint)),
         )
         .layer(from_fn_with_state(Arc::clone(site), intercept))
-        // This route comes after the layer `intercept`, so that it sees the proxy's own address.
+        // `/proxyz` diagnoses a reverse proxy. A layer wraps only earlier routes, so this one bypasses `intercept` and
+        // sees the proxy's own address.
         .route("/proxyz", super::proxy_check::route())
         .layer(map_response_with_state(Arc::clone(site), response::finish))
         .with_state(Arc::clone(site))
@@ -112,9 +123,12 @@ async fn intercept(
         };
     }
 
+    // A *call* is a request to the relay management API (NIP-86).
     if management::is_call(&request) {
         return Box::pin(management::call(&site, request)).await;
     }
+
+    // This answers a request for the NIP-11 document, and passes any other request on to the routes.
     pages::document(&site, request, next).await
 }
 
@@ -144,6 +158,7 @@ fn identify_client(site: &Site, peer: Peer, request: &Request) -> Result<Peer, (
         .proxies
         .client_behind(peer.client.address(), request.headers())
         .filter(|_| !peer.is_encrypted);
+    // `count_for` counts the connection for the client's own address, and fails at the limit for one address.
     if forwarded_address.is_some_and(|address| peer.permit.count_for(address).is_err()) {
         return Err((
             StatusCode::TOO_MANY_REQUESTS,
@@ -161,7 +176,8 @@ fn identify_client(site: &Site, peer: Peer, request: &Request) -> Result<Peer, (
     // address, so a relay without a configured URL counts every inside client as local.
     client.is_local = is_inside && (address.is_loopback() || settings.fixed.urls.is_empty());
 
-    // Without this exception, an operator who blocks their own address could not undo it.
+    // The web console and the management API stay open to a blocked address. Otherwise an operator who blocks their
+    // own address could not undo it.
     let is_for_operators = console::has_path(request.uri().path()) || management::is_call(request);
     if !is_for_operators && settings.stored.blocks(address) {
         return Err((

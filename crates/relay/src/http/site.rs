@@ -1,4 +1,8 @@
 //! The state that the routes of a relay share, and their view of a connection.
+//!
+//! A *feature* is an optional part of the relay, such as media uploads, hooks or mirrors. The HTTP server knows the
+//! features only through `SiteFeatures`. The *console* is the operators' web interface. The *health report* is a list
+//! of checks, with one line (a `Finding`) for each.
 
 use std::sync::Arc;
 
@@ -30,7 +34,8 @@ pub(crate) trait Panel: Send + Sync {
     /// shows. `inspection` is a snapshot of the job queues, and `controls` says which of them are paused.
     fn card(&self, statuses: &mut Vec<Status>, inspection: &Inspection, controls: &Controls) -> Markup;
 
-    /// Returns its line of the health report, if it is configured, and takes the statuses that this covers out of the list.
+    /// Returns the feature's line of the health report, or `None` if the feature is not configured. It removes the
+    /// services that this line covers from `statuses`.
     fn health(&self, statuses: &mut Vec<Status>, inspection: &Inspection) -> Option<Finding>;
 
     /// Appends its metrics. `is_inside` is false for a client outside the relay's own network.
@@ -39,7 +44,7 @@ pub(crate) trait Panel: Send + Sync {
 
 /// A feature that answers some requests before the relay's routes see them.
 pub(crate) trait Interceptor: Send + Sync {
-    /// Answers a request, or returns it unchanged if it is not for this feature.
+    /// Returns the future of the response, or gives the request back as `Err` if it is not for this feature.
     fn answer(
         self: Arc<Self>,
         site: &Arc<Site>,
@@ -57,11 +62,11 @@ pub(crate) struct SiteFeatures {
     pub(crate) panels: Vec<Box<dyn Panel>>,
     /// Health checks that may block, and so run on another thread.
     pub(crate) probes: Vec<Probe>,
-    /// The routes of the embedding program.
+    /// The routes that a program adds if it embeds the relay as a library.
     pub(crate) mounted: Router<Arc<Node>>,
 }
 
-/// One relay, as HTTP sees it.
+/// The state that every HTTP handler of one relay receives.
 pub(crate) struct Site {
     /// This process's stores, settings and counters.
     pub(crate) node: Arc<Node>,
@@ -75,8 +80,9 @@ pub(crate) struct Site {
     pub(super) activity: Arc<Activity>,
     /// The routes, pages and checks of optional features.
     pub(super) surface: SiteFeatures,
-    /// The compressors that the WebSockets share.
+    /// The compressors that all WebSocket connections share.
     pub(super) deflate: Arc<DeflatePool>,
+    /// The state that the health checks keep between requests, such as the last report.
     pub(super) health: Health,
     /// The number that identifies the store's change log, as it was last read. A restore changes it.
     pub(super) epoch: Cached<Option<u64>>,

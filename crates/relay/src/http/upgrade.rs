@@ -1,4 +1,7 @@
 //! The upgrade of an HTTP connection to a WebSocket.
+//!
+//! `Site` is the relay's state that all HTTP requests share. `Peer` has one connection's client, and its permit, which
+//! counts the connection and its memory against the relay's limits.
 
 use std::sync::Arc;
 

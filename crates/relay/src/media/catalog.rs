@@ -209,6 +209,7 @@ pub(super) struct CatalogEdit<'n> {
 }
 
 impl<'n> CatalogEdit<'n> {
+    /// Takes the write turn. The usage and the unreferenced bytes are read after that, so no other writer changes them.
     pub(super) async fn begin(node: &'n Node) -> Result<Self, TurnError> {
         Ok(Self {
             turn: node.begin_short().await?,
@@ -247,7 +248,7 @@ impl<'n> CatalogEdit<'n> {
 
     /// Stores a file's record, and updates the records that are derived from it. A file without owners is removed.
     pub(super) async fn set(&mut self, hash: &str, file: &File) -> Result<(), TurnError> {
-        // Take the old version out of the sums. Its bytes stay unreferenced unless the new version has them too.
+        // Subtract the old version from the usage. Its bytes stay unreferenced unless the new version has them too.
         let before = self.file(hash).await?;
         if let Some(before) = &before {
             self.unreferenced.insert(before.name.clone(), None);
@@ -298,7 +299,7 @@ impl<'n> CatalogEdit<'n> {
         save(&mut self.turn, &format!("{FILES}{hash}"), kept).await
     }
 
-    /// Takes a file from the owners that pass a test. Returns the changed file, or `None` if no owner passed.
+    /// Removes the owners that pass a test from a file. Returns the changed file, or `None` if no owner passed.
     pub(super) async fn disown(
         &mut self,
         hash: &str,
@@ -351,7 +352,8 @@ pub(super) async fn save<T: Serialize>(
     turn.save_state(name, blob).await
 }
 
-/// Takes from an author the files that they have uploaded up to a time, and ends the uploads that had begun by then.
+/// Removes an owner from the files that they have uploaded up to the time `until`, and cancels their uploads that had
+/// begun by then. A file that has other owners stays.
 pub(super) async fn disown_all(node: &Node, owner: &str, until: i64) -> Result<(), TurnError> {
     // An upload whose reservation is removed can no longer be stored, and its bytes await removal.
     let is_own = |upload: &Reservation| upload.owner == owner && upload.began <= until;

@@ -3,7 +3,11 @@
 //! This is the part of `esker check` for uploaded files. Each file has a *record* in the store, and its *bytes* under a
 //! random name in a folder or a bucket. The owners' lists of files and the usage (the total count and size) are
 //! *derived* from the records, and can be rebuilt. *Unreferenced* bytes belong to a running upload or await removal.
-//! *Stray* bytes are unknown to the store.
+//! *Stray* bytes are unknown to the store. A file is identified by its SHA-256 *hash*, and its *owners* are the keys
+//! that have uploaded it.
+//!
+//! The store keeps all this as named JSON blobs: `FILES` and a hash name a file's record, `OWNERS` and a key name an
+//! owner's list, `USAGE` has the usage, and `UNREFERENCED` lists the unreferenced bytes.
 //!
 //! To *give up* a file (`--set-aside`) is to remove its record. The relay may run during the check, so each step allows
 //! for concurrent uploads and deletions. A *turn* is a transaction that excludes other writers.
@@ -57,19 +61,20 @@ pub struct FileCheck {
 /// The state derived from the file records.
 #[derive(Default)]
 struct DerivedRecords {
-    /// The sums.
+    /// The number and the total size of the files.
     usage: Usage,
     /// The owners' lists, by the names of their records.
     owners: BTreeMap<String, Vec<OwnedFile>>,
     /// The names of the files' bytes.
     names: HashSet<String>,
-    /// The records that cannot be read.
+    /// The names of the files' records that cannot be read.
     damaged: Vec<String>,
 }
 
 /// A file whose bytes are missing or damaged.
 struct LostFile {
     hash: String,
+    /// The name of its bytes in the storage.
     name: String,
     fault: FileFault,
 }
@@ -88,6 +93,7 @@ pub(crate) async fn check(
         _ => None,
     };
 
+    // `stray` begins as all bytes in the folder, and the known ones are removed from it below. A bucket is not listed.
     // The folder is listed before the records are read. So the bytes of an upload that ends meanwhile are found either as
     // unreferenced or in their file's record.
     let mut stray = folder.map(names_in).transpose()?.unwrap_or_default();
@@ -181,8 +187,10 @@ async fn check_lost(
             if edit.file(&hash).await?.is_none_or(|now| now.name != name) {
                 continue;
             }
-            // The file was lost and not deleted, so it gets no tombstone, and a backup may bring it back. Its bytes
-            // leave the list of unreferenced ones, so that the relay does not remove them.
+
+            // A tombstone marks an upload as deleted, so that no backup brings it back. This file was only lost, so it
+            // gets none. Taking the file from all its owners removes its record, and lists its bytes as unreferenced.
+            // They are taken off that list again, so that the relay does not remove them.
             edit.leaves_tombstones = false;
             edit.disown(&hash, |_| true).await?;
             edit.unreferenced.remove(&name);
@@ -211,6 +219,7 @@ fn set_aside(folder: &Path, name: &str) -> io::Result<()> {
 }
 
 impl DerivedRecords {
+    /// Adds a file to the usage, to its owners' lists and to the known names.
     fn add(&mut self, hash: &str, file: File) {
         self.usage.files += 1;
         self.usage.bytes += file.size;
@@ -250,7 +259,7 @@ async fn check_records(
     usage: Option<Vec<u8>>,
     options: FileCheck,
 ) -> Result<Vec<Problem>> {
-    // Sorts a list by the time of upload, and then by hash.
+    // Sorts a list by the time of upload (field 2), and then by hash (field 0).
     let sorted = |mut owned: Vec<OwnedFile>| {
         owned.sort_by(|a, b| (a.2, &a.0).cmp(&(b.2, &b.0)));
         owned
@@ -273,11 +282,11 @@ async fn check_records(
     }
 
     // The stored sums must match the files. A missing record means zero, and an unreadable one never matches.
-    let counted = usage
+    let stored = usage
         .as_ref()
         .map_or(Some(Usage::default()), |usage| serde_json::from_slice(usage).ok());
     let is_counted =
-        counted.is_some_and(|own| (own.files, own.bytes) == (expected.usage.files, expected.usage.bytes));
+        stored.is_some_and(|own| (own.files, own.bytes) == (expected.usage.files, expected.usage.bytes));
     let is_unreferenced_damaged = catalog::unreferenced(node).await.is_err();
 
     let damaged = expected.damaged.iter().map(|name| Problem {
@@ -288,7 +297,8 @@ async fn check_records(
         is_derived: false,
     });
     let mut problems: Vec<_> = damaged.collect();
-    // Replace each unreadable record with a note that its file was lost.
+
+    // Replace each unreadable record with a note that its file was lost. The note names no owner, as none is known.
     for name in expected.damaged.iter().filter(|_| options.sets_aside) {
         let mut turn = node.begin_short().await?;
         catalog::save(&mut turn, &catalog::loss(&name[FILES.len()..], None), Some(&true)).await?;
@@ -317,6 +327,7 @@ async fn check_records(
         if is_unreferenced_damaged {
             turn.save_state(UNREFERENCED, None).await?;
         }
+        // Every change of the files gives the usage a new random `version`, so that a concurrent check notices it.
         let usage = Usage {
             version: fastrand::u64(..),
             ..expected.usage.clone()
@@ -348,6 +359,7 @@ fn names_in(folder: &Path) -> io::Result<Vec<String>> {
 /// Reports the bytes that the store does not know. They were uploaded after the backup that was restored, or belong to
 /// another store, so they are never deleted.
 fn check_stray(folder: &Path, mut names: Vec<String>, sets_aside: bool) -> io::Result<Option<Problem>> {
+    // Skip files that are gone by now, and empty ones, such as the relay's test of whether uploads work.
     names.retain(|name| folder.join(name).metadata().is_ok_and(|found| found.len() > 0));
     let aside = folder.join(UNLISTED);
     for name in names.iter().filter(|_| sets_aside) {

@@ -1,6 +1,7 @@
 //! Removes the metadata of pictures that are uploaded to `/media`, within a fixed amount of memory (RELAY-177).
 //!
-//! A *spool* is the local file that holds an upload until it is stored.
+//! `/media` is the Blossom endpoint at which a server may process a file, whereas `/upload` stores it unchanged. A
+//! *spool* is the local file that holds an upload until it is stored.
 
 use std::{
     collections::HashMap,

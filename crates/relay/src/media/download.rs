@@ -1,7 +1,8 @@
-//! Serves a file, or a range of it, to a client that may read it (RELAY-144, 145).
+//! Serves an uploaded file, or a range of it, to a client that may read it (RELAY-144, 145).
 //!
 //! A file is known by its SHA-256, and its *owners* are the keys that have uploaded it. If the relay limits its
-//! readers, a client needs a *token*, a signed event that authorises the request, unless `by_link` exempts the file.
+//! readers, a client needs a *token*, a signed event that authorises the request. The option `by_link` exempts all
+//! files or the encrypted ones, so that knowing the link is enough to read them.
 
 use std::{
     ops::Range,
@@ -38,16 +39,19 @@ use crate::{
     settings::{Settings, Target},
 };
 
-/// The `Cache-Control` values. A file never changes, but a ban must reach shared caches within a day.
+/// The `Cache-Control` value on a relay that anybody may read. A file never changes, but a ban must reach shared caches
+/// within a day.
 const PUBLIC: &str = "public, max-age=86400, immutable";
+/// The `Cache-Control` value on a relay that limits its readers, which keeps the file out of shared caches.
 const PRIVATE: &str = "private, max-age=86400, immutable";
 
-/// True if an operator has banned this hash. It is banned like the id of an event.
+/// Returns `true` if an operator has banned this hash. A hash has the form of an event's id, so its ban is stored as
+/// that of an event. `case_of` finds the ban's number.
 pub(super) fn is_blocked(settings: &Settings, hash: &str) -> bool {
     EventId::from_hex(hash).is_some_and(|id| settings.stored.case_of(Target::Event(id)).is_some())
 }
 
-/// True if the file is banned, or all of its owners are.
+/// Returns `true` if the file is banned, or all of its owners are. An owner that is not a valid key counts as banned.
 pub(super) fn is_hidden(settings: &Settings, hash: &str, file: &File) -> bool {
     let is_banned =
         |owner: &String| PublicKey::from_hex(owner).is_none_or(|key| settings.ban_of(&key).is_some());
@@ -64,13 +68,13 @@ impl Media {
     ) -> Result<Response, FileRefusal> {
         let file = catalog::file(node, hash).await?;
         let settings = node.snapshot();
+        // Serve nothing while a stored setting is damaged, because it might be a ban. `&[]` is a client without keys.
         settings
-            // This fails while a record of the settings is unreadable, because that record might be a ban.
             .check_readable(&[])
             .map_err(|reason| FileRefusal::new(RefusalReason::Unavailable, reason))?;
         let file = file.filter(|file| !is_hidden(&settings, hash, file));
 
-        // True if a client without keys may read from the relay.
+        // The arguments of `may_read` are the client's keys and its filters, of which a download has none.
         let is_public = settings.may_read(&[], &[]).is_ok();
         let is_by_link = match self.options.by_link {
             ByLink::All => true,
@@ -78,6 +82,7 @@ impl Media {
             ByLink::None => false,
         };
         if !is_public && !is_by_link {
+            // The token must be for the action `get` and cover this file, and its signer must be allowed to read.
             let token = Token::of(node, request, &["get"])?;
             token.check_reads(hash)?;
             settings
@@ -103,7 +108,9 @@ impl Media {
         file: &File,
         caching: &str,
     ) -> Result<Response, FileRefusal> {
+        // A file never changes, so its hash is its entity tag.
         let tag = format!("\"{hash}\"");
+        // `KeepAlive` keeps the connection open, because the client is likely to ask for more files.
         let mut response = Response::builder()
             .extension(KeepAlive)
             .header(ETAG, &tag)
@@ -124,6 +131,7 @@ impl Media {
         // True if the client has the file in its cache.
         let is_known = header_text(&request.headers, IF_NONE_MATCH)
             .is_some_and(|known| known == "*" || known.contains(&tag));
+        // The bytes to send, or `None` if the response describes no content.
         let range = match requested_range(&request.headers, &tag, file.size) {
             _ if is_known => {
                 response = response.status(StatusCode::NOT_MODIFIED);
@@ -162,7 +170,10 @@ impl Media {
             .map_err(|error| self.failed("describe", &std::io::Error::other(error)))
     }
 
-    /// Streams a range of a file. Each chunk that the client takes restarts its time limit, and waiting for the storage does not count.
+    /// Streams a range of a file.
+    ///
+    /// An HTTP exchange has a time limit that counts from its last progress. `progress.suspend` stops that limit while
+    /// the relay waits for its storage, and `progress.note` restarts it. So only a slow client can time out.
     async fn body(
         self: &Arc<Self>,
         request: &Parts,
@@ -170,6 +181,7 @@ impl Media {
         file: &File,
         range: Range<u64>,
     ) -> Result<Body, FileRefusal> {
+        // The state of the client's connection.
         let peer = peer_of(request).clone();
         peer.progress.suspend();
         let opened = cache::read(&self.storage, file, range).await;
@@ -205,7 +217,8 @@ enum RequestedRange {
     Unsatisfiable,
 }
 
-/// Parses the `Range` header. A request with several ranges, or with a malformed one, gets the whole file.
+/// Parses the `Range` header. A request with several ranges, or with a malformed one, gets the whole file. So does one
+/// whose `If-Range` differs from the file's entity `tag`.
 fn requested_range(headers: &HeaderMap, tag: &str, size: u64) -> RequestedRange {
     let asked = header_text(headers, RANGE)
         .filter(|_| header_text(headers, IF_RANGE).is_none_or(|known| known == tag));

@@ -2,7 +2,10 @@
 //!
 //! A running upload has a *reservation* in the store, which holds its share of the quotas. Its node keeps writing a new
 //! random number, the *heartbeat*, into that reservation. The leader, the one node that cleans up, treats an upload as
-//! abandoned once its heartbeat has stopped changing. `Unreferenced` maps the names of uploads to their reservations.
+//! abandoned once its heartbeat has stopped changing.
+//!
+//! `Unreferenced` lists, by name, the stored bytes that no file refers to. An entry with a reservation is a running
+//! upload, and one with `None` awaits removal. A `CatalogEdit` is a transaction that can change this list.
 
 use std::{collections::HashMap, time::Duration};
 

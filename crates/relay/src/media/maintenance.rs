@@ -1,4 +1,7 @@
-//! The background work for files (RELAY-143, 146).
+//! The background work for uploaded files (RELAY-143, 146).
+//!
+//! A file's record is in the *store*, the database that all nodes share. Its *bytes* are in the *storage*, which is a
+//! folder or a bucket.
 //!
 //! - Each node renews the reservations of its running uploads, and probes the storage for the health report.
 //! - The leader removes the bytes that no file refers to, and the files of bans that can no longer be undone.
@@ -9,7 +12,10 @@
 //! The store lists all *unreferenced* bytes by their names in the storage. An entry with a *reservation* belongs to a
 //! running upload, and any other entry awaits removal. The *leader* is the one node that does the shared work. A
 //! *probe* stores and removes an empty file. The *alarm* is `Media::failure`, the storage's latest failure, which the
-//! health report shows for `FAILURE_SHOWN`.
+//! health report shows for `FAILURE_SHOWN`. `Media::failed` raises it.
+//!
+//! A node renews a reservation by writing a *heartbeat* into it. The leader's `HeartbeatMonitor` notices heartbeats
+//! that have stopped, which means that the uploading node has crashed.
 
 use std::{collections::HashSet, io, sync::Arc, time::Duration};
 
@@ -51,6 +57,7 @@ impl Media {
         ]
     }
 
+    /// The work of every node: watches the storage, and renews the node's reservations.
     async fn watch(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
         tokio::select! {
             ended = Box::pin(self.watch_storage(&node)) => ended,
@@ -58,6 +65,7 @@ impl Media {
         }
     }
 
+    /// Releases the reservations of this node's dropped uploads, and renews those of its running ones.
     async fn watch_reservations(&self, node: &Node) -> Result<(), ServiceError> {
         loop {
             self.release_dropped(node).await?;
@@ -87,6 +95,7 @@ impl Media {
             self.usage.lock().clone_from(&usage);
 
             // Probe the storage until it accepts a write. Then read one recent upload as a sample.
+            // `false` says that no probe has just succeeded.
             works = works || self.probe(false).await;
             if let Some(hash) = usage.latest.first().filter(|_| works)
                 && let Err(error) = self.try_reading(node, hash).await
@@ -121,14 +130,15 @@ impl Media {
         let Err(error) = self.storage.probe().await else {
             let mut latest = self.failure.lock();
             if let Some(failure) = latest.as_mut() {
-                // If a write has failed although no probe has, the storage may be refusing only files with content.
-                // Then only a successful upload ends the alarm.
+                // If an upload has failed between two successful probes, the storage may be refusing only files with
+                // content. `needs_upload` then keeps the alarm until an upload succeeds.
                 failure.needs_upload |= worked_before && failure.is_of_writing;
             }
             latest.take_if(|failure| failure.is_outage());
             return true;
         };
 
+        // Raising the alarm also logs an error, so a recent alarm is not raised again.
         let failed_at = self.failure.lock().as_ref().map(|failure| failure.at);
         if failed_at.is_none_or(|at| at.elapsed() >= MONITOR_INTERVAL) {
             self.failed("write", &error);
@@ -143,6 +153,7 @@ impl Media {
             return;
         }
 
+        // `unreadable` has the hashes of the files whose reads have failed.
         let hashes = self.unreadable.lock().clone();
         for hash in hashes {
             if self.try_reading(node, &hash).await.is_err() {
@@ -151,6 +162,7 @@ impl Media {
             self.unreadable.lock().remove(&hash);
         }
 
+        // An alarm that was raised during these reads has another time, and stays.
         self.failure
             .lock()
             .take_if(|failure| failure.is_of_reading && Some(failure.at) == failed_at);
@@ -175,6 +187,7 @@ impl Media {
     async fn tidy(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
         // `swaps` reports each change of the settings.
         let mut swaps = node.swaps();
+        // The numbers of the bans whose files are already deleted.
         let mut settled = HashSet::new();
         let mut bans_due = Instant::now();
         let mut monitor = HeartbeatMonitor::default();
@@ -199,8 +212,8 @@ impl Media {
         let now = node.clock.now();
         monitor.observe(&unreferenced);
 
-        // An entry is over if it has no reservation, or if its upload has run for too long. `abs` also catches a clock
-        // that was set back.
+        // An entry is due for removal if it has no reservation, or if its upload has run for too long. `abs` also
+        // catches a clock that was set back.
         let is_over = |upload: &Option<Reservation>| {
             upload
                 .as_ref()
@@ -261,15 +274,20 @@ async fn cancel_reservations(node: &Node, mut names: Vec<String>) -> Result<Vec<
 }
 
 /// Deletes the files of each ban that can no longer be undone. `settled` has the numbers of the bans that are done.
+///
+/// A ban at first only hides files, so that an operator can undo it. Bans are part of the settings.
 async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), ServiceError> {
+    // Load the bans and undos that other nodes have stored.
     node.read_changes().await?;
+    // The timeline measures how long the relay has run since a given time.
     let timeline = Timeline::read(node).await?;
     let bans = node.snapshot();
 
     for (&case, ban) in &bans.stored.bans {
+        // Take a new snapshot for each ban, because an operator may undo a ban while this loop runs.
         let settings = node.snapshot();
-        // A ban is final if an operator has purged what it hid, or if the relay has run for the whole undo period
-        // since. `case` is the ban's number.
+        // A ban is final if an operator has asked to delete what it hid (`Purged`), or if the relay has run for the
+        // whole undo period since the ban. `case` is the ban's number.
         let is_final = match settings.hold(case) {
             Hold::Purged => settings.stored.bans.contains_key(&case),
             Hold::Since(since) => timeline.elapsed(since) >= settings.undo_seconds(),
@@ -279,7 +297,9 @@ async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), S
             continue;
         }
 
+        // To *disown* is to remove an owner from a file. A file without owners is deleted.
         match ban.target {
+            // `i64::MAX` includes the uploads of any time.
             Target::Author(key) => catalog::disown_all(node, &key.to_string(), i64::MAX).await?,
             // A file is banned like an event, with its hash as the id.
             Target::Event(id) if catalog::count(node, ban.target).await? > 0 => {

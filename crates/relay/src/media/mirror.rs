@@ -50,12 +50,14 @@ impl FileMirror {
         Ok(counts)
     }
 
-    /// Handles one page of records, each a name and its JSON. Returns `before` with this page's counts added.
+    /// Handles one page of records. Each has its key, which is the prefix `FILES` and the hash, and its JSON. Returns
+    /// `before` with this page's counts added.
     fn fill_page(&self, page: &[(String, Vec<u8>)], before: FileCounts) -> io::Result<FileCounts> {
         let folder = &self.folder.path;
         let mut counts = before;
         for (name, record) in page {
             let hash = &name[FILES.len()..];
+            // `is_name` accepts only names that the relay could have generated, so a damaged record forms no path.
             match serde_json::from_slice(record)
                 .ok()
                 .filter(|file: &File| is_name(&file.name))
@@ -111,6 +113,7 @@ impl FileMirror {
         fs::rename(unfinished, path).map(|()| true)
     }
 
+    /// Copies a file and flushes it. Fails if that would use the disk space that is reserved for the event store.
     fn copy(&self, from: &Path, to: &Path, size: u64) -> io::Result<()> {
         if self
             .folder

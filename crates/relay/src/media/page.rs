@@ -2,7 +2,11 @@
 //! (RELAY-149).
 //!
 //! A report (NIP-56) names files by their hashes in `x` tags. It is *open* until an operator dismisses it. A file is
-//! banned like an event, with its hash as the id. It is *hidden* if it is banned, or if all who uploaded it are.
+//! banned like an event, with its hash as the id. Its *owners* are the keys that have uploaded it. It is *hidden* if it
+//! is banned, or if all its owners are.
+//!
+//! `Console` is one request of a signed-in operator. Among the HTML helpers, `hidden` renders a hidden form field,
+//! `decide` a button that changes a setting, and `foreign` a text that a user wrote. `People` renders keys as links.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -41,12 +45,14 @@ const FILES_PER_REPORT: usize = 5;
 /// The most reported files on the page.
 const REPORTED_MAX: usize = 50;
 
-/// The owners and the reports that are listed of each file.
+/// The most owners, and the most reports, that are shown for one file.
 const LISTED: usize = 5;
 
+/// An open report about a file.
 struct Report {
     id: EventId,
     by: PublicKey,
+    /// The reason in the report's tag, followed by the start of its content.
     text: String,
 }
 
@@ -70,6 +76,7 @@ pub(super) fn reported_files(report: &Event) -> Vec<(String, String)> {
 }
 
 impl Media {
+    /// Returns the console's routes for files.
     pub(crate) fn pages(self: &Arc<Self>) -> Router<Arc<Site>> {
         let listing = Arc::clone(self);
         let showing = Arc::clone(self);
@@ -156,7 +163,8 @@ async fn reported(console: &Console) -> Result<Vec<FileRow>, Failed> {
     let note = |report: Event| {
         let id = report.id();
         let by = report.pubkey();
-        // An operator dismisses a report by allowing it.
+        // A dismissal is stored as a decision to allow the report's event. So a report is open while no operator has
+        // decided about it.
         for (hash, reason) in reported_files(&report)
             .into_iter()
             .filter(|_| console.settings.stored.allows(Target::Event(id)).is_none())
@@ -165,6 +173,7 @@ async fn reported(console: &Console) -> Result<Vec<FileRow>, Failed> {
             by_file.entry(hash).or_default().push(Report { id, by, text });
         }
     };
+    // Only the newest `REPORTS` reports are read.
     console
         .queries()
         .each(Filter::default().kinds([REPORT]).limit(REPORTS), note)
@@ -203,10 +212,13 @@ impl FileRow {
             .take(LISTED)
     }
 
+    /// Renders the file with its reports, and the buttons that this operator may use. `console.may` with an empty entry
+    /// asks whether the operator may ban or allow events in general.
     fn item(&self, console: &Console, people: &People) -> Markup {
         let Self { hash, file, reports } = self;
         let is_hidden = is_hidden(&console.settings, hash, file);
-        // A dismissal allows each report's own event. One form can make at most `TOGETHER` changes.
+        // A dismissal allows each report's own event. One form can make at most `TOGETHER` changes. `confirmed` skips
+        // the page that asks for confirmation.
         let dismissal = html! {
             @for report in reports.iter().take(TOGETHER) { (hidden("entry", &report.id.to_string())) }
             (hidden("reason", DISMISSED)) (hidden("confirmed", "yes"))

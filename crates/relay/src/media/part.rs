@@ -1,9 +1,15 @@
-//! The files' records as a part of the relay's state: how they are copied, restored, and forgotten when their owner asks to
-//! vanish (RELAY-146, 147).
+//! Includes the records of uploaded files in operations on the whole relay: copying, restoring, merging, and deleting
+//! the data of an author who has asked to *vanish* (NIP-62). See RELAY-146 and RELAY-147.
 //!
-//! Each feature implements `Part` for its stored data, so that operations on the whole relay include that data. The
-//! *records* describe the uploaded files (see `catalog.rs`). The files' *bytes* are in a folder or a bucket, and this
-//! file does not copy them. *Unreferenced* bytes belong to a running upload, which has a reservation, or await removal.
+//! Each feature implements `Part` for its stored data, and `Copier` to copy that data from a *source* store to a
+//! *target* store. A `Node` gives access to one store.
+//!
+//! - A *record* is a *blob*, a named value in the store, that describes uploaded files (see `catalog.rs`). The name of
+//!   every record begins with `ALL`.
+//! - A file's *bytes* are in a folder or a bucket, under a random name. This module does not copy them.
+//! - The record `USAGE` has the totals and a random version, so it changes whenever any file or owner does.
+//! - The record `UNREFERENCED` lists the names of bytes that no file refers to. A name maps to `Some` reservation while
+//!   its upload is running, and to `None` if the bytes await removal.
 
 use std::collections::HashSet;
 
@@ -20,16 +26,18 @@ use crate::{
     settings::Target,
 };
 
-/// The blob in which a copy's destination keeps the source's usage record from the last copy. That record changes with any
-/// file, so it shows whether either store has changed since. The blob is empty during a copy.
+/// The name of the target's blob that holds the source's `USAGE` as of the last copy. A store whose `USAGE` differs
+/// from it has changed since that copy. The blob is absent before the first copy, and empty during a copy.
 const COPIED: &str = "copy.media";
 
-/// The seconds by which a client's clock may be behind, so that its request to vanish seems older than its last upload.
+/// The seconds by which a client's clock may be behind. A request to vanish also covers uploads up to this long after
+/// its own time.
 pub(super) const CLOCK_SKEW: i64 = 300;
 
 /// The `Part` and the `Copier` for uploaded files.
 pub(crate) struct Files;
 
+/// Reads the blob with this name.
 async fn blob(node: &Node, name: &str) -> Result<Option<Vec<u8>>, Error> {
     node.store.log().state_of(name.to_owned()).await
 }
@@ -43,11 +51,13 @@ impl Part for Files {
         Some(Box::new(Self))
     }
 
+    /// Counts the files that a ban of this author or event would hide.
     fn count_files<'n>(&'n self, node: &'n Node, target: Target) -> BoxFuture<'n, Result<u64, Error>> {
         Box::pin(catalog::count(node, target))
     }
 
-    /// Takes from each vanished author the files that they uploaded up to the time of their request (NIP-62).
+    /// Removes each vanished author as an owner of the files that they uploaded up to the time of their request. A file
+    /// that has other owners stays.
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
         Box::pin(async move {
             for (key, until) in vanished {
@@ -60,7 +70,8 @@ impl Part for Files {
     /// Repeats in a restored backup the uploads and deletions of the store that it replaces.
     fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(async move {
-            // A damaged record must not keep deletion requests from being carried over.
+            // A damaged record must not abort the restore, which also has to carry over deletion requests. So the
+            // failure only counts as one unreadable item in the report of the restore.
             if let Err(error) = recovery::carry_over(restore).await {
                 tracing::warn!(%error, "cannot carry over all uploads and deletions of files");
                 restore.lose_to_damage(recovery::UNREADABLE, 1);
@@ -69,7 +80,8 @@ impl Part for Files {
         })
     }
 
-    /// Adds the uploads and deletions of a backup to a live store.
+    /// Adds the uploads and deletions of a backup to a live store. If the backup is from another relay, its files are
+    /// only counted.
     fn merge<'n>(&'n self, restore: &'n Restore, is_same_relay: bool) -> Work<'n> {
         Box::pin(recovery::merge(restore, is_same_relay))
     }
@@ -80,13 +92,16 @@ impl Copier for Files {
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             let Transfer { source, target, .. } = transfer;
+            // `usage` stands for the source's present state, and `copied` for its state at the last copy. A source
+            // without a usage record has no files to copy.
             let usage = blob(source, USAGE).await?;
             let copied = blob(target, COPIED).await?;
             if usage.is_none() {
                 return Ok(());
             }
 
-            // The copy must not overwrite the destination's own changes. An interrupted copy is not such a change.
+            // If the target has changed its files since the last copy, they must not be overwritten. An interrupted
+            // copy is not such a change. The omission is reported only if the source has changed too.
             let was_interrupted = copied.as_ref().is_some_and(Vec::is_empty);
             if !was_interrupted && blob(target, USAGE).await? != copied {
                 if usage != copied {
@@ -94,11 +109,13 @@ impl Copier for Files {
                 }
                 return Ok(());
             }
+
             // No file has changed since the last copy, but the unreferenced bytes may have.
             if usage == copied {
                 return take_unreferenced(source, target, Vec::new()).await;
             }
 
+            // Empty `COPIED` first, so that the next run can recognise an interrupted copy.
             let log = target.store.log();
             log.save_state(COPIED.to_owned(), Some(Vec::new())).await?;
             make_equal(source, target).await?;
@@ -121,12 +138,14 @@ async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
     // Copy the records that differ.
     let mut records = Records::new(&*source.store, ALL);
     while let Some(page) = records.next().await? {
+        // A turn is a write transaction on the target.
         let mut turn = target.begin_short().await?;
         for (name, record) in page.into_iter().filter(|(name, _)| name != UNREFERENCED) {
-            let own = turn.state(&name).await?;
-            if own.as_ref() != Some(&record) {
-                let bytes = own.as_deref().and_then(bytes_of);
-                dropped.extend(bytes.filter(|own| bytes_of(&record).is_some_and(|new| new != *own)));
+            let old = turn.state(&name).await?;
+            if old.as_ref() != Some(&record) {
+                // If the new record names other bytes, as after a new upload of the file, the old bytes are dropped.
+                let bytes = old.as_deref().and_then(bytes_of);
+                dropped.extend(bytes.filter(|old| bytes_of(&record).is_some_and(|new| new != *old)));
                 turn.save_state(&name, Some(record)).await?;
             }
             names.insert(name);
@@ -145,13 +164,14 @@ async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
     take_unreferenced(source, target, dropped).await
 }
 
-/// Gives the target the source's unreferenced bytes, and those of the files that it has `dropped`. The bytes that already
-/// await removal in the target stay on the list.
+/// Rebuilds the target's `UNREFERENCED` record from three lists: the bytes that already await removal in the target,
+/// the source's unreferenced bytes, and the `dropped` bytes, which are to be removed.
 async fn take_unreferenced(source: &Node, target: &Node, dropped: Vec<String>) -> Result<(), ServiceError> {
     let mut unreferenced = catalog::unreferenced(target).await.unwrap_or_default();
     unreferenced.retain(|_, upload| upload.is_none());
     unreferenced.extend(catalog::unreferenced(source).await?);
-    // The source's uploads may still be running, and their heartbeats do not reach the copy.
+    // A running upload keeps changing its heartbeat, and counts as abandoned when that stops. The source's heartbeats
+    // do not reach the target, so clear them: an upload without one does not time out that way.
     for reservation in unreferenced.values_mut().flatten() {
         reservation.heartbeat = None;
     }

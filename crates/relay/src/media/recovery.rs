@@ -1,15 +1,17 @@
-//! Unites the files of two states of a store, without undoing a deletion (RELAY-161).
-//!
-//! `restore.node` is the store that gets the files. `restore.previous` is the store that a restore replaces, or the backup
-//! that is merged.
-//!
-//! A store may lack a file because its owner has deleted it, or because the store never had it. A tombstone tells these apart.
+//! Reconciles the uploaded files of two copies of a store, without undoing a deletion (RELAY-161).
 //!
 //! A *restore* replaces a store with a backup, and then *carries over* what happened since the backup. A *merge* adds a
-//! backup's data to a live store. In both, `restore.keep` and `restore.lose` only count items for the final report.
+//! backup's data to a live store. In both, `restore.node` is the *destination*, which is changed. `restore.previous` is
+//! the *previous store*, which is only read: the replaced store in a restore, and the backup in a merge. `restore.keep`
+//! and `restore.lose` only count items for the final report.
 //!
-//! A file's *owners* are the keys that have uploaded it. A *tombstone* records the time of an owner's upload that was
-//! deleted. A file's record names its *bytes*, which are in a folder or a bucket.
+//! A file's *record* is stored under its hash. It names the file's *bytes*, which are in a folder or a bucket, and its
+//! *owners*, the keys that have uploaded it, each with the time of the upload (`at`).
+//!
+//! A store may lack an upload because its owner has deleted it, or because the store never had it. A *tombstone* tells
+//! these cases apart: it records the time of an owner's upload that was deleted.
+//!
+//! Both operations first repeat the previous store's deletions in the destination, and then add its files.
 
 use std::collections::HashSet;
 
@@ -41,8 +43,8 @@ pub(super) async fn carry_over(restore: &Restore) -> Result {
     remove_unused(&restore.node, unused).await
 }
 
-/// Adds the files that a store has never had, and repeats the deletions that it has missed. The files of another relay
-/// are only counted as lost.
+/// Adds the files that the destination has never had, and repeats the deletions that it has missed. The files of
+/// another relay are only counted as lost.
 pub(super) async fn merge(restore: &Restore, is_same_relay: bool) -> Result {
     if !is_same_relay {
         let files = catalog::usage(&restore.previous).await?.files;
@@ -63,18 +65,22 @@ async fn has_tombstone(node: &Node, hash: &str, owner: &str, at: i64) -> Result<
 /// wrote no tombstones (`is_tracked` is false). If the store's relay was running at the time of the upload, the store
 /// must have had the file, and so has deleted it, unless the file was given up as lost.
 async fn seems_deleted(node: &Node, hash: &str, file: &File, owner: &str, at: i64) -> Result<bool> {
+    // A store without any files is no evidence of a deletion.
     if file.is_tracked || catalog::usage(node).await? == Usage::default() {
         return Ok(false);
     }
+    // A loss is recorded for each owner, or without an owner if the file's record was unreadable.
     for owner in [Some(owner), None] {
         if node.blob::<bool>(&catalog::loss(hash, owner)).await?.is_some() {
             return Ok(false);
         }
     }
+    // The timeline records when the relay was running on this store.
     let timeline: Option<Timeline> = node.blob(Timeline::BLOB).await?;
     Ok(timeline.is_some_and(|timeline| timeline.has_witnessed(at)))
 }
 
+/// Calls `repeat_deletions` for each file of the destination whose record is readable.
 async fn repeat_all_deletions(restore: &Restore, is_merge: bool) -> Result {
     let mut records = Records::new(&*restore.node.store, FILES);
     while let Some(page) = records.next().await? {
@@ -87,17 +93,18 @@ async fn repeat_all_deletions(restore: &Restore, is_merge: bool) -> Result {
     Ok(())
 }
 
-/// Takes a file from each owner whose upload the previous store has deleted. A merge requires a tombstone for that.
+/// Removes from a file of the destination each owner whose upload the previous store has deleted. A merge requires a
+/// tombstone as proof, while a restore also accepts the guess of `seems_deleted`.
 async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: bool) -> Result {
     let previous = &*restore.previous;
     // An unreadable record does not mean that the file was deleted. `add_files` reports it.
-    let Ok(later) = catalog::file(previous, hash).await else {
+    let Ok(other) = catalog::file(previous, hash).await else {
         return Ok(());
     };
-    let later_owners = later.map(|later| later.owners).unwrap_or_default();
+    let other_owners = other.map(|other| other.owners).unwrap_or_default();
 
     for (owner, at) in &file.owners {
-        if later_owners.get(owner) == Some(at) {
+        if other_owners.get(owner) == Some(at) {
             continue;
         }
 
@@ -132,7 +139,8 @@ async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: 
     Ok(())
 }
 
-/// Adds the previous store's files and tombstones. Returns the names of the bytes whose records differed.
+/// Adds the previous store's files and tombstones to the destination. For each file whose record was missing or
+/// different there, it returns the name of the previous store's bytes, which may have ended up unused.
 async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>> {
     let mut names = HashSet::new();
     let mut records = Records::new(&*restore.previous.store, FILES);
@@ -152,7 +160,7 @@ async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>>
         }
     }
 
-    // Of two tombstones, the later one counts.
+    // Copy each tombstone that the destination lacks, or has with an earlier time. A `turn` is a write transaction.
     let mut records = Records::new(&*restore.previous.store, TOMBSTONES);
     while let Some(page) = records.next().await? {
         let mut turn = restore.node.begin_short().await?;
@@ -166,14 +174,16 @@ async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>>
     Ok(names)
 }
 
-/// Adds the owners that a file has in the previous store, except those who have deleted it or vanished. A merge also omits banned ones.
+/// Adds the owners of `other`, a file's record in the previous store, to the destination's record. It omits those who
+/// have deleted their upload or asked to vanish. A merge also omits banned owners and files.
 async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -> Result {
     let node = &*restore.node;
     let mut edit = CatalogEdit::begin(node).await?;
     let own = edit.file(hash).await?;
 
-    // The store that ran last knows which bytes the storage has. In a merge that is `restore.node`, and in a restore
-    // the previous store. The owners always begin as those in `restore.node`.
+    // The name of the bytes comes from the store that ran last, because only its bytes are known to exist. In a merge
+    // that is the destination, if it has the file, and in a restore the previous store. The owners always begin as
+    // those of the destination.
     let mut file = own.as_ref().filter(|_| is_merge).unwrap_or(other).clone();
     file.owners = own.as_ref().map(|own| own.owners.clone()).unwrap_or_default();
 
@@ -216,7 +226,8 @@ fn is_banned(restore: &Restore, hash: &str, owner: &str) -> bool {
     author.into_iter().chain(file).any(|target| restore.bans(target))
 }
 
-/// Marks those of these bytes that no file refers to as unreferenced, so that the relay removes them.
+/// Takes the names of bytes that may be unused. Those that no file's record names are listed as unreferenced, so that
+/// the relay removes them.
 async fn remove_unused(node: &Node, mut names: HashSet<String>) -> Result {
     let mut records = Records::new(&*node.store, FILES);
     while let Some(page) = records.next().await? {
@@ -231,6 +242,7 @@ async fn remove_unused(node: &Node, mut names: HashSet<String>) -> Result {
         return Ok(());
     }
     let mut edit = CatalogEdit::begin(node).await?;
+    // `None` means that no running upload has reserved the bytes.
     edit.unreferenced
         .extend(names.into_iter().map(|name| (name, None)));
     Ok(edit.commit().await?)

@@ -1,4 +1,6 @@
 //! The answer to a request about files that fails, and the count of such answers (RELAY-180).
+//!
+//! Such a request is one to the relay's media server (Blossom), for example to upload or download a file.
 
 use std::{borrow::Cow, collections::BTreeMap, io};
 
@@ -109,7 +111,8 @@ impl FileRefusal {
         }
     }
 
-    /// The refusal for an error of the folder or bucket. It does not reveal the cause, unless space has run out.
+    /// The refusal for an error of the folder or bucket that stores the files. It does not reveal the cause, unless
+    /// space has run out.
     pub(super) fn of_storage(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NO_SPACE,
@@ -185,6 +188,7 @@ impl From<JoinError> for FileRefusal {
     }
 }
 
+/// A `TurnError` is the failure of a database transaction. Its details go only to the log.
 impl From<TurnError> for FileRefusal {
     fn from(error: TurnError) -> Self {
         tracing::warn!(

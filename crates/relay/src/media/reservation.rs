@@ -4,7 +4,7 @@
 //! The limits are checked in the write turn that stores the reservation, so concurrent uploads cannot exceed a quota together.
 //!
 //! A *write turn* (`CatalogEdit`) is a transaction that excludes other writers. Reservations are stored in
-//! `Unreferenced`, the list of bytes that no file refers to yet. An entry without a reservation awaits removal by the
+//! `Unreferenced`, the list of bytes that no file refers to yet. An entry that is `None` awaits removal by the
 //! leader, the node that cleans up. The leader also cancels a reservation that is too old, or whose random *heartbeat*
 //! has stopped changing because its node crashed. A *spool* is the local file that takes an upload while it arrives.
 

@@ -194,7 +194,7 @@ impl Media {
         edit.commit().await?;
 
         if file.owners.is_empty() {
-            // The wait for the storage does not count against the connection's time limit.
+            // `suspend` stops the connection's idle timer during the wait for the storage, and `note` restarts it.
             let progress = &peer_of(request).progress;
             progress.suspend();
             self.remove_soon(&site.node, &file.name).await;
@@ -317,7 +317,7 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Fi
         return Err(FileRefusal::new(reason, message));
     }
 
-    // `mark_reply` makes the store hold the report back while the event that it names is missing and may be private.
+    // `mark_reply` makes the store hide the report while the event that it names is missing and may be private.
     match site
         .node
         .store

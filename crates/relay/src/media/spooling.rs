@@ -77,6 +77,7 @@ impl SpoolWriter {
         })
     }
 
+    /// Writes the buffer to the sink, and then hashes it on a blocking thread.
     async fn flush(&mut self) -> io::Result<()> {
         let chunk = self.buffer.split().freeze();
         self.sink.write(chunk.clone()).await?;

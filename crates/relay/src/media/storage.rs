@@ -65,8 +65,8 @@ impl Storage {
         }
     }
 
-    /// Creates the spool for an upload. In a folder, that already creates the final file. So the caller must first list
-    /// `name` among the catalog's unreferenced bytes, which are removed after a crash.
+    /// Creates the spool for an upload. In a folder, that already creates the final file. So the caller must first
+    /// record `name` as unreferenced in the catalog (the files' metadata), so that the file is removed after a crash.
     pub(super) async fn spool(&self, name: &str) -> io::Result<Spool> {
         let mut spool = match self {
             Self::Folder(folder) => folder.create(name).await?,

@@ -60,7 +60,7 @@ impl Token {
             .split_once(' ')
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("nostr"))
             .ok_or_else(|| invalid("the request needs an `Authorization: Nostr` header (BUD-11)"))?;
-        // Clients use both alphabets, with or without padding.
+        // Clients use both base64 alphabets (standard and URL-safe), with or without padding.
         let encoded = encoded
             .trim()
             .trim_end_matches('=')
@@ -91,8 +91,9 @@ impl Token {
             ));
         }
 
-        // Some clients name the server in a `u` tag instead. They sign a token for any server that asks, so that tag
-        // must be checked too. A token that names no server is valid on all.
+        // Some clients name the server in a `u` tag instead. These clients sign a token for any server that asks, and
+        // that server could use the token on this relay, so the `u` tag must be checked too. A token that names no
+        // server is valid on all servers.
         let is_own = |named: &str| {
             Url::parse(named)
                 .or_else(|| Url::of_host(named))

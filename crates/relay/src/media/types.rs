@@ -1,4 +1,5 @@
-//! The type of a file (RELAY-185), whether it is encrypted (RELAY-184), and whether a browser may show it on the console's origin (RELAY-145).
+//! The type of an uploaded file (RELAY-185), whether it is encrypted (RELAY-184), and whether a browser may show it on
+//! the console's origin (RELAY-145).
 //!
 //! The type that a client declares is not trusted. It is compared with the file's *signature*, the magic bytes at its
 //! start, which the `infer` crate recognises. Files share their origin with the console, the operators' web interface,
@@ -56,12 +57,13 @@ pub(super) struct FileType {
 
 /// Determines a file's type from the client's `Content-Type` and from its first [`HEAD`] bytes.
 pub(super) fn judge(declared: &str, head: &[u8]) -> FileType {
-    // curl sends this type for any file.
+    // curl sends this type for any file by default, so it counts as no declared type.
     let declared = essence(declared).filter(|declared| declared != "application/x-www-form-urlencoded");
     let declared = declared.as_deref().map(usual_name);
     let found = detect(head);
 
-    // Some clients declare the type that the file had before they encrypted it.
+    // Ciphertext has no declared type, or `UNKNOWN`. Some clients instead declare the type that the file had before
+    // they encrypted it, and the signature of that type is then missing.
     let may_be_encrypted = declared
         .is_none_or(|declared| declared == UNKNOWN || (is_recognisable(declared) && found != Some(declared)));
     let is_encrypted = may_be_encrypted && looks_encrypted(head);

@@ -5,6 +5,10 @@
 //! while the upload runs. To *spool* is to write to a temporary local file. To *clean* a picture is to remove its
 //! metadata. If the catalog already has an intact file with the same hash, the uploader becomes one of its owners, and
 //! the new bytes are discarded.
+//!
+//! The protocol is Blossom, whose specifications are numbered `BUD-nn`. `Endpoint::Upload` (`/upload`) stores any file
+//! unchanged, and `Endpoint::Media` (`/media`) cleans a picture first. A request's *token* is a signed event that
+//! identifies the uploader and names the file's hash. The storage is a local folder or an object storage *bucket*.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -43,6 +47,7 @@ pub(super) const UPLOAD_SECONDS_MAX: i64 = UPLOAD_TIMEOUT.as_secs().cast_signed(
 
 /// An upload that has passed the checks of its headers.
 struct Upload<'a> {
+    /// The file service, with its storage.
     media: &'a Media,
     /// The relay that the request is for.
     site: &'a Site,
@@ -51,6 +56,7 @@ struct Upload<'a> {
     token: Token,
     /// What the headers say about the file. Its size and hash are updated as they become known.
     declared: UploadRequest,
+    /// Holds the name and the space, until it is released or becomes a file.
     reservation: ReservationGuard<'a>,
 }
 
@@ -68,6 +74,7 @@ impl Upload<'_> {
         let (spooled, declared_type) = match self.declared.endpoint {
             Endpoint::Upload => (received, header(self.request, "content-type").unwrap_or_default()),
             Endpoint::Media => {
+                // `receive` always spools for this endpoint, because cleaning reads the file back.
                 let Sink::Spool(original) = received.sink else {
                     return Err(FileRefusal::NO_SPACE);
                 };
@@ -91,6 +98,7 @@ impl Upload<'_> {
         written.map_err(|error| self.media.failed("write", &error))?;
         self.media.note_success();
 
+        // The type follows from the declared type and from `head`, the file's first bytes.
         let file_type = types::judge(declared_type, &head);
         let file = File {
             name,
@@ -98,6 +106,7 @@ impl Upload<'_> {
             media_type: file_type.media_type,
             is_inline: file_type.is_inline,
             is_encrypted: file_type.is_encrypted,
+            // Deleting this file will leave a tombstone.
             is_tracked: true,
             owners: BTreeMap::new(),
         };
@@ -111,6 +120,8 @@ impl Upload<'_> {
         let media = self.media;
         let failed = |error| media.failed("write", &error);
         let peer = peer_of(self.request);
+
+        // An estimate of the buffers counts towards the client's memory until this function returns.
         let mut memory = Charge::new(peer.permit.account());
         memory.set(3 * CHUNK);
 
@@ -135,6 +146,7 @@ impl Upload<'_> {
             if size / UPLOAD_PROGRESS > writer.size() / UPLOAD_PROGRESS {
                 peer.progress.note();
             }
+            // A body without a declared length can outgrow its reservation, which must then grow too.
             if !self.reservation.covers(size) {
                 self.declared.size = size;
                 self.reservation.update(&self.declared).await?;
@@ -142,6 +154,7 @@ impl Upload<'_> {
 
             writer.write(&part).await.map_err(failed)?;
             if self.declared.endpoint == Endpoint::Media {
+                // Fail as soon as the first bytes show a format that cannot be cleaned.
                 cleaning::check_signature(writer.head())?;
             }
         }
@@ -166,13 +179,16 @@ impl Upload<'_> {
 }
 
 /// Gives a stored file the type of a repeated upload, if that type describes the file better (RELAY-208).
+///
+/// Any uploader can make a file *inline*, which means that browsers may show it. Any other type replaces only an
+/// unknown one, and only for the file's sole owner.
 fn correct_type(stored: &mut File, upload: &File, uploader: PublicKey) {
     // This flag decides who may read the file, which a repeated upload must not change.
     if stored.is_encrypted != upload.is_encrypted {
         return;
     }
 
-    // The file's own bytes confirm a type that browsers show. Any other type is only the uploader's claim.
+    // The file's own bytes confirm an inline type. Any other type is only the uploader's claim.
     let becomes_inline = upload.is_inline && !stored.is_inline;
     let is_sole_owner = stored.owners.keys().eq([&uploader.to_string()]);
     if becomes_inline || (is_sole_owner && stored.media_type == types::UNKNOWN) {
@@ -191,14 +207,16 @@ impl Media {
     ) -> Result<Response, FileRefusal> {
         let token = endpoint.token(node, request)?;
         if token.hashes.is_empty() {
-            // The client only asks whether the relay takes files. After a refusal, it would keep sending them to a public
-            // server, even once its user has joined.
+            // Without a hash, the client only asks whether the relay takes files. After a refusal, it would keep
+            // sending them to a public server, even once its user has joined. So the key is checked only if anonymous
+            // clients may read (`may_read` without keys or filters) and the relay has no invites (`has_members`).
             let settings = node.settings();
             if settings.may_read(&[], &[]).is_ok() && !settings.rules.has_members {
                 check_rights(&settings, &token.key, None)?;
             }
         } else {
             let declared = UploadRequest::from_request(node, endpoint, &token, request, "x-content-length")?;
+            // Check the limits, without taking the write lock or reserving space.
             self.check_unlocked(node, &declared).await?;
         }
         if endpoint == Endpoint::Media {
@@ -237,6 +255,8 @@ impl Media {
         } else {
             upload.reservation.release().await;
         }
+
+        // Restart the connection's time limit, which `run` has suspended.
         peer_of(request).progress.note();
         Ok(stored?.0)
     }
@@ -254,6 +274,7 @@ impl Media {
         let node = &site.node;
 
         // A known file is lost if its bytes are missing or have the wrong size. The new bytes then replace them.
+        // `lost` is the name of the lost bytes.
         let mut lost = None;
         if let Some(known) = catalog::file(node, hash).await? {
             let found = self
@@ -273,6 +294,8 @@ impl Media {
             edit.commit().await?;
             return Err(FileRefusal::EXPIRED);
         }
+
+        // The uploader or the file may have been banned while the bytes were written.
         check_rights(&node.settings(), &owner, Some(hash))?;
 
         let known = edit.file(hash).await?;
@@ -291,6 +314,7 @@ impl Media {
         edit.set(hash, &file).await?;
         let usage = edit.usage.clone();
         edit.commit().await?;
+        // The health report shows this copy of the files' number and total size.
         *self.usage.lock() = usage;
 
         let answer = json_response(&descriptor(site, &request.headers, hash, &file, uploaded));

@@ -1,5 +1,7 @@
 //! An upload request, and the checks that need only its headers (RELAY-142).
 //!
+//! Uploads follow the Blossom protocol, whose specifications are numbered BUD-01, BUD-02 and so on.
+//!
 //! A *token* is the signed event that authorizes the request. Its `x` tags name the hashes of the files that it covers.
 
 use esker_nostr::PublicKey;
@@ -27,7 +29,7 @@ impl Endpoint {
     pub(super) fn token(self, node: &Node, request: &Parts) -> Result<Token, FileRefusal> {
         match self {
             Self::Upload => Token::of(node, request, &["upload"]),
-            // Primal signs one `upload` token for both paths.
+            // The client Primal signs one `upload` token for both paths.
             Self::Media => Token::of(node, request, &["media", "upload"]),
         }
     }
@@ -96,7 +98,7 @@ pub(super) fn header<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
 
 /// Checks that a key may upload, and that the file is not banned.
 ///
-/// It also fails while the relay is closed because a record of its settings cannot be read.
+/// It also fails while a record of the relay's settings is unreadable, because that record may have revoked access.
 pub(super) fn check_rights(
     settings: &Settings,
     key: &PublicKey,

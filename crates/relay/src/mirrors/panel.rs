@@ -65,6 +65,7 @@ impl Panel for MirrorPanel {
             .map(|tally| tally.events)
             .sum();
 
+        // The tuple counts the mirrors that are interrupted, those that are up to date, and all.
         Some(
             match (count(Health::Failing), count(Health::Working), own.len()) {
                 (0, ..) if private > 0 => Level::Warning
@@ -88,6 +89,8 @@ impl Panel for MirrorPanel {
         )
     }
 
+    /// Appends the mirrors' metrics. `is_inside` is true for a client on the relay's own network, which may see the
+    /// URLs.
     fn metrics(&self, text: &mut String, is_inside: bool) {
         mirrors(text, &self.0, is_inside);
     }

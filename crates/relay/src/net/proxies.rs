@@ -40,13 +40,14 @@ impl Proxies {
         })
     }
 
-    /// True for the address of a proxy.
+    /// True for the address of a trusted proxy.
     pub(crate) fn has(&self, address: IpAddr) -> bool {
         self.trusted.iter().any(|network| network.contains(&address))
     }
 
-    /// The address of the client behind this peer, if the peer is a proxy. Each proxy adds the address of its own peer, so the last one
-    /// that is no proxy counts. The addresses before it may be invented.
+    /// The address of the client behind this peer, if the peer is a trusted proxy. Each proxy appends the address of
+    /// its own peer to the header, so the client is the last address that is not a trusted proxy. The client may have
+    /// forged the addresses before it.
     pub(crate) fn client_behind(&self, peer: IpAddr, headers: &HeaderMap) -> Option<IpAddr> {
         if !self.has(peer) {
             return None;
@@ -68,7 +69,8 @@ impl Proxies {
 }
 
 /// True if a proxy has passed this request on for a client on another machine, whether or not the proxy is trusted.
-/// Believing such a header can only take rights away.
+/// An address that cannot be parsed counts as another machine. Forging a header gains a client nothing, because a
+/// forwarded request only loses the rights of a local one.
 pub(crate) fn is_forwarded(proxies: &Proxies, headers: &HeaderMap) -> bool {
     let names = [
         "forwarded",

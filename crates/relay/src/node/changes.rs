@@ -1,14 +1,19 @@
 //! Reads and writes the stream of the operators' changes (RELAY-10).
 //!
-//! A change is checked against the newest settings, and appended to the stream as a record. Every node reads the stream,
-//! and applies the records in order. The changes that one form or command makes are an *action*, and commit together.
+//! Operators change the relay's settings while it runs. A `Change` sets the value of one *entry*: it bans a key, for
+//! example. It is checked against the newest settings, and appended to a durable stream as a *record*. Every *node*
+//! (one of the relay's processes) applies the records in order to its own copy, `Settings::stored`, which overrides the
+//! configuration. The changes that one form or command makes are an *action*, and commit together.
 //!
-//! Operators know a record by its *number*. That is its offset, unless the record was copied from another store (`journal.rs`).
+//! A record's *offset* is its position in the stream, and the stream's *counter* is the last offset that it has
+//! assigned. Operators know a record by its *number*. Numbers equal offsets, unless the stream has records that were
+//! copied from another store, which keep their numbers (`journal.rs`).
 //!
-//! A *node* is one of the processes that serve the relay. A record that is unreadable or missing might have been a ban,
-//! so it *closes* the relay to everybody but the operators of the configuration. The events of a ban wait in the
-//! *quarantine*, where they form a *case* that has the number of the ban's change. The *lists* are the events in which
-//! the relay publishes its members and rooms.
+//! A record that is unreadable or missing might have been a ban. While `Stored::unreadable` has such a number, the
+//! relay is *closed* to everybody but the operators that the configuration names.
+//!
+//! `Node::settings` and `Node::snapshot` both return the current settings. `Node::swap` edits a copy of them, and
+//! installs that copy if its closure returns `true`.
 
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
@@ -46,7 +51,7 @@ pub enum ChangeError {
     /// The event store failed.
     #[error("the event could not be read: {0}")]
     Events(#[from] esker_events_api::Error),
-    /// The write turn with the relay's lists failed.
+    /// The transaction that stores the change together with the relay's lists of members and rooms failed.
     #[error("the change could not be stored: {0}")]
     Turn(#[from] esker_events_turn::TurnError),
 }
@@ -54,10 +59,12 @@ pub enum ChangeError {
 /// A node's position in the stream of settings.
 #[derive(Default)]
 pub(super) struct StreamPosition {
+    /// The last record that was read.
     cursor: JournalCursor,
-    /// Maps offsets to numbers. Each entry has an offset, and the difference to add from that offset on.
+    /// Maps offsets to numbers. Each pair has an offset, and the difference to add from that offset on. With
+    /// `[(5, 100)]`, offset 4 has the number 4, and offset 6 has the number 106.
     shifts: Vec<(i64, i64)>,
-    /// True if a record without a checksum was read.
+    /// True if an *unsealed* record was read: one that an older release has written without a checksum.
     has_unsealed: bool,
 }
 
@@ -66,7 +73,7 @@ impl StreamPosition {
     fn note(&mut self, entry: &JournalEntry) {
         self.has_unsealed |= entry.condition == Condition::Unsealed;
 
-        // If the stream is read again from its start, the later entries are outdated.
+        // If this offset is read for a second time, the shifts from it on are outdated.
         while self.shifts.pop_if(|(from, _)| *from >= entry.offset).is_some() {}
         let shift = entry.number - entry.offset;
         if self.shifts.last().map_or(0, |(_, shift)| *shift) != shift {
@@ -87,7 +94,8 @@ impl Node {
         let mut has_started_over = false;
         loop {
             let Some(page) = cursor.next_page(&self.stream).await? else {
-                // The stream has lost the last record that was read, so start over. If that happens again, the stream is damaged.
+                // The stream has lost the last record that was read, so start over. If that happens again, the stream
+                // is damaged.
                 if std::mem::replace(&mut has_started_over, true) {
                     return Err(Error::database(OUT_OF_ORDER, Outcome::Aborted));
                 }
@@ -96,6 +104,7 @@ impl Node {
                     "changes to the settings were lost, as happens in a fail-over; check `esker changes`, and repeat the missing ones"
                 );
                 cursor = JournalCursor::default();
+                // Begin with empty settings. The annex is the membership feature's part of them, such as the invites.
                 next = Some(Stored::new(self.extensions.membership.annex()));
                 continue;
             };
@@ -127,11 +136,12 @@ impl Node {
         Ok(())
     }
 
-    /// The stream's counter: the last offset that it has assigned.
+    /// Reads the stream's counter. Returns `None` if the stream does not exist, or the store does not expose its rows.
     async fn newest_offset(&self) -> Result<Option<i64>, Error> {
         let Some(tables) = engine(&self.coordination).tables() else {
             return Ok(None);
         };
+        // `Table::Stream` has one row for this stream, whose first cell is the counter.
         let start = Table::Stream.cursor(None);
         let rows = tables
             .read(Table::Stream, SETTINGS_STREAM.to_owned(), start)
@@ -166,6 +176,8 @@ impl Node {
         self.read_changes().await?;
         let JournalCursor { offset, number, .. } = self.reading.lock().await.cursor;
 
+        // Either records are missing between the last one and the counter, or the last one lies beyond the counter.
+        // Marking the next number as unreadable closes the relay.
         if newest.is_some_and(|newest| journal::is_gap(offset, newest))
             || self.offset_beyond_counter().await?.is_some()
         {
@@ -182,7 +194,8 @@ impl Node {
         Ok(())
     }
 
-    /// Applies a record to the next settings, which begin as the present ones.
+    /// Applies a record to `next`. If the record changes the settings and `next` is `None`, it first copies the present
+    /// settings into `next`.
     fn apply(&self, entry: &JournalEntry, next: &mut Option<Stored>) {
         let number = entry.number;
         if entry.condition == Condition::Damaged {
@@ -219,7 +232,7 @@ impl Node {
         Ok(offset.map_or(0, number))
     }
 
-    /// Applies each new record, until the store fails.
+    /// Applies each new record as it arrives. It returns only if the store fails.
     pub(crate) async fn follow_changes(&self) -> Result<Infallible, Error> {
         let mut wakes = self.stream.listen().await?;
         loop {
@@ -228,7 +241,7 @@ impl Node {
         }
     }
 
-    /// Stores records together, and returns the number of the first when they are in force on this node.
+    /// Appends records in one commit, without checking them, and applies them on this node. Returns the first's number.
     pub(crate) async fn publish(&self, records: impl Into<Vec<Record>>) -> Result<i64, Error> {
         let events = journal::new_events(&records.into())?;
         let offsets = self.stream.publish_batch(events).await?;
@@ -241,7 +254,8 @@ impl Node {
         checked.remove(0).map_err(ChangeError::Invalid)
     }
 
-    /// As [`check`](Self::check), for several changes. Each change that cannot be made has its reason.
+    /// As [`check`](Self::check), for several changes. The result has, for each change, its checked form or the reason
+    /// for refusing it.
     pub(crate) async fn check_each(
         &self,
         by: Operator,
@@ -253,22 +267,24 @@ impl Node {
             )));
         }
 
+        // Validate and normalise each change by itself.
         let changes: Vec<_> = changes.into_iter().map(Change::checked).collect();
-        // The right to change an event's entry may depend on the event.
+        // Whether an operator may ban or allow an event can depend on that event, so load those that the changes name.
         let id = |change: &Change| Target::of(change)?.event();
         let events = self
             .find_all(changes.iter().flatten().filter_map(id).collect())
             .await?;
 
         self.read_changes().await?;
-        // Unlike a running relay, a command has not loaded the key that must not be banned (RELAY-54).
+        // The relay's own key must not be banned (RELAY-54). A running relay has loaded it, but a CLI command has not.
         if self.snapshot().own_key.is_none() {
             self.read_own_key().await?;
         }
         let settings = self.snapshot();
 
         let check = |mut change: Change| {
-            // The operator may name a case by a repeated ban. Store the case's own number, that of the first ban.
+            // The events that a ban hides wait in the quarantine, as a *case* that has the ban's number. If the ban was
+            // repeated, the operator may have given the later number, so replace it with that of the first ban.
             if change.subject == Subject::Quarantine
                 && let Ok(number) = change.entry.parse()
             {
@@ -281,13 +297,15 @@ impl Node {
             {
                 return Err("this is the relay's own key, which signs the lists of members and rooms".into());
             }
+
+            // Finally, check that the operator has the right to make this change.
             let event = id(&change).and_then(|id| events.get(&id));
             settings.may(by, Action::Change(&change, event)).map(|()| change)
         };
         Ok(changes.into_iter().map(|change| change.and_then(check)).collect())
     }
 
-    /// The event with this id, in the store or in the quarantine.
+    /// The event with this id, in the store or in the quarantine, where banned events wait until they are deleted.
     pub(crate) async fn find(&self, id: EventId) -> Result<Option<Event>, esker_events_api::Error> {
         Ok(self.find_all(vec![id]).await?.remove(&id))
     }
@@ -322,12 +340,13 @@ impl Node {
         Ok(found)
     }
 
-    /// Stores a change, and returns its number when it is in force on this node.
+    /// Checks and stores a change that the operator `by` makes. Returns its number, once it is in force on this node.
     pub(crate) async fn change(&self, by: Operator, change: Change) -> Result<i64, ChangeError> {
         self.change_with(by, change, |_, _| Vec::new()).await
     }
 
-    /// As [`change`](Self::change), with further records that follow from the checked change and its time.
+    /// As [`change`](Self::change), but also commits the records that `others` derives from the checked change and its
+    /// time.
     pub(crate) async fn change_with(
         &self,
         by: Operator,
@@ -341,7 +360,8 @@ impl Node {
         self.store_action(records).await
     }
 
-    /// Makes all of these changes as one action, or none. Further records commit with them. Returns the number of the first.
+    /// Checks and stores all of these changes as one action, or none of them. The records in `others` commit with them,
+    /// unchecked. Returns the number of the first change.
     pub(crate) async fn change_all(
         &self,
         by: Operator,
@@ -362,7 +382,8 @@ impl Node {
         }
     }
 
-    /// True if a change of the settings may change a list that the relay signs.
+    /// True if a change of the settings may change one of the relay's *lists*: the signed events in which it publishes
+    /// its members and rooms.
     pub(crate) fn signs_lists(&self) -> bool {
         self.extensions.membership.signs_lists(&self.settings())
     }
@@ -371,14 +392,17 @@ impl Node {
     pub(crate) async fn store_action(&self, records: Vec<Record>) -> Result<i64, ChangeError> {
         let records = Record::together(records);
         if self.signs_lists() {
+            // A turn is a transaction that can write both the stream and the events of the lists.
             return self.change_in_turn(|_| Ok(records)).await;
         }
         Ok(self.publish(records).await?)
     }
 
-    /// Removes an entry's allowance, or its ban if `allowed` is false. Returns the change's number, or `None` if there was none to remove.
+    /// Removes an entry's allowance, or its ban if `allowed` is false. Returns the change's number, or `None` if there
+    /// was nothing to remove.
     ///
-    /// An *entry* is what a change is about, such as a key. An entry of the configuration cannot be lifted.
+    /// `entry` is the change that does so: it names the entry, and has no value. An entry that the configuration lists
+    /// cannot be lifted.
     pub(crate) async fn lift(
         &self,
         by: Operator,
@@ -421,8 +445,9 @@ impl Node {
                 )));
             }
 
-            // Undoing one change may take several. Only the first is checked, and the others commit with it, as does
-            // the record that restores a membership's earlier end.
+            // The first change of `undoing` restores the entry's earlier value, and is checked. If that brings back a
+            // deleted role, further changes restore the role's rights. For a member, `earlier_end` restores the time at
+            // which the membership was to end. Those records commit with the first, unchecked.
             let mut undoing = made.undoing().into_iter();
             changes.extend(undoing.next());
             others.extend(undoing.map(|change| Record::Change { change, by, at }));
@@ -431,10 +456,10 @@ impl Node {
         self.change_all(by, changes, others).await
     }
 
-    /// Returns when the leader has hidden, restored or deleted the events of a change, and of all before it.
+    /// Waits until the leader has hidden, restored or deleted the events of a change, and of all changes before it.
     ///
     /// The leader is the node that does the relay's background work. `pending` holds the effects that it has yet to
-    /// carry out, by the numbers of their changes.
+    /// carry out, ordered by the numbers of their changes.
     pub(crate) async fn carried_out(&self, number: i64) {
         self.wait_for(|settings| {
             settings

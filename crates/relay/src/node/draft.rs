@@ -1,8 +1,11 @@
 //! Changes of the settings that are decided in a write turn, and commit together with the relay's lists (RELAY-54).
 //!
-//! A *write turn* is a transaction during which other writers wait. A *record* is one entry in the stream of settings.
-//! The *lists* are signed events in which the relay publishes its members and rooms, so they must change whenever those
-//! settings do.
+//! A *node* is one of the processes that serve the relay. The settings are stored as a stream of *records*, which every
+//! node applies in order. The *lists* are signed events in which the relay publishes its members and rooms, so they
+//! must change whenever those settings do.
+//!
+//! A *write turn* (`Turn`) is a transaction during which other writers wait. It can write both events and streams, the
+//! latter through `turn.effects()`.
 
 use std::sync::Arc;
 
@@ -22,7 +25,8 @@ pub(crate) struct SettingsDraft<'n> {
 }
 
 impl<'n> SettingsDraft<'n> {
-    /// Starts from the newest settings. The turn keeps other nodes from changing them.
+    /// Starts from the newest settings. The unused argument proves that the caller has a turn, which keeps other nodes
+    /// from changing them.
     pub(crate) async fn begin(node: &'n Node, _: &mut Turn<'_>) -> Result<Self, TurnError> {
         node.read_changes().await?;
         let before = node.snapshot();
@@ -46,7 +50,8 @@ impl<'n> SettingsDraft<'n> {
         self.records.is_empty()
     }
 
-    /// Signs each list that differs from the settings, and returns their kinds and names.
+    /// Signs and stores a new version of each list that no longer matches `after`. Returns the event kinds and names of
+    /// those lists.
     pub(crate) async fn sign_lists(&self, turn: &mut Turn<'_>) -> Result<Vec<(u16, String)>, TurnError> {
         let diff = SettingsDiff {
             before: &self.before,
@@ -60,7 +65,8 @@ impl<'n> SettingsDraft<'n> {
             .await
     }
 
-    /// Writes the lists and the records, and returns the offset of the first record.
+    /// Writes the records and the lists in the turn, which the caller commits. Returns the first record's offset in the
+    /// stream, or `None` without records.
     pub(crate) async fn finish(self, turn: &mut Turn<'_>) -> Result<Option<i64>, TurnError> {
         let events = journal::new_events(&self.records)?;
         let offsets = turn.effects().publish_batch(SETTINGS_STREAM, events).await?;
@@ -71,13 +77,14 @@ impl<'n> SettingsDraft<'n> {
 
 impl Node {
     /// Lets `decide` derive records from the newest settings in a write turn, and commits them with the lists. Returns
-    /// the number by which operators know the first record, or 0 if there is none.
+    /// the first record's number in the history that operators see, or 0 if there is none.
     ///
     /// If the store has no space for the lists, the records commit alone. The lists follow once there is space (RELAY-98).
     pub(crate) async fn change_in_turn(
         &self,
         decide: impl FnOnce(&Settings) -> Result<Vec<Record>, String>,
     ) -> Result<i64, ChangeError> {
+        // If this node goes silent during a short turn, the other nodes can soon write again (DB-39).
         let mut turn = self.begin_short().await?;
         let mut draft = SettingsDraft::begin(self, &mut turn).await?;
         let records = decide(&draft.after).map_err(ChangeError::Invalid)?;
@@ -86,6 +93,7 @@ impl Node {
         let offset = match draft.finish(&mut turn).await {
             Ok(offset) => offset,
             Err(error) => {
+                // Roll back, so that `publish` can append the records outside a turn.
                 drop(turn);
                 if !self.is_full().await {
                     return Err(error.into());

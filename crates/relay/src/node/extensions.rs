@@ -1,12 +1,17 @@
-//! The traits through which the core knows the optional features.
+//! The traits through which the relay's core calls its optional features, without depending on their types.
 //!
-//! A feature, such as rooms (NIP-29 groups) or files, keeps its stored state in a `Part`. The core visits all parts in
-//! these operations: a *copy* moves the relay to another store, a *restore* replaces the store with a backup, and a
-//! *merge* adds the events of another store to this one.
+//! A `Node` is a relay's open store with its settings. Each feature, such as rooms (NIP-29 groups) or uploaded files,
+//! implements `Part` for the state that it stores. The core calls all parts at a start, in a check, and in these
+//! operations on two stores:
 //!
-//! A key has *vanished* if its owner has asked the relay to delete all its data (NIP-62). The *quarantine* holds
-//! removed events until they are restored or deleted. A *record* is one entry in the stream of settings, and a *list*
-//! is a signed event in which the relay publishes its members.
+//! - A *copy* moves the relay to another store. `Transfer` holds the source and the destination.
+//! - A *restore* replaces the store with a backup. `Restore` holds the replaced store, the restored one, and a report
+//!   for the operator.
+//! - A *merge* adds the events of another store, the source, to this one. It also uses `Restore`.
+//!
+//! A public key has *vanished* if its owner has asked the relay to delete all its data (NIP-62). The *quarantine* holds
+//! removed events until they come back or are deleted. A *record* is one stored change of the settings or of a room. A
+//! *list* is a signed event in which the relay publishes its members.
 
 use std::{any::Any, collections::HashMap, sync::Arc};
 
@@ -30,6 +35,7 @@ pub(crate) struct Extensions {
     pub(crate) parts: Vec<Arc<dyn Part>>,
     /// Hides events from some readers. The rooms implement it.
     pub(crate) visibility: Arc<dyn VisibilityRule>,
+    /// Handles invites, and publishes the relay's members.
     pub(crate) membership: Arc<dyn Membership>,
 }
 
@@ -44,7 +50,7 @@ pub enum Item<'n> {
     Lock(&'n str),
     /// A secret.
     Secret(&'n str),
-    /// A state of the event store (STORE-L06).
+    /// A named binary value in the event store, such as the saved position of a reader (STORE-L06).
     Blob(&'n str),
 }
 
@@ -90,15 +96,15 @@ fn nothing<T: Default + Send + 'static>() -> Work<'static, T> {
     Box::pin(async { Ok(T::default()) })
 }
 
-/// A part of the relay's state (RELAY-100). Starts, checks, copies, restores and requests to vanish go through the list of all parts.
+/// The stored state of one feature (RELAY-100). A part overrides only the methods that concern it.
 pub(crate) trait Part: Any + Send + Sync {
-    /// True for the items in which it is stored.
+    /// Returns `true` if the part keeps its data in this item.
     fn owns(&self, item: Item<'_>) -> bool;
 
-    /// Starts a copy into another store. `None` if the part starts anew there.
+    /// Returns the `Copier` for a copy into another store. `None` if the part has nothing to copy.
     fn copier(&self) -> Option<Box<dyn Copier>>;
 
-    /// Reads what any node has stored so far.
+    /// Loads the part's current state from the store, including what other processes have written.
     fn load<'n>(&'n self, _node: &'n Node) -> BoxFuture<'n, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }
@@ -113,7 +119,7 @@ pub(crate) trait Part: Any + Send + Sync {
         nothing()
     }
 
-    /// The number of its files that a ban would reach.
+    /// Counts the part's uploaded files that a ban of this author or event would hide.
     fn count_files<'n>(
         &'n self,
         _node: &'n Node,
@@ -127,33 +133,37 @@ pub(crate) trait Part: Any + Send + Sync {
         nothing()
     }
 
-    /// True while it denies access to something, because a record cannot be read.
+    /// Returns `true` while the part denies some access because one of its records cannot be read.
     fn is_damaged(&self, _node: &Node) -> bool {
         false
     }
 
-    /// Repeats in a restored store what must not be undone, and notes what is lost (RELAY-104).
+    /// Applies to the restored store the restrictions, such as bans, that were made after the backup. It reports the
+    /// later changes that are lost (RELAY-104).
     fn carry_over<'n>(&'n self, _restore: &'n Restore) -> Work<'n> {
         nothing()
     }
 
-    /// Notes the members and roles that only the replaced store or the source of a merge has, and grants them again if
+    /// Reports the members and roles that only the replaced store or the source of a merge has. It grants them again if
     /// the operator has asked for that (RELAY-163).
     fn carry_grants<'n>(&'n self, _restore: &'n Restore) -> Work<'n> {
         nothing()
     }
 
-    /// Adds what a merge brings back besides events, or counts it if the source is another relay (RELAY-161).
+    /// Adds the source's data other than events, such as uploaded files, in a merge. If the source belongs to another
+    /// relay, the data is only counted (RELAY-161).
     fn merge<'n>(&'n self, _restore: &'n Restore, _is_same_relay: bool) -> Work<'n> {
         nothing()
     }
 
-    /// Signs the events that clients need after a merge, or after a restore if the store `went_back` (RELAY-166).
+    /// Signs the lists and membership events that are missing or outdated after a merge or a restore (RELAY-166).
+    /// `went_back` is true after a restore. Clients may then have newer lists than the store, so all lists get a new
+    /// date.
     fn republish<'n>(&'n self, _node: &'n Node, _went_back: bool) -> Work<'n> {
         nothing()
     }
 
-    /// False for an event of another copy of the store that a merge must leave out (RELAY-105).
+    /// Returns `false` if a merge must leave out this event of its source (RELAY-105).
     fn admits(&self, _event: &Event) -> bool {
         true
     }
@@ -163,25 +173,28 @@ pub(crate) trait Part: Any + Send + Sync {
         false
     }
 
-    /// The kinds of the relay's own events that do not follow from the state, so that a new key must sign them again (RELAY-108).
+    /// The kinds of events that the part signs with the relay's key, and cannot derive again from its state. When that
+    /// key is replaced, the stored events of these kinds are signed again (RELAY-108).
     fn signed_kinds(&self) -> &'static [u16] {
         &[]
     }
 
-    /// Runs before events come back from the quarantine or a backup, and with an empty list after the last ones.
+    /// Announces events that are about to come back from the quarantine or a backup, so that the part does not treat
+    /// them as new. A last call with no ids says that no more follow.
     fn restoring<'n>(&'n self, _node: &'n Node, _ids: &'n [EventId]) -> Work<'n> {
         nothing()
     }
 }
 
-/// Copies one part. Each step can be repeated, and makes the destination equal or says why it cannot.
+/// Copies one part. Each step can be repeated. It makes the destination equal to the source, or says why it cannot.
 pub(crate) trait Copier: Send {
     /// Fails if the destination cannot become a copy. It writes nothing.
     fn check<'t>(&'t mut self, _transfer: &'t Transfer) -> Work<'t> {
         nothing()
     }
 
-    /// Copies what must not lag behind the events. It runs before each page of them.
+    /// Copies the data that the destination must have before it gets further events. It runs before each page of
+    /// events.
     fn before_events<'t>(&'t mut self, _transfer: &'t Transfer) -> Work<'t> {
         nothing()
     }
@@ -192,7 +205,7 @@ pub(crate) trait Copier: Send {
     }
 }
 
-/// Settings before and after some records, within the turn that stores them.
+/// The settings before and after some new records, as the transaction that stores those records sees them.
 pub(crate) struct SettingsDiff<'s> {
     pub(crate) before: &'s Settings,
     pub(crate) after: &'s Settings,
@@ -201,13 +214,14 @@ pub(crate) struct SettingsDiff<'s> {
 
 /// Invites, and the lists in which the relay publishes its members.
 pub(crate) trait Membership: Send + Sync {
-    /// The state that it keeps in the settings, before any record is applied.
+    /// Returns the initial value of this feature's own state within the settings (its *annex*), such as the invites.
     fn annex(&self) -> Arc<dyn Annex>;
 
-    /// True if a change of the settings may change a list.
+    /// Returns `true` if the relay publishes lists, so that a change of the settings must call `sign_lists`.
     fn signs_lists(&self, settings: &Settings) -> bool;
 
-    /// Signs each list that differs from the settings, and returns their kinds and names.
+    /// Signs each list that differs from the settings, and returns their kinds and names. `turn` is the write
+    /// transaction that stores them.
     fn sign_lists<'t>(
         &'t self,
         node: &'t Node,
@@ -215,10 +229,11 @@ pub(crate) trait Membership: Send + Sync {
         diff: SettingsDiff<'t>,
     ) -> BoxFuture<'t, Result<Vec<(u16, String)>, TurnError>>;
 
-    /// The records that give a role its colour and order.
+    /// Returns the records that set how clients display a role. `style` is its colour and its sort order.
     fn style_role(&self, settings: &Settings, role: &Change, style: [Option<String>; 2]) -> Vec<Record>;
 
-    /// Answers a method of NIP-86 for invites.
+    /// Executes a call of the management API (NIP-86) that creates, deletes or lists invites. `code` is an invite's
+    /// code.
     fn call<'n>(
         &'n self,
         node: &'n Node,
@@ -230,7 +245,8 @@ pub(crate) trait Membership: Send + Sync {
     /// True if a `REQ` asks for an invite.
     fn is_asked(&self, settings: &Settings, filters: &[Filter]) -> bool;
 
-    /// Answers such a `REQ`. The error is the reason for closing it.
+    /// Returns the event with an invite code for a client that has authenticated `keys`. A client that may not invite
+    /// gets an error that closes its `REQ`, or `None` if the `REQ` has other filters too.
     fn answer<'n>(
         &'n self,
         node: &'n Node,
@@ -242,6 +258,7 @@ pub(crate) trait Membership: Send + Sync {
 impl Node {
     /// True if an item belongs to the relay's state.
     pub(crate) fn owns(&self, item: Item<'_>) -> bool {
+        // Items with these two prefixes belong to no part. The destination of a copy remembers in them what was copied.
         matches!(item, Item::Blob(name) if name.starts_with(Transfer::BLOBS))
             || matches!(item, Item::Secret(name) if name.starts_with(Transfer::SECRETS))
             || self.extensions.parts.iter().any(|part| part.owns(item))
@@ -249,8 +266,8 @@ impl Node {
 
     /// The number of uploaded files that a ban hides, that its end brings back, or that its purge deletes.
     pub(crate) async fn count_files(&self, change: &Change) -> Result<u64, esker_events_api::Error> {
-        // A purge deletes the quarantined events of a ban. Its entry is the ban's number, which leads to the banned
-        // author or event.
+        // A ban names its target itself. A purge, which deletes the quarantined events of a ban, has only the ban's
+        // number (its `case`) as its entry, so the target is looked up.
         let purged = change
             .entry
             .parse()
@@ -270,6 +287,7 @@ impl Node {
 
     /// The keys that these requests make vanish from this relay.
     pub(crate) fn vanished_by<'e>(&self, requests: impl Iterator<Item = &'e Event>) -> Vanished {
+        // A request counts only if it is addressed to this relay or to all relays. A key's latest request applies.
         let urls = self.settings().rules.info.all_urls();
         let mut vanished = Vanished::new();
         for request in requests.filter(|request| vanish::honours(request, Some(&urls))) {

@@ -1,9 +1,12 @@
 //! Reads the contact lists that give groups their members (RELAY-27).
 //!
-//! A group's *circle* is everybody whom some keys follow, directly or within a number of steps.
+//! A *group* is a set of authors with their own permissions and limits. Its *circle* is everybody whom some keys
+//! follow, directly or within a number of steps. A `Circle` has those keys and that number. To *resolve* it is to read
+//! the contact lists that give its members (`Followed`).
 //!
-//! A *group* is a set of authors with their own permissions and limits. The *quarantine* holds the events of bans until
-//! they are restored or deleted.
+//! The members are part of the node's settings, which `Node::swap` replaces atomically. The lock `Node::resolving`
+//! keeps an older result from replacing a newer one. The *quarantine* holds the events of bans until they are restored
+//! or deleted.
 
 use std::sync::Arc;
 
@@ -21,7 +24,7 @@ const AUTHORS_PER_QUERY: usize = 300;
 pub(crate) enum Lists {
     /// Those in the store.
     Stored,
-    /// Also those in the quarantine, which an undo would bring back.
+    /// Also those in the quarantine, which undoing a ban would bring back.
     Restorable,
 }
 
@@ -31,6 +34,8 @@ pub(crate) struct Resolved(Vec<(Circle, Arc<Followed>)>);
 impl Resolved {
     /// Gives the groups their members, and returns whether that changed anything.
     pub(crate) fn apply(&self, settings: &mut Settings) -> bool {
+        // `Settings::resolve` sets the members, and returns whether they have changed. `count`, unlike `any`, calls it
+        // for every circle.
         let changes = self
             .0
             .iter()
@@ -44,6 +49,7 @@ impl Lists {
     pub(crate) async fn resolve(self, store: &dyn EventStore, rules: &Rules) -> Result<Resolved, Error> {
         let mut resolved: Vec<(Circle, _)> = Vec::new();
         for circle in rules.groups.iter().map(Circle::of) {
+            // Skip a group that uses no contact lists, or whose circle an earlier group shares.
             if circle.of.is_empty() || resolved.iter().any(|(known, _)| *known == circle) {
                 continue;
             }
@@ -64,7 +70,7 @@ impl Lists {
         Ok(Resolved(resolved))
     }
 
-    /// Reads the contact lists of some authors.
+    /// Reads the contact lists of some authors. With `Restorable`, the result may have several lists of one author.
     async fn of(self, store: &dyn EventStore, authors: &[PublicKey]) -> Result<Vec<Event>, Error> {
         let filters = Filters::from([Filter::default()
             .authors(authors.iter().copied())

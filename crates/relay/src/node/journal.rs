@@ -1,15 +1,18 @@
 //! The stream of settings as it is stored: each record has an id, a number and a second copy (RELAY-101).
 //!
-//! The payload of a stream event is the record's JSON. Its key is `CHECKSUM ID NUMBER JSON`:
+//! The changes that operators make at run time, such as bans, are appended to a durable stream as *records*. A lost
+//! record could lift a ban, so each is stored twice. A reader can then detect damage, and usually recover from it.
+//!
+//! Each entry of the stream (`StreamEvent`, not a Nostr event) has a payload and a text `key`. The payload is the
+//! record's JSON. The key holds the second copy, as `CHECKSUM ID NUMBER JSON`:
 //!
 //! - `ID` is a hash of the JSON, so it is the same in every store, and tells whether the payload is intact.
 //! - `NUMBER` is the record's number in the store that it was copied from, or `-`. Then the number is the offset, or one more than
 //!   the number before if that is greater.
 //! - `CHECKSUM` is a hash of the rest of the key.
 //!
-//! A *record* is one entry of the stream, such as an operator's change. Its *offset* is its position in this store's
-//! stream. Its *number* is how operators know it, and stays the same when it is copied to another store. A lost record
-//! might be a ban, so the second copy lets a reader detect damage and usually recover from it.
+//! A record's *offset* is its position in this store's stream. Its *number* is how operators know it, and stays the
+//! same when it is copied to another store.
 
 use esker_coord_api::{Error, NewEvent, Stream, StreamEvent};
 use esker_nostr::hex;
@@ -125,10 +128,11 @@ fn unseal<'t>(key: &'t str, payload: &'t str) -> (Condition, Option<i64>, &'t st
     }
 }
 
-/// Classifies a record that has no key, and so no checksum. It counts as damaged only if it resembles a change but is
-/// not a valid one.
+/// Classifies a record that has no key, and so no checksum. It counts as `Unreadable` only if it resembles a change
+/// but is not a valid one.
 fn condition_without_key(payload: &str) -> Condition {
     match serde_json::from_str(payload) {
+        // The change is about an author or an event, but does not name a valid public key or id.
         Ok(Record::Change { change, .. })
             if matches!(change.subject, Subject::Author | Subject::Event)
                 && Target::of(&change).is_none() =>
@@ -136,13 +140,16 @@ fn condition_without_key(payload: &str) -> Condition {
             Condition::Unreadable
         }
         Ok(_) => Condition::Unsealed,
+        // The payload does not parse, but has the name of a change's field.
         Err(_) if payload.contains("\"subject\"") || payload.contains("\"entry\"") => Condition::Unreadable,
         Err(_) => Condition::Foreign,
     }
 }
 
-/// Returns `true` if records are missing between an offset that was read and a later one. The jump after a fail-over or a
-/// restore skips far more offsets than damage can.
+/// Returns `true` if records are missing after the offset `read`.
+///
+/// Offsets are normally consecutive. After a fail-over or a restore, however, the store deliberately skips a large
+/// range of offsets, so that none is used twice. A distance of a million or more counts as such a skip, not as damage.
 ///
 /// `up_to` is the last offset that should have been read. A reader that has read nothing (0) sees no gap.
 pub(super) fn is_gap(read: i64, up_to: i64) -> bool {
@@ -179,6 +186,7 @@ impl JournalCursor {
         let mut before = self.offset;
         for event in &events {
             // One placeholder stands for all records that are missing before this event.
+            // `before` is the offset of the previous event.
             if is_gap(std::mem::replace(&mut before, event.offset), event.offset - 1) {
                 self.number += 1;
                 entries.push(JournalEntry::missing(event.offset - 1, self.number));

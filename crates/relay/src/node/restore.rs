@@ -74,12 +74,13 @@ pub struct Carried {
 }
 
 impl Restore {
-    /// Returns `true` if either store has a ban that the other has not lifted.
+    /// Returns `true` if the target is among the `later_bans`, or is banned in the restored store.
     pub(crate) fn bans(&self, target: Target) -> bool {
         let settings = self.node.settings();
         self.later_bans.contains(&target)
             || match target {
                 Target::Author(key) => settings.is_banned(&key),
+                // Only a banned event has a case, which is the number of its ban.
                 Target::Event(_) => settings.stored.case_of(target).is_some(),
             }
     }

@@ -1,11 +1,14 @@
-//! What the parts of the state need to copy themselves into another store (RELAY-103).
+//! Helpers that copy a relay's state, other than its events, into another store (RELAY-103). Each feature that has
+//! stored state calls them through a `Transfer`.
 //!
-//! An *object* is a queue, a stream or a schedule. A copy can be repeated, and must not overwrite what the destination has
-//! changed meanwhile. So the destination keeps a *baseline* for each object: its hashes in both stores after the last copy.
+//! A `Node` gives access to one store, which has two sides. The *event store* has the events, their change log, and
+//! named values called *blobs*. The *coordination store* has *objects* (queues, streams and schedules), and named
+//! values called *secrets*. A secret's row holds its name and then its value. A *job database* has only the
+//! coordination side. The code calls the destination `target`.
 //!
-//! A *part* is one kind of the relay's stored state. The *target* is the destination store. A *blob* is a named value
-//! of the event store, and a *secret* is a named value of the coordination store, whose row holds the name and then the
-//! value. A *run* is one execution of the copy.
+//! A copy can be run repeatedly, and a later *run* must not overwrite what the destination has changed meanwhile. So
+//! the destination keeps a *baseline* for each object: the object's hashes in both stores after it was last copied. A
+//! run replaces an object only if the source has changed it, and the destination either has not or has no data in it.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -28,7 +31,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + 
 pub(crate) struct Transfer {
     pub(crate) source: Arc<Node>,
     pub(crate) target: Arc<Node>,
-    /// The end of the destination's log before the first run. The events up to there are its own.
+    /// The end of the destination's change log before the first run. The events up to that offset were not copied.
     pub(crate) first_offset: i64,
     /// Identifies the source among all that were copied into this destination.
     pub(crate) origin: u64,
@@ -41,9 +44,9 @@ pub(crate) struct Transfer {
 struct Baseline {
     /// See [`Transfer::origin`]. Release 0.1.1 did not record it.
     origin: Option<u64>,
-    /// `None` while the object is being copied.
+    /// The object's hash in the source, or `None` while the object is being copied.
     source: Option<String>,
-    /// `None` while the object is being copied.
+    /// The object's hash in the destination, or `None` while the object is being copied.
     target: Option<String>,
 }
 
@@ -55,9 +58,9 @@ fn baseline_name(prefix: &str, kind: ObjectKind, name: &str) -> String {
 #[derive(PartialEq)]
 struct Fingerprint {
     hash: String,
-    /// True if it has any row.
+    /// True if the object has any row.
     exists: bool,
-    /// False if it has no job, event, consumer or schedule.
+    /// True if the object has a job, an event, a consumer or a schedule, which replacing it would lose.
     has_data: bool,
 }
 
@@ -72,6 +75,7 @@ fn tables(node: &Node) -> Result<&dyn Tables> {
 struct TablePager<'n> {
     node: &'n Node,
     table: Table,
+    /// The object whose rows are read. It is empty for a table of the whole store, such as the secrets.
     name: &'n str,
     /// The position after which the next page begins. `None` at the end.
     after: Option<[Cell; 2]>,
@@ -143,11 +147,13 @@ async fn secrets(node: &Node) -> Result<Vec<Row>> {
     Ok(all)
 }
 
+/// Returns a row's first cell as text. For a secret, that is its name.
 fn name_of(row: &Row) -> &str {
     str::from_utf8(row[0].bytes()).unwrap_or_default()
 }
 
-/// Compares the relay keys among the secrets of two stores. `None` if the destination has none.
+/// Returns whether the secrets of two stores have the same signing key of the relay, or `None` if the destination has
+/// no such key.
 fn same_relay_key(source: &[Row], target: &[Row]) -> Option<bool> {
     let key = target.iter().find(|row| name_of(row) == RELAY_KEY)?;
     Some(source.contains(key))
@@ -198,7 +204,9 @@ impl Transfer {
         Ok(self.target.store.log().save_state(name.to_owned(), blob).await?)
     }
 
-    /// Translates an offset of the source's log into the destination's. A reader that continues there gets the same later events.
+    /// Translates an offset of the source's change log into the destination's, so that a reader that continues there
+    /// gets the same later events. The result is the offset just before the first later event that was copied, or the
+    /// end of the destination's log if there is none.
     pub(crate) async fn translate(&self, offset: i64) -> Result<i64> {
         let log = self.source.store.log();
         let end = log.end().await?;
@@ -240,7 +248,8 @@ impl Transfer {
         Ok(tables(&self.source)?.names(kind).await?)
     }
 
-    /// Copies each object whose name passes a test, so that both stores have the same (CX-15).
+    /// Copies each object whose name passes a test (CX-15). The destination's names are included, so that an object
+    /// which was copied before and has since been deleted in the source is deleted in the destination too.
     pub(crate) async fn copy_objects(&self, kind: ObjectKind, test: impl Fn(&str) -> bool) -> Result {
         let present = tables(&self.target)?.names(kind).await?;
         let mut names: BTreeSet<_> = self.objects(kind).await?.into_iter().chain(present).collect();
@@ -263,7 +272,8 @@ impl Transfer {
                     // Release 0.1.1 saved it in a blob.
                     None => self.target.blob(&baseline_name(Self::BLOBS, kind, &name)).await?,
                 };
-            // An object that another source has brought counts as the destination's own.
+            // Ignore the baseline of another source, so that its object counts as the destination's own. A baseline
+            // without an origin belongs to the first source.
             let baseline = baseline.filter(|known| {
                 known
                     .origin
@@ -289,7 +299,8 @@ impl Transfer {
         Ok(())
     }
 
-    /// Replaces an object, unless the destination has changed it since the last run. Returns the reason if it is not copied.
+    /// Replaces an object, unless the destination has changed it since the last run. Returns `None` on success or if
+    /// there is nothing to do, and otherwise the reason why the object was not copied.
     async fn copy_object(
         &self,
         kind: ObjectKind,
@@ -333,7 +344,8 @@ impl Transfer {
                 self.copy_rows(table, name, |_| true).await?;
             }
             if kind == ObjectKind::Queue {
-                // Make the jobs claimable that only seem to wait, because the source had not updated them yet.
+                // A copied job may still be marked as waiting for something that has already happened, because the
+                // source had not updated it yet. `settle` makes such jobs ready to run.
                 tables(&self.target)?.settle(name.to_owned()).await?;
             }
             target = fingerprint(&self.target, kind, name).await?;
@@ -354,7 +366,7 @@ impl Transfer {
         Ok(replace_secret(&self.target.coordination, &secret, json).await?)
     }
 
-    /// The reason why the destination cannot hold an object.
+    /// Returns the reason why the destination cannot hold an object, or `None` if it can.
     async fn obstacle(&self, kind: ObjectKind, name: &str) -> Result<Option<String>> {
         let target = tables(&self.target)?;
 

@@ -1,12 +1,18 @@
 //! The events that a reader sees, on every path out of the store (RELAY-58, 98).
 //!
-//! A [`Visibility`] is the guard of one reader. It hides the events of bans that are still in the store, and asks the
-//! [`VisibilityRule`] about the rest. The rooms implement that rule, so the core need not know them.
+//! A *guard* is a test that hides events from a reader. A [`Visibility`] is the guard of one reader. It hides two
+//! things:
 //!
-//! A *guard* is a test that hides events from a reader. A *room* is a NIP-29 group, and an event's *audience* is the
-//! room that it belongs to. An *answer* is a reply, reaction, zap or report that names another event. A *held* reply is
-//! one that only its author can read, because its parent is missing and may belong to a private room. A *stranger* is a
-//! reader without keys.
+//! - Banned events. A ban is in force at once, but moving its events out of the store takes time.
+//! - The events that the [`VisibilityRule`] hides. The code for *rooms* (NIP-29 groups) implements that rule, so the
+//!   relay's core need not know about rooms.
+//!
+//! A `Node` is this process of the relay, and `node.extensions.visibility` is its rule. `Guarded` wraps a store so that
+//! all reads pass a guard, and `Canonical` is a view of an event's stored bytes.
+//!
+//! An *answer* is a reply, reaction, zap or report that names another event, its *parent*, and so belongs to the
+//! parent's room. A *held* reply is one that only its author can read, because its parent is missing and may belong to
+//! a private room. A *stranger* is a reader who has not authenticated any key.
 
 use std::sync::Arc;
 
@@ -27,21 +33,21 @@ use crate::{
     settings::Settings,
 };
 
-/// Somebody who reads. Membership is looked up anew for each event.
+/// The identity of a reader. It caches no memberships of rooms, which are looked up anew for each event.
 #[derive(Clone)]
 pub(crate) struct Viewer {
     pub(crate) node: Arc<Node>,
-    /// The keys that it has authenticated.
+    /// The public keys that the reader has authenticated (NIP-42).
     pub(crate) keys: SortedList<PublicKey>,
-    /// The rooms that it reads like a member, whatever its keys.
+    /// The ids of the rooms that the reader may read like a member, whatever its keys.
     pub(crate) guest_of: SortedList<Box<str>>,
-    /// True if the relay hosts rooms. Nobody then sees the events of a room that it does not know.
+    /// True if the relay hosts rooms. The events of a room that the relay does not know are then hidden from everybody.
     pub(crate) is_host: bool,
     /// True if the viewer moderates for the relay, and so sees the reports in the rooms that it reads.
     pub(crate) reads_reports: bool,
 }
 
-/// Hides events from some readers.
+/// The rooms' decisions about who may read an event, and about which events may enter a room.
 pub(crate) trait VisibilityRule: Send + Sync {
     /// True if the store may have events that not everybody sees.
     fn is_active(&self, settings: &Settings) -> bool;
@@ -49,29 +55,33 @@ pub(crate) trait VisibilityRule: Send + Sync {
     /// A receiver that learns when the result of `is_active` may have changed.
     fn changes(&self) -> watch::Receiver<()>;
 
-    /// Returns when the rule knows of every commit up to an offset.
+    /// Waits until the rule's state includes every commit up to this offset in the store's change log, so that events
+    /// are not judged by outdated memberships.
     fn catch_up<'v>(&'v self, viewer: &'v Viewer, offset: i64) -> BoxFuture<'v, Result<(), Error>>;
 
     /// True if the viewer may read this event.
     fn sees(&self, viewer: &Viewer, event: Canonical<'_>) -> bool;
 
-    /// The ranges of the indexes that hold every event which matches a filter and which the viewer sees.
+    /// Returns where a query must search to find every match that the viewer sees: in which rooms, and whether among
+    /// the events outside rooms. This lets the query skip the rest.
     fn reach(&self, viewer: &Viewer, filter: &Filter) -> Reach;
 
     /// True if everybody sees all events that belong to no room.
     fn sees_public(&self) -> bool;
 
-    /// True if the filters ask for nothing but what is closed to the viewer.
+    /// True if all filters ask only for rooms that the viewer may not read.
     fn is_shut_out<'v>(
         &'v self,
         viewer: &'v Viewer,
         filters: &'v [Filter],
     ) -> BoxFuture<'v, Result<bool, Error>>;
 
-    /// Decides about an event from another relay as for a client, whatever its age. `None` if the rule does not concern it.
+    /// Decides whether to store an event from another relay. The rules are those for a client's event, except that its
+    /// age does not matter. Returns `None` if rooms do not concern the event.
     fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), PrefixedReason>>;
 
-    /// Decides about an event that names no room, by the room of the event that it answers. `now` is `None` for one from another relay.
+    /// Decides whether to store an answer that names no room, by the room of its parent. `now` is the current time for
+    /// a client's event, and `None` for an event from another relay.
     fn admits_answer<'v>(
         &'v self,
         node: &'v Node,
@@ -79,7 +89,7 @@ pub(crate) trait VisibilityRule: Send + Sync {
         now: Option<i64>,
     ) -> BoxFuture<'v, Result<(), AdmissionError>>;
 
-    /// True if a missing event may belong to a private room of this relay.
+    /// True if the relay has private rooms, so that the missing parent of a reply may belong to one.
     fn has_private_rooms(&self) -> bool;
 
     /// True once this node has heard of a held reply.
@@ -98,7 +108,7 @@ pub(crate) enum AdmissionError {
     /// The rules refuse the event.
     #[error("{0}")]
     Refused(PrefixedReason),
-    /// The state of its room is damaged, so it may pass after a repair.
+    /// The state of the event's room is damaged, so the event may pass after a repair.
     #[error("{0}")]
     Damaged(PrefixedReason),
     /// The store has failed, so another attempt may pass.
@@ -106,7 +116,7 @@ pub(crate) enum AdmissionError {
     Store(Error),
 }
 
-// `#[from]` would also make the error a source, and reports would then repeat its text.
+// `#[from]` would also make the error a source, and a printed error chain would then repeat its text.
 impl From<Error> for AdmissionError {
     fn from(error: Error) -> Self {
         Self::Store(error)
@@ -128,7 +138,9 @@ impl Node {
         self.extensions.visibility.is_active(&settings) || settings.stored.may_have_banned_events()
     }
 
-    /// Marks a reply that the store must hold back while its parent is missing, because the parent may be private (RELAY-154).
+    /// Asks the store to hold a reply if its parent turns out to be missing (RELAY-154). This applies if the relay has
+    /// private rooms, and the reply's `k` or `K` tag gives the parent a kind that rooms use. Other events are returned
+    /// unchanged.
     pub(crate) fn mark_reply(&self, event: Arc<Event>) -> Arc<Event> {
         if held::names_room_kind(&event) && self.extensions.visibility.has_private_rooms() {
             held::mark(event)
@@ -137,16 +149,24 @@ impl Node {
         }
     }
 
-    /// Returns the rule by which a download from another relay holds replies (RELAY-154, 155, 194, 223). Unless
-    /// `includes_private` is set, it also declines the other relay's private events if anybody could read them here.
+    /// Returns the rule that keeps a download from another relay from making private events public on this one
+    /// (RELAY-154, 155, 194, 223). The rule is a closure, so that it follows later changes of the settings.
+    ///
+    /// `includes_private` is the operator's explicit choice to download the other relay's private events anyway.
     pub(crate) fn hold_rule(self: &Arc<Self>, includes_private: bool) -> HoldRule {
         let node = Arc::clone(self);
         Arc::new(move || HoldCriteria {
+            // Hold the replies whose parent has a kind that rooms use.
             by_kind: node.extensions.visibility.has_private_rooms(),
+            // Hold the replies that the other relay does not serve to strangers.
             by_source: node.extensions.visibility.is_active(&node.settings()),
+            // Decline the possibly private events that strangers could read on this relay. If only allowed authors may
+            // read this relay (`limits_readers`), there are no such events.
             is_exposed: (!includes_private && !node.settings().limits_readers())
                 .then(|| node.exposure_test()),
+            // Check deletion requests too, because they may belong to a private room.
             checks_deletions: !includes_private && node.extensions.visibility.is_active(&node.settings()),
+            // Look for parents in the unguarded store, because the download may have only a public view.
             whole_store: Some(Arc::clone(&node.store)),
         })
     }
@@ -187,15 +207,17 @@ impl Node {
         }
     }
 
-    /// The store as another relay may see it, and the filter with which to synchronise it.
+    /// Returns the store as a stranger sees it, for a synchronisation with another relay, and `filter` adapted to it.
     pub(crate) fn public_view(self: &Arc<Self>, filter: Filter) -> (Arc<dyn EventStore>, Filter) {
         let store = Arc::clone(&self.store);
         if !self.extensions.visibility.is_active(&self.settings()) {
             return (store, filter);
         }
         let guard = self.visibility(SortedList::default()).for_new_events();
-        // The filter leaves out the relay's internal records of rooms. With a reader in it, a reconciliation (NIP-77)
-        // reads the events once, instead of asking the store for sums of ids in each step.
+
+        // `without_records` excludes the internal events in which the relay stores the state of rooms. As a side
+        // effect, the filter is more than a time range, so a reconciliation (NIP-77) reads the matching events once,
+        // instead of asking the store for sums of ids in each step.
         (
             Arc::new(Guarded::new(store, Arc::new(OutgoingGuard(guard)))),
             without_records(filter),
@@ -208,13 +230,15 @@ impl Visibility {
         &*self.viewer.node.extensions.visibility
     }
 
-    /// The same guard without the present bans, for a reader that may outlive them. New events need no such check, because the
-    /// relay accepts no banned event.
+    /// Returns the same guard without the check for bans. A long-lived guard must not keep a snapshot of the bans,
+    /// which may be lifted. New events need no such check, because the relay accepts no banned event.
     pub(crate) fn for_new_events(self) -> Self {
         Self { bans: None, ..self }
     }
 
-    /// The same reader, to whom the operator has opened the rooms that a filter names, and the reports if it names those.
+    /// Also lets the reader see the rooms that a filter names in its `h` tag, and sets whether it sees reports by
+    /// whether the filter names their kind. This grants access, so the filter must be a trusted one, such as an
+    /// operator's.
     pub(crate) fn with_rooms_of(mut self, filter: &Filter) -> Self {
         let named = filter.tags.iter().find(|tag| tag.name == 'h');
         self.viewer.guest_of = named.map(|tag| tag.values.clone()).unwrap_or_default();
@@ -222,7 +246,7 @@ impl Visibility {
         self
     }
 
-    /// The same reader, who also sees reports, as in the console.
+    /// Also lets the reader see reports, as a moderator does in the web console.
     pub(crate) fn with_reports(mut self) -> Self {
         self.viewer.reads_reports = true;
         self
@@ -241,7 +265,7 @@ impl Visibility {
         self.rule().may_gain_by_auth(&self.viewer, filter)
     }
 
-    /// Passes on the live events that the reader sees.
+    /// Wraps the receiver of a subscription's live events, so that it gets only those that the reader sees.
     pub(crate) fn guard_sink(self, sink: Arc<dyn Sink>) -> Arc<dyn Sink> {
         Arc::new(GuardedSink(self.for_new_events(), sink))
     }
@@ -291,7 +315,8 @@ impl Guard for OutgoingGuard {
     }
 }
 
-/// A subscription's sink that wants only the live events which its reader sees.
+/// The receiver of a subscription's live events, behind a guard. `wants` applies the guard, and the other calls are
+/// forwarded.
 struct GuardedSink(Visibility, Arc<dyn Sink>);
 
 impl Sink for GuardedSink {

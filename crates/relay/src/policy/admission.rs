@@ -1,4 +1,7 @@
-//! The policy that asks the settings, and the exception for requests to withdraw (RELAY-36).
+//! The policy that applies the relay's settings to incoming events, and the exception for withdrawals (RELAY-36).
+//!
+//! A *policy* accepts or refuses each event that is offered to the relay. If a policy refuses, the caller asks `waiver`
+//! whether the exception overrides that refusal.
 //!
 //! To *withdraw* events is to send a deletion request (NIP-09) or a request to vanish (NIP-62). An author may do that
 //! even after losing the right to write. An event's *owner* is the key that may delete it: its author, or the recipient
@@ -21,10 +24,11 @@ use crate::{
 /// The most addresses of a deletion request that are looked up. Each is a filter of its own.
 const ADDRESSES: usize = 20;
 
-/// The most events that each filter reads. Among them, one must be an event that the request can remove.
+/// The number of newest events that each filter reads. A request counts only if it can remove one of them.
 const NEWEST: u64 = 10;
 
-/// Accepts what the node's settings accept. There is one instance for each stage.
+/// Accepts the events that the settings of the running relay (`Node`) allow. There is one instance for each `Stage`:
+/// before and after the signature check.
 pub(super) struct Admission(pub(super) Stage, pub(super) Arc<Node>);
 
 impl fmt::Debug for Admission {
@@ -53,8 +57,11 @@ impl Policy for Admission {
     }
 }
 
-/// If a refusal must not stop an author from withdrawing events, returns a lookup that waives it if there are
-/// any. Without that condition, anybody could fill a closed relay with requests that nothing removes.
+/// Returns a lookup that may override a refusal, or `None` if the refusal is final.
+///
+/// Only a validly signed request to withdraw gets a lookup, and only for the reasons in `is_waivable`. The lookup
+/// accepts the request if it withdraws at least one event. Without that condition, anybody could fill a closed relay
+/// with such requests, which are never removed.
 pub(super) fn waiver(
     node: &Arc<Node>,
     event: &Event,
@@ -69,7 +76,8 @@ pub(super) fn waiver(
         }
     );
 
-    // The answer to a forged request would tell whether the author has events here.
+    // The signature may not have been checked yet. The answer to a forged request would reveal whether the author has
+    // events on this relay.
     if !is_waivable || !is_withdrawal(event.kind()) || event.verify().is_err() {
         return None;
     }
@@ -109,8 +117,8 @@ pub(crate) async fn in_store(node: &Node, request: &Event) -> Result<bool, Error
     let own = Filter::default().authors([author]).until(request.created_at());
     let Targets { ids, addresses } = Targets::of(request);
 
-    // A request to vanish covers all earlier events of its owner. A deletion request covers those that it names by id
-    // or by address.
+    // A request to vanish covers all earlier events of its owner. A deletion request covers those that it names by id,
+    // or by address (kind, author and `d` tag). Gift wraps (NIP-59) are found by their recipient, in the `p` tag.
     let filters: Filters = if is_honoured(node, request) {
         let wraps = Filter::default()
             .kinds([kind::GIFT_WRAP])
@@ -153,7 +161,8 @@ async fn in_quarantine(node: &Node, request: &Event) -> Result<bool, Error> {
 
     let targets = Targets::of(request);
     let is_reached = |event: Event| {
-        // An event that was found by its address counts only if it is not newer than the request.
+        // `find` returns the events that the request names by id or by address. One that is named by id always counts.
+        // Any other counts only if it is not newer than the request, which `deletion::blocks` checks.
         let is_named = targets.name(event.id(), None) || deletion::blocks(request.created_at(), &event);
         is_named && event.owner() == request.pubkey()
     };

@@ -111,7 +111,7 @@ impl Policy for Plugin {
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        // Mirrors have programs of their own.
+        // An event without a client comes from another relay. The sync with that relay has its own plugin setting.
         let Some(client) = offered.client else {
             return Answer::ACCEPT;
         };

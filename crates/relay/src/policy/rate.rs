@@ -97,6 +97,7 @@ impl<S: Eq + Hash + Copy> Senders<S> {
 /// one burst.
 #[derive(Debug)]
 pub struct Rate {
+    /// The limit, or 0 for none.
     per_minute: u32,
     senders: Mutex<Senders<IpAddr>>,
 }
@@ -115,6 +116,7 @@ impl Rate {
 }
 
 impl Policy for Rate {
+    /// The messages of remote signers and wallets do not count (RELAY-175).
     fn exempts_signers(&self) -> bool {
         true
     }
@@ -158,6 +160,7 @@ impl fmt::Debug for AuthorRate {
 }
 
 impl Policy for AuthorRate {
+    /// The messages of remote signers and wallets do not count (RELAY-175).
     fn exempts_signers(&self) -> bool {
         true
     }

@@ -15,10 +15,12 @@ pub(super) fn counts(node: &Node, event: &Event) -> bool {
     kind::is_ephemeral(event.kind()) && node.settings().has_signer_rate(event.kind())
 }
 
-/// Counts by IP address, because apps create new keys for these messages.
+/// Returns the policy that enforces the limit, before an event's signature is verified. It counts by IP address,
+/// because apps create new keys for these messages.
 pub(super) fn rate(node: Arc<Node>) -> impl Policy {
     let senders = Senders::new();
     from_fn(Stage::BeforeSignature, move |offered| {
+        // An event from another relay has no client, and is exempt.
         let Some(client) = offered.client.filter(|_| counts(&node, offered.event)) else {
             return Answer::ACCEPT;
         };
@@ -27,7 +29,9 @@ pub(super) fn rate(node: Arc<Node>) -> impl Policy {
             return Answer::ACCEPT;
         }
 
+        // In IPv6, a whole /64 network counts as one sender.
         let address = subscriber_network(client.address());
+        // The refusal's text reads: "{name} may send {max} events per minute".
         let name = "for signers and wallets, your IP address";
         let counted = senders.lock().count(address, max, offered.now, name);
         Answer::of(Refusal::AddressRate, counted)

@@ -1,8 +1,10 @@
 //! The rate and the daily budget of strangers. Both refuse events, and neither removes any (RELAY-99).
 //!
-//! A *stranger* is a client that has not authenticated as a member, and sends an event whose author is not one either.
-//! The rate limits the events per minute from each address. The budget limits the bytes per day, for all strangers
-//! together and for each address. A limit of 0 means none.
+//! A *member* is a key that the operator has allowed. A *stranger* is a client that has not authenticated as a member,
+//! and sends an event whose author is not one either. The rate limits the events per minute from each address. The
+//! budget limits the bytes per day, for all strangers together and for each address. A limit of 0 means none.
+//!
+//! `Senders` keeps a leaky bucket for each sender, so a used allowance comes back gradually.
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
@@ -22,6 +24,7 @@ use crate::{
 /// One address may use a tenth of the budget, so that it cannot lock out all other strangers.
 const SHARE: u64 = 10;
 
+/// The write policy that applies both limits.
 pub(super) struct StrangerLimits {
     node: Arc<Node>,
     /// The events that each address has sent recently.
@@ -47,6 +50,7 @@ impl fmt::Debug for StrangerLimits {
 }
 
 impl Policy for StrangerLimits {
+    /// These limits do not apply to the messages of remote signers and wallets (RELAY-175).
     fn exempts_signers(&self) -> bool {
         true
     }
@@ -65,10 +69,12 @@ impl Policy for StrangerLimits {
         let settings = self.node.settings();
         let rate = settings.rules.stranger_events_per_minute;
         let budget = settings.rules.stranger_daily_bytes;
+        // An event without a client comes from another relay, and is not limited.
         let Some(client) = client.filter(|_| rate > 0 || budget > 0) else {
             return Answer::ACCEPT;
         };
 
+        // Members are not limited, and neither is a request to join or leave the relay.
         let joins_or_leaves = settings.rules.has_members && matches!(event.kind(), JOIN | LEAVE);
         if joins_or_leaves
             || settings.is_member(&event.pubkey())
@@ -77,6 +83,7 @@ impl Policy for StrangerLimits {
             return Answer::ACCEPT;
         }
 
+        // An IPv6 client counts by its /64 network. `name` describes the sender in the text of a refusal.
         let address = subscriber_network(client.address());
         let name = "without authenticating as a member, your IP address";
         if rate > 0
@@ -99,6 +106,7 @@ impl Policy for StrangerLimits {
         // Both allowances are checked before either is spent, so a refusal costs no bytes.
         let mut bytes = self.bytes.lock();
         let allowances = [(Some(address), share), (None, budget)];
+        // Each wait is the milliseconds until that allowance has room for the event, or `None` if it has room now.
         let waits = allowances.map(|(sender, max)| bytes.wait(sender, size, (max, DAY), now));
         if let Some(wait) = waits.into_iter().flatten().max() {
             let who = match waits {

@@ -13,7 +13,7 @@ use crate::{counters::Refusal, reason::PrefixedReason};
 pub(super) struct HonourableVanishRequests {
     /// True if the relay's own URL is configured.
     pub(super) url_is_known: bool,
-    /// All URLs of the relay. Additional URLs may be configured even if the main one is not.
+    /// All URLs of the relay, separated by spaces. Additional URLs may be configured even if the main one is not.
     pub(super) urls: String,
 }
 

@@ -4,6 +4,9 @@
 //! that buffer sends the waiting frames and then a close frame, while *aborting* it drops the waiting frames. The close
 //! codes are WebSocket's: 1000 normal, 1001 going away, 1008 policy violation, 1009 message too big, and 1013 try again
 //! later.
+//!
+//! A shutdown has two phases. In `Phase::Draining`, a connection answers the events that it has read, and then closes.
+//! In `Phase::Ended`, the remaining connections end at once.
 
 use std::{io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -20,10 +23,10 @@ use crate::{
     reason::PrefixedReason,
 };
 
-/// The bytes that are taken from the outgoing buffer for one write, at least.
+/// The size limit of one write to the socket. A batch has whole frames, so it may exceed this a little.
 const BATCH_BYTES: usize = 128 << 10;
 
-/// The reason for which a connection is closed when all together hold too much memory.
+/// The reason for which a connection is closed when all connections together use too much memory.
 const OVER_MEMORY: &str = "the relay is low on memory, and this connection was among the largest users";
 
 /// The reason for which a connection from a blocked address is closed.
@@ -35,7 +38,7 @@ const CUT_OFF: &str = "the relay cannot reach its store";
 /// Serves a connection until it has ended.
 ///
 /// Reading, writing and answering queries share one task. So the end of one ends the others, and an idle
-/// connection costs one small allocation.
+/// connection costs one small allocation. `account` tracks the memory that this connection uses.
 pub(crate) async fn run(
     relay: Arc<Relay>,
     client: Arc<Client>,
@@ -60,7 +63,7 @@ pub(crate) async fn run(
     let session = Session::new(Arc::clone(&relay), client, Arc::new(outbound));
 
     // `is_open` is true if a close frame was sent, so that the peer may still answer it. `repoll` lets the parts of
-    // `exchange` wake each other without a change of thread. The memory account is revoked if this connection is among
+    // `exchange` wake each other without a context switch. The memory account is revoked if this connection is among
     // the largest when the memory budget is exceeded.
     let is_open = tokio::select! {
         is_open = async { repoll(pin!(exchange(&relay, &session, &mut source, &mut sink))).await } => is_open,
@@ -95,7 +98,8 @@ async fn dismissal(relay: &Relay, session: &Session, address: IpAddr) -> (u16, &
     }
 }
 
-/// Reviews the client's requests whenever the settings change. Returns when its address is blocked.
+/// Whenever the settings change, ends the requests that the client may no longer make. Returns when the client's
+/// address is blocked.
 async fn follow_settings(relay: &Relay, session: &Session, address: IpAddr) {
     let mut swaps = relay.node.swaps();
     while !relay.node.settings().stored.blocks(address) {
@@ -137,6 +141,7 @@ async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> Rea
         let next = tokio::select! {
             biased;
             () = &mut draining => {
+                // End the subscriptions, and wait until each `EVENT` that was read has its `OK`.
                 session.end();
                 session.all_answered().await;
                 outbound.close(1001, "the relay is shutting down");
@@ -210,6 +215,7 @@ async fn write(relay: &Relay, session: &Session, sink: &mut impl Sink) -> bool {
         }
         count_sent(&relay.node.counters, &batch);
 
+        // If the frames may be private, the sink keeps their compressed sizes from revealing their content.
         let sending = sink.send(&mut batch, session.may_read_private());
         let mut sending = pin!(sending);
         let sent = tokio::select! {

@@ -17,9 +17,16 @@
 //! - Only enough events to keep the store busy are in flight. The rest stay in the fair queue, where a client
 //!   with few events overtakes those with many.
 //!
-//! A *policy* accepts or refuses an event. A *handler* is code that decides about an event inside the transaction that
-//! stores it, such as a request to join a room (a NIP-29 group). A `Publisher` is the state that the events of one
-//! connection share.
+//! # Terms
+//!
+//! - A *policy* accepts or refuses an event.
+//! - A *handler* is code that decides about an event inside the transaction that stores it, such as a request to join a
+//!   room (a NIP-29 group).
+//! - An event is *delayed* while it waits for a lookup, or behind an earlier event of its connection that does.
+//! - An `IncomingEvent` is an event's raw text with the duty to answer it. `answer(id, accepted, reason)` sends the
+//!   `OK`, and dropping it unanswered sends an error.
+//! - A `Publisher` is the state that the events of one connection share.
+//! - The `Node` is the running relay, with its store, clock and counters.
 
 mod answers;
 mod handler_queue;
@@ -80,7 +87,8 @@ struct IngestState {
     queue: Mutex<IntakeQueue>,
     /// Notified when a thread may be able to take a chunk, or has to end.
     ready: Condvar,
-    /// Keeps the chunks that have not been given to the store in the order in which they were taken.
+    /// Makes chunks go to the store in the order in which they were taken. A chunk calls `enter` when it is taken,
+    /// waits in `reach` for all earlier chunks, and calls `pass` once it is submitted.
     chunks: Order,
     threads: usize,
     policies: Arc<Policies>,
@@ -106,7 +114,7 @@ struct Chunk {
     in_flight: InFlight,
 }
 
-/// The place of a chunk in the order of all chunks. Later ones go to the store when this is dropped.
+/// The place of a chunk in the order of all chunks. Dropping it lets the next chunk go to the store.
 struct ChunkTicket {
     shared: Arc<IngestState>,
     number: u64,
@@ -276,7 +284,7 @@ impl IngestState {
         self.pass_on(checked, in_flight);
     }
 
-    /// Answers the events that need no write, and returns the others.
+    /// Checks the events of a chunk. Answers those that are refused or already stored, and returns the others.
     fn check(&self, events: Vec<IncomingEvent>) -> Vec<Checked> {
         let now = self.node.clock.now();
         let parsed: Vec<_> = events
@@ -284,8 +292,8 @@ impl IngestState {
             .filter_map(|incoming| self.parse(incoming, now))
             .collect();
 
-        // One read finds the duplicates. An event that needs a lookup before its signature check skips that read,
-        // and is queued again if the policies accept it.
+        // One read finds the duplicates among the `decided` events, which the policies have accepted so far without a
+        // lookup. The others skip that read and the signature check, and are queued again after their lookup.
         let decided = |checked: &Checked| checked.lookup.is_none();
         let ids: Vec<_> = parsed
             .iter()
@@ -421,7 +429,8 @@ impl IngestState {
         } = checked;
 
         if let Some(lookup) = lookup {
-            // A reply may depend on an event that a handler still has, such as the request to join its room.
+            // The lookup waits until the connection's earlier events have taken effect if it reads the store. So does
+            // that of a reply while the handler queue has an earlier event, such as the request to join its room.
             let follows_handled =
                 incoming.publisher().has_events_in_handler_queue() && audience::is_reply(&event);
             if lookup.reads_store || follows_handled {
@@ -460,9 +469,11 @@ impl IngestState {
         let mut direct = Vec::with_capacity(batch.len());
         let mut queued = Vec::new();
         for Accepted { mut incoming, event } in batch {
-            // A reply whose parent may be in a private room is marked, so that the store hides it while that parent is
-            // missing.
+            // `mark_reply` flags a reply whose parent may be in a private room. The store then *holds* the reply, which
+            // means that it hides it while that parent is missing.
             let event = self.node.mark_reply(event);
+            // An event without a handler takes the handler queue too if an earlier event of its connection is there, so
+            // that it cannot overtake that event.
             let handler = self.handler_queue.handlers.wanting(&event);
             let is_queued = handler.is_some() || incoming.publisher().has_events_in_handler_queue();
             incoming.mark_submitted(event.id(), is_queued);
@@ -562,13 +573,14 @@ fn log_failure(node: &Node, error: &str) {
     }
 }
 
+/// Counts a refusal, and sends its `OK`.
 fn refuse(node: &Node, incoming: IncomingEvent, event: &Event, refusal: Refusal, reason: &PrefixedReason) {
     node.counters.refused(refusal).increment();
-    // A hidden refusal looks like a success to the client.
+    // With `Refusal::Hidden`, the policy wants the client to be told that the event was accepted.
     incoming.answer(event.id(), refusal == Refusal::Hidden, reason);
 }
 
-/// Updates the counters, and notes a stored event's sender for the console's view of spam.
+/// Updates the counters, and notes a stored event's IP address, with which the operators' web console shows spam.
 fn count_outcome(node: &Node, incoming: &IncomingEvent, event: &Event, outcome: &Outcome) {
     let counters = &*node.counters;
     if *outcome == Outcome::Stored {
@@ -579,6 +591,7 @@ fn count_outcome(node: &Node, incoming: &IncomingEvent, event: &Event, outcome: 
         counters.by_kind.increment(event.kind());
     }
 
+    // `failed_at` is the time of the last failed write, or 0 if an event was stored since.
     match outcome {
         Outcome::Stored => counters.failed_at.store(0, Relaxed),
         Outcome::Failed(_) => counters.failed_at.store(Clock::system().now(), Relaxed),

@@ -10,8 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::protocol::fair_queue::{FairQueue, Share};
 
-/// The least time that is charged for a query whose client does not wait for its end, since the store may go on with
-/// it.
+/// The minimum time that is charged for a query that its client abandons, because the store may keep working on it.
 const ABANDONED: Duration = Duration::from_millis(10);
 
 /// A semaphore whose next permit goes to the client that has used the least of the store's time.
@@ -25,7 +24,7 @@ struct PermitState {
     waiting: FairQueue<oneshot::Sender<Slot>>,
 }
 
-/// A slot that becomes free when this is dropped. It is `None` if its client left before taking it.
+/// One unit of the semaphore's capacity. Dropping it frees the slot, unless it is `None`: no client has taken it then.
 struct Slot(Option<Arc<QueryPermits>>);
 
 /// The right to make one call to the store. The time for which it is held is charged to the client.
@@ -71,7 +70,7 @@ impl QueryPermits {
         {
             match next.send(Slot(Some(Arc::clone(self)))) {
                 Ok(()) => state.free_slots -= 1,
-                // The client has left. Dropping a full slot here would take the lock again.
+                // The client has left, so the slot stays free. With `Some`, its `drop` would deadlock on `state`.
                 Err(mut slot) => slot.0 = None,
             }
         }

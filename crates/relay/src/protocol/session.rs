@@ -5,13 +5,18 @@
 //! 1. [`admission`] checks its filters, and narrows them to what the client may read.
 //! 2. [`Session::subscribe`] registers them with the dispatcher, which delivers live events. This comes
 //!    before the first read, so that no event falls between the stored ones and the live ones.
-//! 3. [`queries`] reads the stored events page by page, and [`eose`] ends them.
+//! 3. [`queries`] reads the stored events page by page, and [`eose`] ends them with `EOSE`.
 //!
 //! The *dispatcher* runs on its own thread, and matches new (*live*) events against all subscriptions. A subscription
 //! is *in force* once the dispatcher serves it. `CHANGES` is a request for events in the order in which they were
 //! stored. A *reconciliation* (NIP-77, the `NEG-*` messages) finds the events that only one side has. A subscription
 //! *for a signer* only waits for messages of a remote signer or a wallet. A *group* is a set of keys with its own
 //! limits, and a *room* is a NIP-29 group.
+//!
+//! A client's *keys* are those that it has proven to hold with `AUTH`. A subscription that was opened without a key may
+//! have a *private part*: the events that only a later `AUTH` lets it see. A *read policy* is a hook that checks
+//! requests, and admission may have to wait for it. A `Charge` counts memory against the connection's budget until it
+//! is dropped.
 
 mod admission;
 mod changes;
@@ -84,12 +89,12 @@ struct SessionState {
     reconciliations_begun: u64,
     /// The requests that wait for their next page from the store. They take turns.
     reads: VecDeque<PendingRead>,
-    /// The keys with which requests were admitted.
+    /// The keys with which requests were admitted. If one of them is banned, the client's requests end.
     readers: SortedList<PublicKey>,
     /// How often the client has lost rights since it connected. A request notes this count when it is admitted, and is
     /// refused if the count has changed while it waited.
     revocations: u32,
-    /// The number of those losses that have also ended its subscriptions for signers.
+    /// The same count for subscriptions for signers. They survive the loss of the right to read, but not a ban.
     signer_revocations: u32,
     /// The memory of the replies that read plugins have cached for the client.
     plugin_reply_memory: Option<Charge>,
@@ -108,7 +113,7 @@ struct OpenSubscription {
     registration: Registration,
     /// True for a CHANGES, false for a REQ.
     is_to_changes: bool,
-    /// True if it needs no right to read (RELAY-175).
+    /// True for a subscription for a signer, which needs no right to read (RELAY-175).
     is_for_signer: bool,
     /// Set if it was opened without a key, and an `AUTH` adds its private events (RELAY-216).
     private_part: Option<PrivatePart>,
@@ -140,8 +145,8 @@ impl Session {
         &self.outbound
     }
 
-    /// Returns `true` if the client may get events that a stranger would not. That holds for every client if
-    /// there is a read policy, which can tell clients apart without their keys.
+    /// Returns `true` if the client may get events that an anonymous one would not. That holds for every client
+    /// if there is a read policy, which can tell clients apart without their keys.
     pub(crate) fn may_read_private(&self) -> bool {
         self.client.has_key() || !self.relay.read_policies.is_empty()
     }
@@ -213,7 +218,7 @@ impl Session {
         }
     }
 
-    /// Returns when every event that was read is answered.
+    /// Resolves once every `EVENT` that the client has sent so far has got its `OK`.
     pub(crate) async fn all_answered(&self) {
         self.publisher.all_answered().await;
     }
@@ -226,10 +231,12 @@ impl Session {
         if self.outbound.len() > limits.outbound_frames / 4
             || self.outbound.bytes() > limits.outbound_bytes / 4
         {
+            // `room` waits until the buffer is at most a quarter full. The permit that it returns is not needed.
             let _ = self.outbound.room().await;
         }
     }
 
+    /// Passes an `EVENT` on to ingest, which verifies, stores and answers it.
     async fn event(&self, raw: &[u8]) {
         self.relay.node.counters.events.increment();
         let incoming = self.publisher.receive(raw).await;
@@ -246,7 +253,8 @@ impl Session {
         let settings = node.snapshot();
         let group = self.group(&settings);
 
-        // An invite is not a stored event. It is created on request, and sent before the query's results.
+        // A filter may ask for an invite to the relay. That is not a stored event: it is created on request, and sent
+        // before the query's results.
         let membership = &node.extensions.membership;
         let asks_for_invite = membership.is_asked(&settings, &filters);
         if asks_for_invite && let Some(invite) = membership.answer(node, &self.keys(), &filters).await? {
@@ -286,8 +294,8 @@ impl Session {
 
     /// Opens a subscription, and queues the read of its stored events.
     ///
-    /// `bytes` is the memory of the filters. `read` builds the queued read from the subscription and, if it replaces
-    /// another, from a receiver that resolves when it is in force.
+    /// `admitted` is the proof of admission, and `bytes` the memory of the filters. `read` builds the read to queue.
+    /// If the subscription replaces another, `read` also gets a receiver that resolves once the new one is in force.
     async fn subscribe(
         &self,
         subscription: Subscription,
@@ -369,6 +377,7 @@ impl Session {
         self.relay.node.view(|| self.keys())
     }
 
+    /// Returns the check of which events this client may see. Its `guard_sink` applies that check to live events.
     fn visibility(&self) -> Visibility {
         self.relay.node.visibility(self.keys())
     }
@@ -391,7 +400,7 @@ impl Session {
             .ok()
     }
 
-    /// Registers a subscription before its query begins (LIVE-10).
+    /// Registers a subscription before its query begins (LIVE-10). `permit` is released once it is in force.
     ///
     /// A replaced subscription still gets the events that were committed before the new registration. Then it
     /// ends, and the returned receiver lets the new query begin. So there is no gap between the two, and no
@@ -588,7 +597,7 @@ impl Session {
         self.outbound.push(reply::frame(message));
     }
 
-    /// Ends a subscription that was removed from the state.
+    /// Cancels a subscription that was removed from the state, and tells `answer_queries` that it has ended.
     fn ended(&self, open: &OpenSubscription) {
         open.subscription.cancel();
         self.subscription_ended.notify_one();

@@ -16,6 +16,7 @@ const MAX_UNANSWERED: u32 = 12;
 
 /// Watches the store, without end.
 pub(crate) async fn run(relay: &Relay, interval: Duration) -> Infallible {
+    // A check asks the store for the end of its change log. Only the success matters.
     let check = || async { relay.node.store.log().end().await.is_ok() };
     loop {
         unreachable(interval, check).await;
@@ -24,6 +25,7 @@ pub(crate) async fn run(relay: &Relay, interval: Duration) -> Infallible {
             "the store has not answered for {:?}; closing all connections",
             interval * MAX_UNANSWERED
         );
+        // Each connection waits for this notification, and then closes.
         relay.cut_off.notify_waiters();
     }
 }

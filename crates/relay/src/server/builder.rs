@@ -1,4 +1,14 @@
 //! Puts a relay together: its options, and the policies, services and routes of the program that embeds it.
+//!
+//! A `Server` listens on one socket, and serves one or more relays as virtual hosts. Each relay consists of:
+//!
+//! - a `Node`, which has this process's stores and settings. Several processes can serve one relay from a shared store.
+//! - a `Relay`, the state that the connections of Nostr clients share.
+//! - a `Site`, which adds the HTTP routes and the background tasks (*services*) to those two.
+//!
+//! The *console* is the operators' web interface. A *panel* is what a feature shows in the console, the health report
+//! and the metrics. A *room* is a NIP-29 group. A *write turn* is a transaction in which a handler reads, decides and
+//! writes while other writers wait.
 
 use std::{
     net::{self, SocketAddr},
@@ -62,7 +72,7 @@ pub struct Builder {
     routes: Router<Arc<Node>>,
     /// The console pages of an optional feature, such as media.
     pages: Router<Arc<Site>>,
-    /// Lets that feature answer HTTP requests of its own.
+    /// Lets such a feature answer HTTP requests before the relay's routes see them.
     interceptor: Option<Arc<dyn Interceptor>>,
 }
 
@@ -122,7 +132,8 @@ impl Builder {
         self
     }
 
-    /// Lets clients filter by the tags that these indexes have (STORE-F04). [`EventStore::set_indexes`] makes such filters fast.
+    /// Lets clients filter by the tags that these indexes have (STORE-F04). [`EventStore::set_indexes`] makes such
+    /// filters fast.
     pub fn indexes(mut self, indexes: Indexes) -> Self {
         self.indexes = indexes;
         self
@@ -146,7 +157,8 @@ impl Builder {
         self
     }
 
-    /// Adds a handler that decides about events inside a write turn. Those of members and rooms are asked first.
+    /// Adds a handler that decides about events inside a write turn. The built-in handlers, for members and
+    /// rooms, are asked first.
     pub fn handler(mut self, handler: impl Handler + 'static) -> Self {
         self.handlers.push(Arc::new(handler));
         self
@@ -164,8 +176,8 @@ impl Builder {
         self
     }
 
-    /// Mounts HTTP routes beside the relay's own, which take precedence. Handlers get the [`Node`] as their state. Blocked
-    /// addresses and the time limit of a request apply to them too.
+    /// Mounts HTTP routes beside the relay's own, which take precedence. The routes get the [`Node`] as their
+    /// state. Blocked addresses and the time limit of a request apply to them too.
     ///
     /// # Panics
     ///
@@ -250,6 +262,7 @@ impl Builder {
             edit(&mut rules);
         }
         let urls = OwnUrls::new(&rules.info.url, &rules.info.other_urls);
+        // Clients could not connect at a path that belongs to the console.
         if Url::parse(&rules.info.url).is_some_and(|url| url.is_console()) {
             return Err(Error::Path { url: rules.info.url });
         }
@@ -271,7 +284,8 @@ impl Builder {
             has_read_policies: !read_policies.is_empty(),
         };
 
-        // The node, with its stores and its settings.
+        // The node, with its stores and its settings. The coordination store has the job queues, streams and locks. One
+        // of those locks decides which node is the leader.
         let in_memory = || {
             Store::new(MemoryEngine::open(Options {
                 clock: config.clock.clone(),
@@ -293,6 +307,7 @@ impl Builder {
         let handlers = Handlers::new(&node, community::handlers(), self.handlers);
         let hook_panel = HookPanel::new(&self.hooks);
         let hook_services = hooks::services(&handlers, self.hooks, &self.connector)?;
+        // Mirrored events reach no handler. `handlers.policy()` keeps them from bypassing the handlers in this way.
         let own_policies = [vec![handlers.policy()], community::policies(&node)].concat();
         let policies = Arc::new(Policies::new(&node, [write_policies, own_policies].concat()));
         let mirrors = config.mirrors.into_iter().map(Mirror::new);
@@ -314,7 +329,8 @@ impl Builder {
             services::summary::service(&relay),
         ];
 
-        // The order matters: each of the `panels` below takes its services' statuses from the front of this list.
+        // The order matters: each of the `panels` below takes its services' statuses from the front of this list. So
+        // the services of mirrors come first, and those of hooks second.
         let list = mirror_services
             .into_iter()
             .chain(hook_services)

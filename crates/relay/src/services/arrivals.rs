@@ -1,11 +1,12 @@
 //! Keeps a node's arrivals up to date, and finds out which of their authors are new (RELAY-62).
 //!
-//! An *arrival* is a stored event with the time at which this node learned of it. The console lists the
-//! latest ones.
+//! A *node* is one of the processes that serve the relay. An *arrival* is a stored event with the time at which this
+//! node learned of it. The operators' web console lists the latest ones. An author is *new* if the store had no event
+//! of theirs before their arrival.
 //!
-//! The *change log* lists the store's accepted events and removals in commit order, and an *offset* is a
-//! position in it. A node remembers its latest `REMEMBERED` arrivals in memory, and reads them from that log
-//! after a start.
+//! The *change log* lists the store's accepted events and removals in commit order, and an *offset* is a position in
+//! it. A node remembers its latest `REMEMBERED` arrivals in `node.arrivals`, in memory. After a start, `recall` reads
+//! them from that log. From then on, an *observer*, which the store calls after each commit, adds them.
 
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -34,8 +35,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Returns the service. Call this after the rooms (NIP-29 groups) have registered their observer of the store,
 /// because the rooms decide whether an arrival is public.
 pub(crate) fn service(node: &Arc<Node>) -> Service {
-    // Until the node has loaded its key and its rooms, it cannot tell which events count. `recall` reads
-    // those that arrive earlier.
+    // The observer ignores changes until `prepared` sets this cell, because the node cannot tell which events count
+    // before it has loaded its key and its rooms. `recall` reads the events that arrive earlier.
     let loaded_node = Arc::new(OnceLock::new());
     let observer = Arc::clone(&loaded_node);
     let observing = Observing::new(&node.store, move |changes| {
@@ -46,7 +47,7 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
     });
 
     Service::on_every_node("arrivals", move |node| {
-        // The service owns the observer, so both end together.
+        // This moves `observing` into the closure, so that the observer stays registered as long as the service exists.
         let _ = &observing;
         run(node)
     })
@@ -56,11 +57,12 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
     })
 }
 
-/// Adds stored events to the arrivals, and takes removed ones out. `time_of` turns an event's `created_at`
-/// into its time of arrival.
+/// Adds stored events to the arrivals, and takes removed ones out. Ephemeral events, which have no offset, and the
+/// relay's own events do not count. `time_of` turns an event's `created_at` into its time of arrival.
 fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i64) {
     let settings = node.settings();
-    // The view of a client without keys. An event is public only if such a client can see it.
+    // The view of a client that has not authenticated. An event is public only if such a client can see it.
+    // `for_new_events` leaves bans out of that test.
     let stranger = node.visibility(SortedList::default()).for_new_events();
 
     for change in changes {
@@ -69,7 +71,7 @@ fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i6
                 offset: Some(offset),
                 event,
             }) if settings.own_key != Some(event.pubkey()) => {
-                // These kinds are signed with a new key each time.
+                // These encrypted kinds are signed with a throwaway key, so they say nothing about an author.
                 let is_wrapped = matches!(event.kind(), kind::GIFT_WRAP | kind::GROUP_MESSAGE);
                 let is_public = !is_wrapped
                     && !has(&settings.fixed.private_kinds, &event.kind())
@@ -92,6 +94,7 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     recall(&node).await?;
     loop {
         sleep(PAUSE).await;
+        // `first` is the oldest remembered arrival of an author who has not been looked up yet.
         for first in node.arrivals.take_unknown(LOOK_UPS) {
             // `None` records that the author was looked up, and is not new.
             let seen = is_first(&*node.store, &first).await?.then_some(first.at);
@@ -110,10 +113,12 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
     let end = log.end().await?;
     let first = end.offset().saturating_sub_unsigned(REMEMBERED as u64).max(0);
 
+    // Earlier removals are not needed, because the log omits the events that they removed.
     let mut position = LogPosition::new(end.epoch(), first).without_removals(end);
     let mut latest = 0;
     let mut recalled = 0;
     while position.offset() < end.offset() {
+        // Any other page means that the log cannot be read from this position, so the rest is given up.
         let LogPage::Changes {
             changes,
             next,
@@ -131,7 +136,8 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
         position = if is_end { end } else { next };
     }
 
-    // The log is long enough, but its last offsets have yielded few changes, so many of them may be unused.
+    // The log has more than `REMEMBERED` offsets, but the last ones have yielded under half as many changes. Many of
+    // those offsets may have been skipped, so search by date too.
     if first > 0 && recalled < REMEMBERED / 2 {
         recall_by_date(node, now).await?;
     }
@@ -143,6 +149,7 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
 async fn recall_by_date(node: &Arc<Node>, now: i64) -> Result<(), Error> {
     let filter = Filter::default().since(now - 7 * DAY).limit(REMEMBERED as u64);
     let mut pager = Pager::unbudgeted(Query::new([filter]));
+    // The default `Reaches` covers all events, including those of rooms.
     let read = |query| audience::page(&*node.store, query, Reaches::default());
     while let Some(page) = pager.read(read).await? {
         let mut changes = Vec::new();
@@ -163,6 +170,7 @@ async fn recall_by_date(node: &Arc<Node>, now: i64) -> Result<(), Error> {
 /// node has not heard yet.
 async fn is_first(store: &dyn EventStore, arrival: &Arrival) -> Result<bool, Error> {
     let mut pager = Pager::new(Query {
+        // The query sees only the events that were stored before this arrival.
         as_of: Some(arrival.offset - 1),
         ..Query::new([Filter::default().authors([arrival.author]).limit(1)])
     });

@@ -52,6 +52,7 @@ async fn follow(node: &Arc<Node>) -> Result<(), ServiceError> {
     let notify = Arc::clone(&changed);
     let _observing = Observing::new(&node.store, move |changes| {
         let settings = observer.settings();
+        // A change matters if it stores the contact list of a key whose follows count, or removes a list that was read.
         let matters = |change: &Change| match change {
             Change::Accepted(new) => {
                 new.event.kind() == kind::CONTACTS && settings.reads_list_of(&new.event.pubkey())
@@ -66,8 +67,8 @@ async fn follow(node: &Arc<Node>) -> Result<(), ServiceError> {
 
     loop {
         let began = Instant::now();
-        // After a change, the observer may have missed a list of a new member, so the lists are read once
-        // more.
+        // `resolve_groups` reads the lists and updates the members. If they have changed, the observer may have ignored
+        // the list of a new member meanwhile, so the loop reads the lists once more without waiting.
         let has_changed = node.resolve_groups().await?;
         sleep(SHORTEST_PAUSE.max(REST_FACTOR * began.elapsed())).await;
         if !has_changed {

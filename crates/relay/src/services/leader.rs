@@ -22,7 +22,7 @@ const TTL: i64 = 15;
 /// A node's part in the choice of a leader.
 pub(crate) struct Leadership {
     store: Store,
-    /// The name of this node.
+    /// The name of this node, under which it holds the lock.
     owner: String,
     is_leading: AtomicBool,
 }

@@ -3,7 +3,7 @@
 //!
 //! The *lists* are events in which the relay publishes its members and describes its rooms. A *write turn* is a
 //! transaction that commits a change of the settings together with the lists that it affects. A *lapse* is the
-//! end of a membership whose time is over.
+//! end of a membership whose time is over. A *node* is one of the relay processes that share a store.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const AT_ONCE: usize = 1000;
 const PAUSE: i64 = 600;
 
 /// Returns the service. It runs on every node, so that no membership outlasts its time while the nodes choose
-/// a leader.
+/// a leader. `prepared` also ends the due memberships once before the node serves clients.
 pub(crate) fn service() -> Service {
     Service::on_every_node("members", run).prepared(async |node| end_due_memberships(&node).await)
 }
@@ -30,6 +30,8 @@ async fn end_due_memberships(node: &Node) -> Result<(), ServiceError> {
     // This flag forces the first turn, even if no membership is due.
     let mut is_needed = node.signs_lists();
     while std::mem::take(&mut is_needed) || node.settings().lapses_at(now).next().is_some() {
+        // `lapses_at` yields, for each key, the records (changes of the settings) that end its membership, or that
+        // restore one that has lapsed too early.
         let records = |settings: &Settings| Ok(settings.lapses_at(now).take(AT_ONCE).flatten().collect());
         node.change_in_turn(records).await?;
     }
@@ -41,6 +43,7 @@ async fn end_due_memberships(node: &Node) -> Result<(), ServiceError> {
 async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     let next_end = |settings: &Settings| settings.stored.terms.next_end();
     loop {
+        // A reload of the configuration replaces this `Arc`, so comparing pointers detects it.
         let rules = Arc::clone(&node.settings().rules);
         let now = node.clock.now();
         end_due_memberships(&node).await?;

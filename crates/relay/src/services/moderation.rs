@@ -1,9 +1,24 @@
 //! Carries out bans: moves their events into the quarantine, and from there restores or deletes them
 //! (RELAY-35).
 //!
-//! A *case* is the quarantined events of one ban or sudden removal. Each change of the settings that affects
-//! stored events is *pending* until the leader publishes a `Done` record for it. If the store has no space to
-//! move the events, the change is *deferred* and tried again later.
+//! The *quarantine* holds events outside the store for `undo_days`, so that a mistake can be undone. A *case* is the
+//! quarantined events of one ban or sudden removal. A ban's *target* is the banned author or event.
+//!
+//! The relay's settings are built from a shared log of *records*, to which `Node::publish` appends. An operator's
+//! *change* of the settings has a number, and may have an `Effect` on a case: `Hide`, `Restore` or `Purge`. A case has
+//! the number of the change that opened it. For example, change 7 bans an author and has the effect `Hide(7)`. Change 9
+//! lifts that ban and has the effect `Restore(7)`.
+//!
+//! A change with an effect is *pending* until the leader has carried it out and published a `Done` record. If the store
+//! has no space to move the events, the change is *deferred* and tried again later. The events of a deferred ban are
+//! *hidden in place*: they stay in the store, and readers filter them out.
+//!
+//! `Settings::hold` tells the state of a case:
+//!
+//! - `Hold::Since(time)`: the case is kept, and its time for an undo began then. A `Done` record restarts that time.
+//! - `Hold::Lifted`: the ban has ended, so the events return to the store.
+//! - `Hold::Purged`: an operator has asked to *purge* the case, which deletes its events forever.
+//! - `Hold::Unknown`: a record is unreadable, so the case is left alone.
 //!
 //! # Invariants
 //!
@@ -15,10 +30,11 @@
 //!
 //! # Terms
 //!
-//! The *quarantine* holds events outside the store for `undo_days`, so that a mistake can be undone. A *sudden
-//! removal* is one by the retention settings or by expiry that ageing does not explain. A case has the number
-//! of the change that opened it. To *purge* a case is to delete its events forever. A *command* is a run of the
-//! command-line tool, which can do this work while no relay runs.
+//! - A *node* is one of the processes that share a store. The *leader* is the one node that does this work.
+//! - A *command* is a run of the command-line tool, which can do this work while no relay runs.
+//! - A *sudden removal* is a removal by the retention settings or by expiry that the normal ageing of events does not
+//!   explain. Its events are quarantined too.
+//! - The `Timeline` records when the relay has run. Only that time counts towards `undo_days`.
 
 use std::{collections::BTreeMap, mem::take, sync::Arc, time::Duration};
 
@@ -55,6 +71,7 @@ const PAUSE: i64 = 600;
 
 type Result<T> = std::result::Result<T, ServiceError>;
 
+/// Returns the background service that calls `run` on the leader.
 pub(crate) fn service() -> Service {
     Service::on_leader("moderation", run)
 }
@@ -82,6 +99,7 @@ async fn run(node: Arc<Node>) -> Result<()> {
                 moderation.look_at_cases().await?;
             }
 
+            // Wait for a change of the settings, a late arrival, the next review, or a clock that is set back.
             let has_news = |settings: &Settings| {
                 !settings.stored.pending.is_empty() || settings.may_hide_more_than(&checked_settings)
             };
@@ -106,7 +124,9 @@ async fn run(node: Arc<Node>) -> Result<()> {
 /// Banned events that were stored anyway: by a node that did not know of the ban yet, or by an import.
 #[derive(Default)]
 struct LateArrivals {
+    /// The events that `run` has yet to hide.
     targets: Mutex<Vec<Target>>,
+    /// Wakes `run` when `targets` has grown.
     news: Notify,
 }
 
@@ -141,11 +161,10 @@ struct MoveResult {
 }
 
 impl Moderation<'_> {
-    /// Carries out the changes that nobody has carried out yet, in order, and records how many events each
-    /// has reached.
+    /// Carries out the pending changes in order, and records how many events each has affected.
     pub(crate) async fn carry_out_pending(&self) -> Result<()> {
         let node = self.0;
-        // The previous leader may have finished some of them.
+        // Read the newest records first, because the previous leader may have finished some of the changes.
         node.read_changes().await?;
         while let Some((change, effect)) = first_pending(&node.settings()) {
             let record = match self.carry_out(effect).await? {
@@ -161,7 +180,7 @@ impl Moderation<'_> {
         Ok(())
     }
 
-    /// Returns the number of events that an effect has reached, or `None` if the store has no space for them.
+    /// Carries out an effect. Returns the number of affected events, or `None` if the store has no space for them.
     async fn carry_out(&self, effect: Effect) -> Result<Option<u64>> {
         let node = self.0;
         Ok(match effect {
@@ -214,8 +233,9 @@ impl Moderation<'_> {
         }
 
         if !records.is_empty() {
-            // Readers stop hiding banned events once no change is deferred. A search for several bans ends at
-            // the first that is stuck, so others may be unfinished too.
+            // Readers stop filtering out banned events once no change is deferred, so apply all bans before publishing
+            // the records. `hide` stops at the first ban that lacks space, so bans that were never marked as deferred
+            // may have events left in the store too.
             self.hide_all().await?;
             node.publish(records).await?;
         }
@@ -227,7 +247,8 @@ impl Moderation<'_> {
         let target = target_of(self.0, case);
         let emptied = self.empty(case, None).await?.deleted;
 
-        // The store may have had no space to move the events, or an import may have added some.
+        // The store may still have events of the target, because it had no space to move them, or because an import has
+        // added some. The case is purged, so `hide` deletes its events instead of moving them.
         let unmoved = self.hide(target.as_slice()).await?.events;
 
         // A banned event may be in the case of its author's ban.
@@ -238,7 +259,7 @@ impl Moderation<'_> {
             _ => 0,
         };
 
-        // A banned event that `hide` has just counted must not count twice.
+        // If `hide` has just moved a banned event into its author's case, both counts include that one event.
         let others = match target {
             Some(Target::Event(_)) => elsewhere.max(unmoved),
             _ => unmoved,
@@ -246,20 +267,21 @@ impl Moderation<'_> {
         Ok(emptied + others)
     }
 
-    /// Deletes the cases whose time is over, restores those whose ban has ended without a change, and retries
-    /// the deferred changes.
+    /// Reviews all cases. It deletes those whose time for an undo is over, and retries the deferred changes. It also
+    /// restores a case whose ban has ended without a change, as when the configuration makes the author an operator.
     pub(super) async fn look_at_cases(&self) -> Result<()> {
         let node = self.0;
         let timeline = Timeline::advance(node).await?;
         let cases = cases(node).await?;
-        // A case must not be newer than the settings that decide about it.
+        // Read the settings after the cases. Otherwise a new case could lack its ban, and would count as lifted.
         node.read_changes().await?;
 
         for case in cases {
             let stored = Arc::clone(&node.settings().stored);
             // A case with an unfinished restore or purge is left to that change, which counts its events.
             let is_open = |effect: &Effect| matches!(effect, Effect::Restore(of) | Effect::Purge(of) if *of == case.number);
-            // A case that a wrong clock has dated in the future starts its time again.
+
+            // If a wrong clock has dated the case in the future, a new `Done` record restarts its time for an undo.
             if matches!(node.settings().hold(case.number), Hold::Since(since) if timeline.is_future(since)) {
                 node.publish([done(node, case.number, case.events)]).await?;
             } else if !stored
@@ -311,6 +333,7 @@ impl Moderation<'_> {
             let settings = node.snapshot();
             let mut by_case = BTreeMap::<i64, Vec<EventId>>::new();
             for event in page.events.iter().map(|json| Canonical::new(json)) {
+                // `hides` returns the case of the ban that applies to the event.
                 if let Some(case) = settings.hides(&event) {
                     by_case.entry(case).or_default().push(event.id());
                 }
@@ -334,7 +357,7 @@ impl Moderation<'_> {
         let settings = node.snapshot();
         let is_deferred = settings.stored.deferred.contains_key(&case);
         // A ban is final once it is purged. A deferred ban also becomes final when its time for an undo is
-        // over, because its events have been hidden in place for that long.
+        // over, because its events have been hidden in place for that long. `is_serving` is false in a command.
         let is_final = match settings.hold(case) {
             Hold::Since(since) if is_deferred && settings.fixed.is_serving => {
                 Timeline::read(node).await?.elapsed(since) >= settings.undo_seconds()
@@ -373,6 +396,7 @@ impl Moderation<'_> {
 
         loop {
             let settings = node.snapshot();
+            // `true` restores the events, and `false` deletes them. A case that must be kept returns early.
             let is_lifted = match settings.hold(case) {
                 Hold::Lifted => true,
                 Hold::Purged => false,
@@ -403,9 +427,11 @@ impl Moderation<'_> {
         is_lifted: bool,
         released: &mut ReleaseCounts,
     ) -> Result<bool> {
+        // Released events leave the case, so each slice is read from the start, which is the cursor 0.
         let slice = quarantine.read(case, 0, SLICE).await?;
 
         let settings = self.0.snapshot();
+        // The events by the case of another ban that hides them. Those under `None` leave the quarantine.
         let mut by_ban = BTreeMap::<Option<i64>, Vec<EventId>>::new();
         for held in &slice {
             // An event that another ban hides must not appear even for a moment, so it moves into that ban's
@@ -428,7 +454,8 @@ impl Moderation<'_> {
             }
         }
 
-        // `Node::restore` announces that restored events are not new. An empty list ends that announcement.
+        // `Node::restore` tells the relay's other features that the events which it stores are not new. A last call
+        // with an empty list tells them that the restore is over.
         if is_lifted && slice.is_empty() {
             self.0.restore(Vec::new()).await?;
         }
@@ -454,7 +481,8 @@ fn target_of(node: &Node, case: i64) -> Option<Target> {
     node.settings().stored.bans.get(&case).map(|ban| ban.target)
 }
 
-/// Restarts the time in which a ban can be undone, because an older ban is about to move more events.
+/// Restarts the time in which a ban can be undone. Call it before adding events to the ban's case, so that they too
+/// stay in the quarantine for `undo_days`.
 ///
 /// It does nothing if that time has begun within the last `PAUSE` seconds, or if the ban is pending or deferred
 /// and so gets a `Done` record anyway.
@@ -470,6 +498,7 @@ pub(super) async fn renew(node: &Node, case: i64) -> std::result::Result<(), esk
     Ok(())
 }
 
+/// Returns the number and the effect of the oldest pending change.
 fn first_pending(settings: &Settings) -> Option<(i64, Effect)> {
     let first = settings.stored.pending.first();
     first.map(|(change, effect)| (*change, *effect))
@@ -510,7 +539,8 @@ pub(crate) async fn count(
     Ok(Some(all.saturating_sub(node.store.count(requests.into()).await?)))
 }
 
-/// Returns the number of events of a deferred ban, which have never left the store.
+/// Returns the number of events that a deferred ban hides in place, as noted in the history of changes. It is 0 for any
+/// other case.
 fn hidden_in_place(node: &Node, case: i64) -> u64 {
     let stored = &node.settings().stored;
     let ban = stored
@@ -532,7 +562,9 @@ pub(crate) async fn count_held(
             stored.pending.contains_key(&case) || stored.deferred.contains_key(&case)
         };
         events += match target_of(node, case) {
+            // `find` searches both the store and the quarantine.
             Some(Target::Event(id)) => node.find(id).await?.map_or(0, |_| 1),
+            // Some of the author's events may still be in the store.
             Some(author) if is_unmoved => {
                 held(node, case).await? + count(node, &[author], None).await?.unwrap_or_default()
             }

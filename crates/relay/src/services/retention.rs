@@ -8,9 +8,12 @@
 //! - `removals.rs` moves events into the quarantine, and `restoration.rs` brings them back.
 //! - `timeline.rs` tells how long the relay has run.
 //!
-//! The *quarantine* holds removed events outside the store for `undo_days`. A rule can name a *group* of
+//! The *quarantine* holds removed events outside the store for `moderation.undo_days`. A rule can name a *group* of
 //! authors, whose members may come from contact lists. A changed contact list can therefore change which events
 //! are kept.
+//!
+//! A *node* is one process of the relay. Its `Settings` are an immutable snapshot, which is replaced whenever the
+//! configuration (`rules`), the state in the store (`stored`) or the members of a group change.
 
 mod expiry;
 mod pruner;
@@ -37,13 +40,14 @@ use crate::{
     settings::{Fixed, Group, Retention, Rules, Settings},
 };
 
-/// The seconds between two runs.
+/// The seconds between two runs of the pruner.
 const PAUSE: i64 = 3600;
 
-/// The pause after a search of the quarantine is this many times as long as the search, because contact lists
-/// change all the time.
+/// The pause after a search of the quarantine is this many times as long as the search. Contact lists change all the
+/// time, so the searches could otherwise run without a break.
 const REST_FACTOR: u32 = 10;
 
+/// Returns the background service that prunes. It runs only on the leader, the one node that does the maintenance.
 pub(crate) fn service() -> Service {
     Service::on_leader("retention", run)
 }
@@ -71,6 +75,7 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
     node.resolve_groups().await?;
     // The settings with which the quarantine was last searched for events to bring back.
     let mut searched_with = node.snapshot();
+    // The time at which the latest run began.
     let mut now = node.clock.now();
     restoration::bring_back(node).await?;
 
@@ -85,9 +90,11 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
             );
         }
 
-        // Waits for the next run.
+        // Wait for the next run. Meanwhile, search the quarantine again whenever a group's members change or the clock
+        // is set back.
         loop {
-            // Changed members matter only if there has been a sudden removal.
+            // True if the groups' members differ from those of the last search. That matters only if there has been a
+            // sudden removal, whose events could come back.
             let has_news = |settings: &Settings| {
                 !settings.has_groups_of(&searched_with) && !settings.stored.removals.is_empty()
             };
@@ -100,6 +107,7 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
             let began = Instant::now();
             searched_with = node.snapshot();
             restoration::bring_back(node).await?;
+            // The next run would be too far away by the new clock, so it begins at once.
             if is_set_back {
                 break;
             }
@@ -112,7 +120,8 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
 
 /// Removes old events from a store at once, without a quarantine.
 ///
-/// It is for callers that have a store, but no running relay.
+/// It is for callers that have a store, but no running relay. `AssertUnwindSafe` keeps this public type `UnwindSafe`,
+/// although `Settings` is not.
 pub struct Pruning(AssertUnwindSafe<Settings>);
 
 impl Pruning {
@@ -126,7 +135,7 @@ impl Pruning {
         Self(AssertUnwindSafe(Settings::new(Fixed::default(), rules)))
     }
 
-    /// Removes the events that are too old, and returns how many were removed by each rule and by the size
+    /// Removes the events that are too old, and returns one count for each rule, followed by one for the size
     /// limit. With `only_count`, this is a dry run that removes nothing.
     pub async fn prune(&self, store: &dyn EventStore, now: i64, only_count: bool) -> Result<Vec<u64>, Error> {
         let pruned = Pruner::new(store, &self.0, now, only_count).await?.run().await?;

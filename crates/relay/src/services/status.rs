@@ -84,7 +84,8 @@ impl Services {
                 return own;
             }
 
-            // Two mirrors of one relay have the same name, so each saved status is used once.
+            // Two services may have the same name, such as two that sync with the same remote relay. So each saved
+            // status is used once.
             if let Some(index) = saved.iter().position(|status| status.name == own.name) {
                 return saved.remove(index);
             }

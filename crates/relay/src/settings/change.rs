@@ -3,8 +3,12 @@
 //! A [`Change`] sets or clears one *entry*, such as a key or a kind, of one [`Subject`]. Its serialised form
 //! is part of the stored format.
 //!
-//! The *quarantine* holds the events of bans and doubtful removals for a limited time, so that they can come
-//! back.
+//! An *operator* is somebody who may make such changes, for example through the methods of the management API (NIP-86).
+//! A *role* is a named set of those methods. A *right* gives one role or method to a *holder*, which is a key or a
+//! role.
+//!
+//! The *quarantine* hides the events of bans and of doubtful automatic removals for a limited time before they are
+//! deleted, so that they can be restored. The *history* lists the changes, each with a number.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -33,10 +37,13 @@ const LOCAL: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr
 /// The entries of [`Subject::Relay`] whose values are free text.
 pub(super) const TEXTS: [&str; 3] = ["name", "description", "icon"];
 
-/// The entries of [`Subject::Relay`] that say who may write and read, and their values.
+/// The entry of [`Subject::Relay`] that says who may write. Its value is `ALL` or `ALLOWED`.
 pub(crate) const WRITERS: &str = "writers";
+/// The entry that says who may read, with the same values.
 pub(crate) const READERS: &str = "readers";
+/// The value that admits everybody.
 pub(crate) const ALL: &str = "all";
+/// The value that admits only the allowed authors.
 pub(crate) const ALLOWED: &str = "allowed";
 
 /// The things that a change can be about.
@@ -55,16 +62,15 @@ pub enum Subject {
     Relay,
     /// A role of operators, by its id.
     Role,
-    /// A right: the operator's key or a role, a space, and the role or the method of NIP-86 that is given to
-    /// it.
+    /// A right. Its entry is the holder, a space, and the role or method that is given, such as `moderator banpubkey`.
     Right,
     /// The quarantined events of a ban or a removal, by the number of that change. Denying them deletes them
     /// forever.
     Quarantine,
     /// A word or a phrase in the content of events, in lower case.
     Word,
-    /// Events that the relay itself has moved into the quarantine, because a retention setting or the clock may
-    /// be wrong, or has brought back. This only appears in the history, and operators cannot change it.
+    /// The relay's own move of events into the quarantine, because a retention setting or the clock may be wrong, or
+    /// back out of it. This only appears in the history, and operators cannot change it.
     Removal,
 }
 
@@ -148,9 +154,12 @@ impl Change {
     /// True if the value is of the sort that the subject takes.
     fn has_fitting_value(&self) -> bool {
         match (self.subject, &self.value) {
+            // Quarantined events can only be denied, which deletes them. Only the relay itself records removals.
             (Subject::Quarantine, _) => self.denies(),
             (Subject::Removal, _) => false,
+            // Any other entry can be cleared.
             (_, None) => true,
+            // A right is revoked by clearing it, and cannot be denied.
             (Subject::Right, Some(value)) => matches!(value, Value::Allowed(_)),
             // The relay and roles take only texts. All other subjects are only allowed or denied.
             (subject, Some(value)) => {
@@ -250,11 +259,13 @@ pub fn event(text: &str) -> Result<EventId, String> {
         .map_err(|_| nip19::explain_invalid(text, Entity::Event))
 }
 
+/// Parses the number of an event kind.
 pub(crate) fn kind(text: &str) -> Result<u16, String> {
     text.parse()
         .map_err(|_| format!("`{text}` is not a valid kind: expected a number from 0 to 65535"))
 }
 
+/// Validates a word or phrase, and returns it in lower case.
 fn word(text: &str) -> Result<String, String> {
     if !(1..=WORD_MAX).contains(&text.chars().count()) || text.contains(char::is_control) {
         return Err(format!(
@@ -331,12 +342,12 @@ impl From<Operator> for String {
 /// A value for each entry of each [`Subject`]. The array's index is `subject as usize`.
 pub(super) type BySubject<V> = [HashTrieMapSync<Arc<str>, V>; Subject::NAMES.len()];
 
-/// The first word of an entry. For a grant, that is the key or role that holds it.
+/// The first word of an entry. For a right, that is the key or role that holds it.
 pub(super) fn holder_of(entry: &str) -> &str {
     entry.split_once(' ').map_or(entry, |(holder, _)| holder)
 }
 
-/// Returns the key that an entry allows, bans or grants something to.
+/// Returns the key that an entry is about: an author, or the holder of a right unless that is a role.
 pub(crate) fn key_of(subject: Subject, entry: &str) -> Option<PublicKey> {
     matches!(subject, Subject::Author | Subject::Right).then(|| PublicKey::from_hex(holder_of(entry)))?
 }

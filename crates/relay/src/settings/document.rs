@@ -1,5 +1,8 @@
 //! The information document (NIP-11, RELAY-09). It is derived from the same functions that make the relay's
 //! decisions, so the two always agree.
+//!
+//! `Settings` has three parts: `fixed` holds until the relay stops, `rules` is the configuration, and `stored` has the
+//! changes that operators have made at run time, which override the configuration.
 
 use esker_nostr::{
     kind,
@@ -13,7 +16,7 @@ use super::{Settings, has};
 /// package names none.
 const HOMEPAGE: &str = env!("CARGO_PKG_HOMEPAGE");
 
-/// The kinds that a relay takes from authors whose group has no list of its own.
+/// The event kinds that the relay accepts by default. A configured group of authors can have its own list instead.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Kinds {
     Only(Vec<u16>),
@@ -33,6 +36,7 @@ impl Settings {
         kinds
     }
 
+    /// Returns the accepted kinds. If the configuration has no allow list, the relay accepts all but the refused ones.
     pub(crate) fn kinds(&self) -> Kinds {
         if self.rules.lists.kinds.allowed.is_empty() {
             Kinds::AllExcept(self.decided_kinds(false))
@@ -43,9 +47,11 @@ impl Settings {
 
     /// Returns the NIPs that the relay supports. Some depend on its settings:
     ///
-    /// - NIPs 17 and 59, private messages, need gift wraps to be accepted and private.
-    /// - NIP-62 needs the relay's URL, or a request to vanish could not name it.
-    /// - NIP-67 needs results that may exceed their `limit`, or a result could end within a second.
+    /// - NIPs 17 and 59, private messages, need gift wraps to be accepted, and to be served only to those involved.
+    /// - NIP-62 needs the relay's URL, or a request to vanish (to delete all of a key's events) could not name it.
+    /// - NIP-67, hints in `EOSE`, needs `limit_extra`: the events that a result may have beyond its `limit`, so that it
+    ///   includes all events of its last second.
+    /// - NIP-78 needs application data to be served only to its author.
     pub(crate) fn nips(&self) -> Vec<u16> {
         let fixed = &self.fixed;
         let guards_gift_wraps =
@@ -120,6 +126,7 @@ impl Settings {
     /// Builds the document's field `limitation`.
     fn limitation(&self) -> Value {
         let limits = &self.fixed.limits;
+        // `demands` is what the relay requires of clients, such as proof of work or authentication.
         let demands = &self.rules.demands;
         // `auth_required` is true if a client without keys is refused whatever its filters.
         let mut limitation = json!({
@@ -134,7 +141,8 @@ impl Settings {
             "auth_required": self.may_read(&[], &[]).is_err(),
         });
 
-        // An embedding program's policies may demand more, so the document then says only what is certain.
+        // A program that embeds the relay can add its own checks of events. The relay does not know what they demand,
+        // so it then lists the restrictions that it knows of, and never states that there are none.
         let knows_all = !self.fixed.has_write_policies;
         if knows_all || demands.pow_bits > 0 {
             limitation["min_pow_difficulty"] = demands.pow_bits.into();

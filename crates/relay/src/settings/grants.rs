@@ -1,18 +1,23 @@
-//! The roles and methods that were granted to keys, and the methods of roles (RELAY-32).
+//! Tracks which public keys may call which methods of the relay's management API (NIP-86, RELAY-32).
 //!
-//! A *method* is a call of NIP-86, which also serves as a permission. A *right* is a method or a role, and
-//! its *holder* is a key or a custom role. The roles `admin` and `moderator` are built in.
+//! - A *method* is one call of that API, such as `banpubkey`. `METHODS` lists the name and the `Call` of each.
+//! - A *role* is a named set of methods. `admin` and `moderator` are built in, and all others are *custom*.
+//! - A *grant* gives a method or a role to a key, or a method to a custom role. The code calls the granted name a
+//!   `right`, and its recipient the `holder`.
+//! - `Rights` is the result of all grants to a key: the methods that it may call, with its roles expanded.
 //!
-//! An *operator* is a key that may change the relay's settings while it runs.
+//! An *operator* is a key that may change the relay's settings while it runs. The configuration can name operators too,
+//! which this file does not cover.
 
 use esker_nostr::PublicKey;
 use rpds::{HashTrieMapSync as Map, RedBlackTreeSetSync as Set};
 
 use super::methods::{ADMIN, Call, METHODS, MODERATOR};
 
-/// The permissions of a key or a role.
+/// The methods that a key or a role may call.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Rights {
+    /// True with the role `admin`, which allows every method.
     pub(super) is_admin: bool,
     /// A bit for each of [`METHODS`].
     methods: u64,
@@ -28,7 +33,8 @@ fn method_bits(test: impl Fn(&str, Call) -> bool) -> u64 {
     })
 }
 
-/// Returns the bit of the method with this name, or 0 if no such method can be granted.
+/// Returns the bit of the method with this name. It is 0 for any other name, such as a role's, and for the methods that
+/// manage roles and grants, which only admins may call.
 fn method_bit(right: &str) -> u64 {
     method_bits(|name, call| name == right && call.can_be_given())
 }
@@ -50,16 +56,17 @@ impl Rights {
 /// The grants of one key.
 #[derive(Debug, Clone, Default)]
 struct KeyGrants {
-    /// The names of its roles and methods, in order.
+    /// The names of its roles and methods, sorted.
     granted: Vec<Box<str>>,
-    /// The rights that do not depend on a custom role.
+    /// The rights from its methods and built-in roles, without those from custom roles.
     own: Rights,
 }
 
-/// All grants. A role's methods are looked up with each question, so changing a role costs the same however
-/// many keys hold it.
+/// All grants. `rights` looks up the methods of a key's custom roles on each call, so changing a role costs the same
+/// however many keys hold it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grants {
+    /// The keys that have at least one grant.
     holders: Map<PublicKey, KeyGrants>,
     /// The methods of each custom role, as bits like those in `Rights`.
     role_methods: Map<Box<str>, u64>,
@@ -70,7 +77,8 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    /// Grants or revokes a right. `holder` is a key in hexadecimal, or else the id of a role.
+    /// Grants or revokes the method or role named `right`. `holder` is a key in hexadecimal, or else the name of a
+    /// custom role.
     pub(super) fn set(&mut self, holder: &str, right: &str, is_granted: bool) {
         let Some(key) = PublicKey::from_hex(holder) else {
             // The holder is a custom role, so only the bit of this method changes.
@@ -116,7 +124,7 @@ impl Grants {
         self.version += u64::from(powers(self.rights(&key)) != powers(before));
     }
 
-    /// Returns the permissions of a key, or `None` if it has none. A role without methods gives none.
+    /// Returns the rights of a key, including those from its custom roles. `None` if its grants allow nothing.
     pub(super) fn rights(&self, key: &PublicKey) -> Option<Rights> {
         if self.holders.is_empty() {
             return None;
@@ -138,8 +146,8 @@ impl Grants {
         self.holders.keys().copied()
     }
 
-    /// Returns the keys that may be operators. That includes all holders only if a custom role makes
-    /// operators.
+    /// Returns a list that includes all keys that grants make operators. If some custom role makes its holders
+    /// operators, the list has every key with a grant, and the caller must check each.
     pub(super) fn candidates(&self) -> Vec<PublicKey> {
         let operates = |methods: &u64| {
             Rights {

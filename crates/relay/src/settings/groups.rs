@@ -1,7 +1,11 @@
 //! The members of groups (RELAY-27).
 //!
-//! A group has the authors that the configuration lists, and those of its *circle*: the keys that are at most
-//! `steps` hops from its `follows_of` in the graph of contact lists. `node` reads those lists from the store.
+//! A *group* is a set of authors for which the configuration has rules of their own. It has the authors that the
+//! configuration lists, and those of its *circle*: the keys that are at most `steps` hops from its `follows_of` in the
+//! graph of contact lists. With `steps = 1`, those are the keys in `follows_of` and everybody whom they follow.
+//!
+//! `node/groups.rs` reads the contact lists from the store, builds a `Followed` hop by hop, and passes it to `resolve`.
+//! `Settings::followed` has one entry for each of `rules.groups`, which is `None` until its circle is resolved.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -40,7 +44,7 @@ impl Circle {
 pub(crate) struct Followed {
     /// Each author's number of hops from the centre.
     hops: HashMap<PublicKey, usize>,
-    /// The contact lists that were read.
+    /// The ids of the contact lists from which `hops` was built.
     lists: HashSet<EventId>,
 }
 
@@ -87,7 +91,8 @@ impl Settings {
         };
 
         self.followed = rules.groups.iter().map(followed).collect();
-        // This caches, for each retention rule, whether earlier rules match all of its events.
+        // `shadowed` depends on the configuration too. It tells for each retention rule whether earlier rules already
+        // match all of its events.
         self.shadowed = super::retention::shadowed(&rules.retention.rules).into();
         self.rules = Arc::new(rules);
     }
@@ -142,7 +147,8 @@ impl Settings {
         self.followed.iter().all(Option::is_some)
     }
 
-    /// True if the contact list of this author decides who belongs to a group.
+    /// True if the contact list of this author decides who belongs to a group. The lists of the authors at the edge of
+    /// a circle, `steps` hops from its centre, do not.
     pub(crate) fn reads_list_of(&self, author: &PublicKey) -> bool {
         self.groups().any(|(group, followed)| {
             let hops = followed.and_then(|followed| followed.hops.get(author));

@@ -1,10 +1,20 @@
 //! The recent changes of the settings, which operators can list and undo (RELAY-10, 67).
 //!
-//! An *action* is the changes that an operator has made in one step. They are consecutive, and are undone and
-//! forgotten together. The changes of each entry are linked from the newest to the oldest.
+//! A `Change` sets or clears the value of one *entry*. Its `Subject` says what sort of thing the entry is, such as an
+//! author's public key, a kind or a role. A `HistoryEntry` is not such an entry: it is a change that was made, with all
+//! that is needed to undo it. The changes of each entry are linked from the newest to the oldest.
 //!
-//! An *entry* is the thing that a change sets, such as a key or a kind. Its *holder* is its first word. That is
-//! the whole entry for a key, and the key or role that has the right for a grant such as `KEY moderator`.
+//! An *action* is the changes that an operator has made in one step. They are consecutive, and are undone and forgotten
+//! together.
+//!
+//! - A *right* is an entry of two words that gives a role or a management method to a key or a role, such as
+//!   `KEY moderator` or `moderator banpubkey`.
+//! - An entry's *holder* is its first word. For a right, that is the key or role that has it. Most other entries have
+//!   only one word. The history groups the entries by holder, so that it can forget everything about one key.
+//! - A *member* is an author who is allowed. A membership may have an end.
+//! - The *quarantine* keeps hidden events, such as those of a banned author, so that they can be brought back. A change
+//!   of `Subject::Quarantine` deletes them forever. `Subject::Removal` records that the relay itself has moved events
+//!   into the quarantine or back.
 
 use std::sync::Arc;
 
@@ -15,8 +25,8 @@ use super::{
     change::{BySubject, holder_of},
 };
 
-/// The number of latest changes that are listed however old they are. The stream of settings keeps all
-/// changes.
+/// The number of latest changes that the history keeps, however old they are. The stored stream of settings, from which
+/// the history is built, keeps all changes.
 const LISTED: usize = 1000;
 
 /// A change that was made.
@@ -31,17 +41,19 @@ pub(crate) struct HistoryEntry {
     pub(super) before: Option<Value>,
     /// The number of the same entry's previous change.
     pub(crate) previous: Option<i64>,
-    /// The rights that were dropped, if this change has deleted a role.
+    /// If this change has deleted a role: the rights that named the role, and were deleted with it.
     pub(super) dropped: Vec<String>,
-    /// The end of the author's membership before this change.
+    /// If the entry is an author: the end of the membership before this change, in unix seconds.
     pub(super) until: Option<i64>,
-    /// The end of the membership that this change has given.
+    /// If this change has given a membership with an end: that end, in unix seconds.
     pub(crate) ends: Option<i64>,
+    /// The operator who made the change.
     pub(crate) by: Operator,
+    /// The time of the change, in unix seconds.
     pub(crate) at: i64,
     /// What the change does to stored events: it may hide, restore or delete them.
     pub(crate) effect: Option<Effect>,
-    /// The number of events that the effect has reached, once it is carried out.
+    /// The number of events that the effect has changed, once it is carried out.
     pub(crate) events: Option<u64>,
 }
 
@@ -63,9 +75,11 @@ impl HistoryEntry {
         }
     }
 
-    /// Returns the changes that undo this one.
+    /// Returns the changes that undo this one: they restore the entry's earlier value, and the rights of a deleted
+    /// role.
     pub(crate) fn undoing(&self) -> Vec<Change> {
         let Change { subject, entry, .. } = &self.change;
+        // A right is given by allowing it. The string is the reason, which stays empty.
         let given = Value::Allowed(String::new());
         let rights = self
             .dropped
@@ -77,7 +91,8 @@ impl HistoryEntry {
             .collect()
     }
 
-    /// True if this change has removed a member whose time is over, so that an undo would not last.
+    /// Returns `true` if this change has removed a member whose membership is over by `now`. An undo would only restore
+    /// an expired membership.
     pub(crate) fn has_lapsed(&self, now: i64) -> bool {
         self.change.value.is_none()
             && matches!(self.before, Some(Value::Allowed(_)))
@@ -106,8 +121,8 @@ impl HistoryEntry {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     by_number: Map<i64, HistoryEntry>,
-    /// For each holder, which is the first word of an entry: its entries, with the numbers of their latest
-    /// changes.
+    /// The number of each entry's latest change. It is indexed by `subject as usize`, and then by holder. Each holder
+    /// has a list of its entries, each with that number.
     latest: BySubject<Vec<(Arc<str>, i64)>>,
 }
 
@@ -140,15 +155,17 @@ impl History {
         }
     }
 
-    /// Drops old actions. The actions of the latest [`LISTED`] changes stay, and so does every change that was
-    /// made at most `kept` seconds before the oldest of those.
+    /// Drops old actions. The actions of the latest [`LISTED`] changes stay, and so does every change that was made at
+    /// most `kept` seconds before the oldest of those.
     ///
-    /// Call this only between actions, because only an action's last record says where the action began.
+    /// Call this only between actions. Until `join` has grouped the changes of an action, each looks like an action of
+    /// its own.
     pub(super) fn forget_old_actions(&mut self, now: i64, kept: i64) {
         let Some(oldest) = self.iter().nth_back(LISTED - 1) else {
             return;
         };
 
+        // `min` keeps a change with a future time from making recent changes look old.
         let cutoff = oldest.at.min(now).saturating_sub(kept);
         let is_old = |made: &&HistoryEntry| made.action < oldest.action && made.at < cutoff;
         let old: Vec<i64> = self.iter().take_while(is_old).map(|made| made.number).collect();
@@ -157,7 +174,7 @@ impl History {
         }
     }
 
-    /// Drops the changes of a holder's entries.
+    /// Drops all changes of a holder's entries, by following each entry's links from its latest change.
     pub(super) fn forget(&mut self, subject: Subject, holder: &str) {
         let latest = self.latest[subject as usize].get(holder).cloned();
         for mut next in latest.into_iter().flatten().map(|(_, number)| Some(number)) {
@@ -167,7 +184,7 @@ impl History {
         }
     }
 
-    /// True if [`forget`](Self::forget) would drop any.
+    /// True if [`forget`](Self::forget) would drop any change.
     pub(super) fn mentions(&self, subject: Subject, holder: &str) -> bool {
         self.latest[subject as usize].contains_key(holder)
     }
@@ -195,6 +212,7 @@ impl History {
     fn remove(&mut self, number: i64) -> Option<i64> {
         let made = self.by_number.get(&number)?;
 
+        // If this is its entry's latest change, the entry leaves the index. The callers drop its earlier changes too.
         let latest = &mut self.latest[made.change.subject as usize];
         let holder = holder_of(&made.change.entry);
         if let Some(entries) = latest.get_mut(holder) {

@@ -1,11 +1,17 @@
 //! The relay's members, and the ends of their memberships (RELAY-54).
 //!
-//! A member is an allowed author. A *named* member is one that an operator or the configuration names, and
-//! not only a contact list. A membership *lapses* when its time is over. The lapse is remembered with the
-//! rights that it has ended, so that they can be brought back if the clock was wrong (RELAY-97).
+//! `Settings` is a snapshot of the configuration (`self.rules`) and of the operators' changes (`self.stored`), which
+//! override it. Each change is a `Record` in a stored stream, which every *node* (relay process) applies in order. The
+//! functions that return records change nothing: their caller appends the records to that stream.
 //!
-//! The functions that return a `Record` change nothing. The caller stores the records in the stream of
-//! settings, from which every node applies them.
+//! A *member* is an author whom an operator, a configured list or a configured group allows. A group can also take its
+//! members from contact lists. A *named* member is one whose key an operator or the configuration gives explicitly.
+//!
+//! A *right* is a role or a single management method that was granted to a key. A key's *privileges* are the stored
+//! changes that allow it and grant its rights. A *dismissal* clears them all.
+//!
+//! A membership may have an *end*, in unix seconds. At that time it *lapses*: the member is dismissed. The lapse is
+//! remembered with the privileges, so that they can be restored if the clock was wrong (RELAY-97).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -25,7 +31,7 @@ pub(crate) struct Terms {
     until: Map<PublicKey, i64>,
     /// The same ends, in the order of their times.
     ends: Set<(i64, PublicKey)>,
-    /// A lapse is remembered until the next change about its key.
+    /// The lapse of each former member. It is remembered until the next change about that key.
     lapses: Map<PublicKey, Lapse>,
     /// The same lapses, in the order of their times.
     past_ends: Set<(i64, PublicKey)>,
@@ -50,6 +56,7 @@ impl Terms {
                 self.past_ends.insert_mut((lapse.until, key));
                 self.lapses.insert_mut(key, lapse);
             }
+            // `Untimed`: the membership has no end.
             _ => self.set_until(key, None),
         }
     }
@@ -58,6 +65,7 @@ impl Terms {
         self.until.get(key).copied()
     }
 
+    /// Replaces the end of a key's membership. `None` removes the end.
     pub(super) fn set_until(&mut self, key: PublicKey, end: Option<i64>) {
         if let Some(earlier) = self.until(&key) {
             self.ends.remove_mut(&(earlier, key));
@@ -111,8 +119,8 @@ impl Settings {
             .collect()
     }
 
-    /// True for one of the [`members`](Self::members). `configured` are the
-    /// [`configured_keys`](Self::configured_keys).
+    /// Returns `true` for a named member. `configured` is the result of [`configured_keys`](Self::configured_keys),
+    /// which the caller computes once for many keys.
     pub(crate) fn is_named_member(&self, key: &PublicKey, configured: &BTreeSet<PublicKey>) -> bool {
         let is_named = self.stored.allows(Target::Author(*key)) == Some(true)
             || self.stored.grants.rights(key).is_some()
@@ -123,14 +131,15 @@ impl Settings {
     /// Returns the named members in the order of their keys. The members from contact lists are left out.
     pub(crate) fn members(&self) -> impl Iterator<Item = PublicKey> {
         let configured = self.configured_keys();
+        // `stored.named` has the keys that operators have allowed or given a right.
         let mut named = self.stored.named.iter().copied().peekable();
-        let mut others = configured.clone().into_iter().peekable();
+        let mut listed = configured.clone().into_iter().peekable();
 
         // Merges the two sorted lists, and yields a key that is in both once.
         let merged = std::iter::from_fn(move || {
-            let next = named.peek().into_iter().chain(others.peek()).min().copied()?;
+            let next = named.peek().into_iter().chain(listed.peek()).min().copied()?;
             named.next_if_eq(&next);
-            others.next_if_eq(&next);
+            listed.next_if_eq(&next);
             Some(next)
         });
         merged.filter(move |key| self.is_named_member(key, &configured))
@@ -138,6 +147,7 @@ impl Settings {
 
     /// True if the configuration makes a key a member, so that a dismissal cannot end that.
     pub(crate) fn stays_member(&self, key: PublicKey) -> bool {
+        // The same settings without the operators' changes.
         let configured = Self {
             stored: Arc::default(),
             ..self.clone()
@@ -150,7 +160,8 @@ impl Settings {
         self.stored.grants.of(&key)
     }
 
-    /// Returns the records that end a membership, including its roles.
+    /// Returns the records that clear a key's privileges and its end. They name `by` as their maker, and `at` as their
+    /// time.
     pub(crate) fn dismissal(&self, key: PublicKey, by: Operator, at: i64) -> Vec<Record> {
         let clear = |change| Record::Change {
             change: Change {
@@ -174,12 +185,16 @@ impl Settings {
 
     /// Returns the records for each membership that is due to lapse. If the clock was set back, it also
     /// returns the records that bring back each membership that has lapsed too early (RELAY-97).
+    ///
+    /// Each item is about one key. `Record::together` marks its changes as one action, and `Operator::Local` says that
+    /// no operator's key has made them.
     pub(crate) fn lapses_at(&self, now: i64) -> impl Iterator<Item = Vec<Record>> {
         let terms = &self.stored.terms;
 
         // Builds the records that end one membership, and remember what it had.
-        let end = move |&(until, key): &(i64, PublicKey)| {
+        let expire = move |&(until, key): &(i64, PublicKey)| {
             let lapse = Lapse {
+                // The time of the key's latest privilege counts as the start of the membership.
                 since: self.stored.privileged_at(&key).unwrap_or(until),
                 until,
                 changes: self.stored.privileges(&key),
@@ -199,7 +214,8 @@ impl Settings {
                 .get(key)
                 .filter(|lapse| lapse.since <= now.saturating_add(MAX_CLOCK_SKEW))?;
 
-            // The entry of a grant is `KEY RIGHT`. A grant of a role that was deleted meanwhile is left out.
+            // A change that grants a right has the entry `KEY RIGHT`. Leave it out if the right is a role that was
+            // deleted meanwhile.
             let exists = |change: &&Change| {
                 let right = change.entry.split_once(' ').map(|(_, right)| right);
                 right.is_none_or(|right| self.stored.is_role(right) || super::rights::is_method(right))
@@ -218,10 +234,11 @@ impl Settings {
         let over = terms.ends.iter().take_while(move |(end, _)| *end <= now);
         let early = terms.past_ends.iter().rev();
         let early = early.take_while(move |(end, _)| *end > now.saturating_add(MAX_CLOCK_SKEW));
-        over.map(end).chain(early.filter_map(revert))
+        over.map(expire).chain(early.filter_map(revert))
     }
 
-    /// Returns the record that brings back the end that a membership had before a change.
+    /// Returns the record that restores a membership's end when the change `made` is undone. `made.until` is the end
+    /// before that change. Returns `None` if the change is not about an author, or there was and is no end.
     pub(crate) fn earlier_end(&self, made: &HistoryEntry) -> Option<Record> {
         let key = Target::of(&made.change)?.author()?;
         match made.until {
@@ -235,6 +252,7 @@ impl Settings {
     /// result.
     pub(crate) fn anticipate(&mut self, record: Record) {
         let stored = Arc::make_mut(&mut self.stored);
+        // `stored.number` is the number of the last applied record.
         stored.apply(stored.number + 1, record);
     }
 }

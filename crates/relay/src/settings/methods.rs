@@ -2,7 +2,7 @@
 //! the console.
 //!
 //! NIP-86 is the relay management API, and the *console* is the operators' web interface. An *entry* is one
-//! key, event id, kind, address or word, which a method allows or denies.
+//! key, event id, kind, address or word, which a method allows or denies. Its `Subject` says which of these it is.
 
 use super::{Change, Subject, Value};
 
@@ -34,11 +34,13 @@ pub(crate) enum Call {
     Allowed(Subject, &'static str),
     /// Lists the denied entries in the same way.
     Denied(Subject, &'static str),
+    /// Lists the allowed kinds.
     AllowedKinds,
+    /// Lists the denied kinds.
     DeniedKinds,
     /// Lists the events that were reported.
     Reported,
-    /// Changes a text of the relay.
+    /// Changes this field of the relay's description, such as its name.
     Describe(&'static str),
     /// Creates a role, or replaces its description.
     Role,
@@ -82,7 +84,7 @@ pub(crate) const METHODS: [Method; 38] = [
     ("blockip", Call::Deny(Subject::Address)),
     ("unblockip", Call::Undeny(Subject::Address)),
     ("listblockedips", Call::Denied(Subject::Address, "ip")),
-    // NIP-86 has none for words.
+    // NIP-86 has no methods for words, so these three are Esker's own.
     ("banword", Call::Deny(Subject::Word)),
     ("unbanword", Call::Undeny(Subject::Word)),
     ("listbannedwords", Call::Denied(Subject::Word, "word")),
@@ -103,7 +105,8 @@ pub(crate) const METHODS: [Method; 38] = [
 ];
 
 impl Call {
-    /// True if this method is the one that makes a change. `before` is the entry's present setting.
+    /// Returns `true` if `change` is what a call of this method would do. `before` is the entry's present setting. It
+    /// tells `Unallow` from `Undeny`, which both clear the entry with the value `None`.
     pub(super) fn makes(self, change: &Change, before: Option<&Value>) -> bool {
         let was_allowed = matches!(before, Some(Value::Allowed(_)));
         match (self, &change.value) {
@@ -116,7 +119,8 @@ impl Call {
         }
     }
 
-    /// True if the method only reads, which every operator may.
+    /// Returns `true` if the method only reads, so that every operator may call it. `Invites` is left out, because
+    /// listing the invite codes needs a permission.
     pub(crate) fn reads(self) -> bool {
         matches!(
             self,

@@ -1,7 +1,12 @@
-//! What may this client read? (RELAY-06, 26, 37)
+//! Decides what a client may read (RELAY-06, 26, 37).
 //!
 //! A client's *keys* are those that it has authenticated (NIP-42). A *private event* has a kind that is sent
 //! only to its author and its recipients.
+//!
+//! `Settings` is a snapshot of the relay's settings. Its `rules` are the configuration, whose `demands` are the
+//! requirements that clients must meet. `fixed` has the settings that cannot change while the relay runs. A key's
+//! `Standing` is its status on the relay. Both `Standing::Member` and `Standing::Reader` may read a relay that
+//! `limits_readers` to its members.
 
 use esker_nostr::{Filter, PublicKey, Reader, SortedList};
 
@@ -16,10 +21,12 @@ impl Settings {
     /// Decides whether a client with these keys may ask for these filters. The error is the reason for a
     /// refusal.
     pub(crate) fn may_read(&self, keys: &[PublicKey], filters: &[Filter]) -> Result<Access, PrefixedReason> {
+        // A relay whose stored settings are damaged serves only the operators that its configuration names.
         self.check_readable(keys)?;
 
         let access = self.access(keys);
         let is_member = |key| matches!(self.standing(key), Standing::Member | Standing::Reader);
+        // If the client does not qualify, this names those whom the relay serves.
         let unmet_demand = if self.limits_readers() {
             (!keys.iter().any(is_member)).then_some("its members")
         } else {
@@ -71,15 +78,17 @@ impl Settings {
         Ok(())
     }
 
-    /// Returns `true` if a client gets its challenge only when a request needs a key (RELAY-207).
+    /// Returns `true` if a client gets its `AUTH` challenge only when a request needs a key, and not when it connects
+    /// (RELAY-207).
     pub(crate) fn defers_challenge(&self) -> bool {
-        // Any filter can match the events of a private room, so a relay with rooms cannot tell which requests
-        // need a key.
+        // Any filter can match the events of a private room (a NIP-29 group), so a relay with rooms cannot tell which
+        // requests need a key.
         self.rules.auth_on_demand && !self.rules.has_rooms
     }
 
     /// True if anybody may ask for everything. Only then does the relay show how busy it is.
     pub(crate) fn is_public(&self) -> bool {
+        // A read policy is the embedding program's own check of filters, which may refuse anybody.
         !self.fixed.has_read_policies && self.may_read(&[], &[Filter::default()]).is_ok()
     }
 }
@@ -94,8 +103,8 @@ impl Access {
         &self.0
     }
 
-    /// Restricts a filter so that it excludes other people's private events. A filter that cannot match a
-    /// private kind gets no restriction.
+    /// Restricts a filter so that it excludes other people's private events, by setting its `reader`. A filter that
+    /// cannot match a private kind gets no restriction.
     pub(crate) fn restrict(&self, filter: &mut Filter) {
         let private = &self.0.private_kinds;
         let names_private = |kinds: &SortedList<u16>| kinds.iter().any(|kind| has(private, kind));
@@ -104,8 +113,10 @@ impl Access {
     }
 }
 
-/// Returns `true` if a restricted filter asks for private events that another key would reveal. The result
-/// depends on the filter alone, because consulting the store would leak whether such events exist.
+/// Returns `true` if a restricted filter asks for private events that the client would get by authenticating another
+/// key. An example is a filter for direct messages to Alice from a client that has authenticated only as Bob.
+///
+/// The result depends on the filter alone, because consulting the store would leak whether such events exist.
 pub(crate) fn may_gain_by_auth(filter: &Filter) -> bool {
     // `Access::restrict` sets a reader only on a filter that can match a private kind.
     let Some(Reader { keys, .. }) = &filter.reader else {

@@ -1,17 +1,19 @@
 //! The records of the stream of settings. They are part of the stored format.
 //!
-//! A record's number is the same in every copy of the store. A *case* is the events that one ban or sudden
-//! removal has moved into the quarantine, and has the number of that record.
+//! The *stream of settings* is an append-only log of what changes at run time, such as bans and memberships. Every
+//! node (a process of the relay) replays it, and so builds the same settings. Records refer to each other by *number*,
+//! which is their position in the stream and is the same in every copy of the store.
 //!
-//! The stream is an append-only log, from which every node builds the same settings. The *quarantine* holds
-//! events for a limited time, so that they can come back. A removal is *sudden* if ageing does not explain it,
-//! so that a setting or the clock may be wrong.
+//! The *quarantine* holds removed Nostr events for a limited time, so that they can come back. Events get there by a
+//! ban or by a *sudden* removal: one that ageing does not explain, so that a setting or the clock may be wrong. A
+//! *case* is the events of one ban or sudden removal, and has the number of the record that began it.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Change, Operator};
 
-/// An event of the stream. Times are in unix seconds, and keys are hexadecimal.
+/// One entry of the stream. `at` is a time in unix seconds, `events` is a number of Nostr events, and `key` is a
+/// public key in hexadecimal.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Record {
@@ -22,12 +24,12 @@ pub(crate) enum Record {
         by: Operator,
         at: i64,
     },
-    /// This many changes before this record were one *action*: an operator made them in one step, and undoes
-    /// them in one.
+    /// Joins the last `changes` changes into one *action*: an operator made them in one step, and undoes them in one.
     Together { changes: usize },
     /// A token that works only once was used: a link, a signed request, or a session that has signed out.
     Used { token: String },
-    /// The relay has hidden, restored or deleted the events of the change with this number.
+    /// The relay has carried out the change with the number `change`: it has moved the affected events into the
+    /// quarantine, restored them or deleted them. That work follows the change in the background.
     #[serde(alias = "removed")]
     Done {
         change: i64,
@@ -40,19 +42,19 @@ pub(crate) enum Record {
     Deferred { change: i64, events: u64 },
     /// Opens a case for events that the relay has removed suddenly (RELAY-95).
     Removal { cause: Cause, at: i64 },
-    /// Events of such a case have come back.
+    /// Events of a sudden removal are back in the store, because the settings keep them again.
     Returned { case: i64, events: u64, at: i64 },
     /// A record about members.
     Members(MemberRecord),
-    /// A key has asked to vanish, so it is no longer a member.
+    /// A key has asked to vanish (to have its events deleted, NIP-62), so it is no longer a member.
     Vanished { key: String },
     /// An operator has given up the unreadable record with this number.
     Dropped { record: i64 },
-    /// The secret of the console's sessions was replaced.
+    /// The secret that signs the sessions of the operators' web console was replaced.
     SessionsRotated,
     /// The relay's key is being replaced. `former` is the public key that it had.
     KeyRotated { former: String },
-    /// A placeholder for the record in which an older store kept the relay's key.
+    /// A placeholder for the record in which an older store kept the relay's key. It has no effect.
     KeyCreated,
 }
 
@@ -60,19 +62,19 @@ pub(crate) enum Record {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum MemberRecord {
-    /// The membership that the previous record has given ends at this time.
+    /// This key's membership, which the previous record has granted, ends at the time `at`.
     Until { key: String, at: i64 },
     /// This key's membership has no end.
     Untimed(String),
-    /// The previous records have ended a membership whose time was over.
+    /// This key's membership has reached its end. The `Change` records just before this one have revoked it.
     Lapsed { key: String, lapse: Lapse },
     /// A record that a feature, such as the invites, interprets itself. It is passed to the
-    /// [`Annex`](super::Annex).
+    /// [`Annex`](super::Annex), which is that feature's own state within the settings.
     #[serde(untagged)]
     Other(serde_json::Value),
 }
 
-/// A membership whose time was over, with all that is needed to bring it back.
+/// A membership whose time was over, with all that is needed to bring it back if the clock was wrong.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Lapse {
     /// The time at which the key was last granted something.
@@ -83,17 +85,20 @@ pub(crate) struct Lapse {
     pub(crate) changes: Vec<Change>,
 }
 
-/// The setting that has removed events.
+/// The reason for a sudden removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Cause {
+    /// The retention rules do not keep the events.
     Retention,
+    /// The store exceeds `events.kept_bytes`.
     Size,
+    /// The events' own expiration time has passed.
     Expiry,
 }
 
 impl Cause {
-    /// Describes the removed events, for the list of changes.
+    /// Describes the removed events, for the history of changes that operators see.
     pub(crate) fn entry(self) -> &'static str {
         match self {
             Self::Retention => "events that the retention rules do not keep",
@@ -104,7 +109,7 @@ impl Cause {
 }
 
 impl Record {
-    /// Marks the changes among these records as one action.
+    /// Appends a `Together` record if these records have several changes, which makes them one action.
     pub(crate) fn together(mut records: Vec<Self>) -> Vec<Self> {
         let changes = records
             .iter()

@@ -1,17 +1,25 @@
-//! Is this event kept? (RELAY-28, 35, 36)
+//! Decides whether the relay keeps an event, or removes it because of a ban or its age (RELAY-28, 35, 36).
 //!
-//! A ban hides an event, and a retention rule outdates it. The first matching rule applies, with the
-//! exceptions in [`Settings::rule_of`], which all keep an event longer. A rule is *shadowed* if the rules
-//! before it match every event that it does. A *case* is the events that one ban or sudden removal has moved
-//! into the quarantine.
+//! `Settings` is a snapshot of the configuration (`rules`) and of the changes that the relay's *operators* have made at
+//! run time (`stored`), such as bans. An *admin* is an operator with all rights. A *room* is a NIP-29 group.
 //!
-//! The *quarantine* holds events for `undo_days`, so that they can come back. A removal is *sudden* if ageing
-//! does not explain it. An event's *owner* is its author, or the recipient of a gift wrap. A `Keep` is one
-//! retention rule, and its `days` are `None` if it keeps events forever.
+//! # Retention rules
 //!
-//! An author can belong to several groups, of which the first normally applies. The members of a group can come
-//! from contact lists, and are unknown until those are read. A rule that depends on unknown members removes
-//! nothing.
+//! A `Keep` is one rule. It matches events by `kinds` (all if empty) and by the `group` of their owner (all if `None`),
+//! and keeps them for `days` (forever if `None`). An event's *owner* is its author, or the recipient of a gift wrap.
+//!
+//! The first matching rule applies, with the exceptions in [`Settings::rule_of`], which all keep an event longer. A
+//! rule is *shadowed* if the rules before it match every event that it does.
+//!
+//! A *group* is a configured set of authors. An author can belong to several, of which the first normally applies. The
+//! members of a group can come from contact lists, and are unknown until those are read. A rule that depends on unknown
+//! members removes nothing.
+//!
+//! # The quarantine
+//!
+//! The *quarantine* holds removed events for `undo_days`, so that they can come back. It gets the events that a ban
+//! *hides*, and those of a *sudden* removal: one that ageing does not explain, so that a setting or the clock may be
+//! wrong. The events of one ban or sudden removal form a *case*, which has a number.
 
 use std::sync::Arc;
 
@@ -47,11 +55,11 @@ pub(crate) enum Hold {
     /// Its events have been held since this time. They are deleted once the relay has run for `undo_days`
     /// from then.
     Since(i64),
-    /// Nothing can be decided, because a record of the settings cannot be read.
+    /// Nothing can be decided, because a stored change of the settings cannot be read.
     Unknown,
     /// An operator has asked to delete its events forever.
     Purged,
-    /// Its ban is lifted, so its events come back.
+    /// No ban or removal holds the case any more, so its events come back.
     Lifted,
 }
 
@@ -61,7 +69,8 @@ pub(crate) fn is_withdrawal(kind: u16) -> bool {
     matches!(kind, kind::DELETION | kind::VANISH)
 }
 
-/// True for the kinds that neither a ban nor a limit removes: requests to withdraw, and the records of rooms.
+/// True for the kinds that neither a ban nor a limit removes: requests to withdraw, and the events in which the relay
+/// stores the state of its rooms.
 pub(crate) fn is_permanent(kind: u16) -> bool {
     is_withdrawal(kind) || kind == kinds::ROOM_RECORD
 }
@@ -97,6 +106,8 @@ pub(super) fn shadowed(rules: &[Keep]) -> Vec<bool> {
                 .iter()
                 .filter(|earlier| earlier.has_authors_of(rule))
         };
+        // Only earlier rules that cover this rule's authors count. Either one of them matches all kinds, or together
+        // they match each kind that this rule lists.
         let mut kinds = rule.kinds.iter();
         earlier().any(|earlier| earlier.kinds.is_empty())
             || !rule.kinds.is_empty() && kinds.all(|kind| earlier().any(|earlier| earlier.has_kind(*kind)))
@@ -104,8 +115,8 @@ pub(super) fn shadowed(rules: &[Keep]) -> Vec<bool> {
     rules.iter().enumerate().map(is_shadowed).collect()
 }
 
-/// Describes the settings that are almost certainly mistakes, each with its remedy. They remove nothing
-/// (RELAY-96).
+/// Returns a description and a remedy for each setting that is almost certainly a mistake. Such a mistake never causes
+/// a removal (RELAY-96).
 pub fn retention_warnings(Retention { rules, max_bytes }: &Retention) -> Vec<(String, String)> {
     let tiny = max_bytes.filter(|bytes| *bytes < SMALLEST_LIMIT).map(|bytes| {
         (
@@ -177,15 +188,16 @@ impl Settings {
         outdated.unwrap_or(RetentionDecision::Kept)
     }
 
-    /// True for the kinds that no rule and no size limit removes. With rooms, those include the notices from
-    /// which clients learn who is a member, and the invites, whose codes would end with them.
+    /// True for the kinds that no rule and no size limit removes. With rooms, those include the events from
+    /// which clients learn who is a member, and the invites, whose codes would stop working if they were removed.
     pub(crate) fn spares(&self, kind: u16) -> bool {
         is_permanent(kind)
             || self.rules.has_rooms
                 && matches!(kind, kinds::PUT_USER | kinds::REMOVE_USER | kinds::CREATE_INVITE)
     }
 
-    /// Returns the case of the ban that hides an event. An operator's event is hidden only by an admin's ban.
+    /// Returns the case of the ban that hides an event: that of its author, or else that of the event itself. If the
+    /// author is an operator, a ban of the event itself counts only if an admin has made it.
     pub(crate) fn hides(&self, event: &impl EventFields) -> Option<i64> {
         if self.stored.bans.is_empty() || is_permanent(event.kind()) {
             return None;
@@ -198,15 +210,16 @@ impl Settings {
         self.ban_of(&author).or_else(of_event)
     }
 
-    /// True if the same bans may hide other events than in an `earlier` snapshot, because the operators may
-    /// have changed.
+    /// Returns `true` if the operators may have changed since an `earlier` snapshot, through the configuration or a
+    /// grant. The existing bans may then hide further events, such as those of a former operator.
     pub(crate) fn may_hide_more_than(&self, earlier: &Self) -> bool {
         !Arc::ptr_eq(&self.rules, &earlier.rules)
             || self.stored.grants.version != earlier.stored.grants.version
     }
 
-    /// Decides about the events in a case of the quarantine.
+    /// Decides whether the events in a case of the quarantine stay there, are deleted or come back.
     pub(crate) fn hold(&self, case: i64) -> Hold {
+        // An operator's request to purge a case is stored as a setting under the case's number.
         if self.stored.get(Subject::Quarantine, &case.to_string()).is_some() {
             return Hold::Purged;
         }
@@ -216,6 +229,7 @@ impl Settings {
             Target::Author(key) => self.ban_of(&key).is_some(),
             Target::Event(_) => true,
         });
+        // A case belongs to a ban or to a sudden removal. `held_at` is the time at which it last got events.
         let removal = self.stored.removals.get(&case).map(|removal| removal.held_at);
         match ban.map(|ban| ban.held_at).or(removal) {
             _ if !self.stored.unreadable.is_empty() => Hold::Unknown,
@@ -255,8 +269,12 @@ impl Settings {
             && (self.shadowed[index] || !earlier.any(|earlier| earlier.has_kind(kind)))
     }
 
-    /// Returns the index of the rule that applies. That is the first matching rule, unless a later one keeps
-    /// the event longer and either names another of the owner's groups or is shadowed.
+    /// Returns the index of the rule that applies. That is the first matching rule, unless another keeps the event
+    /// longer, and one of these holds:
+    ///
+    /// - It names another of the owner's groups. An owner in two groups thus gets the longer time.
+    /// - It is shadowed. If "all kinds: 30 days" precedes "kind 0: forever", the order is probably a mistake, and
+    ///   events of kind 0 are kept forever.
     ///
     /// `None` means that no rule matches, or that the answer depends on unknown members. The event is then
     /// kept.
@@ -278,8 +296,8 @@ impl Settings {
         Some(best)
     }
 
-    /// The first retention rule that matches. If that depends on a group whose members are unknown, none
-    /// does.
+    /// Returns the index of the first rule that matches the kind and the owner's first group. The search ends with
+    /// `None` at a rule whose group does not exist, or may have members that are still unknown.
     fn first_rule(&self, kind: u16, owner: PublicKey) -> Option<usize> {
         for (index, rule) in self.rules.retention.rules.iter().enumerate() {
             if !rule.has_kind(kind) {
@@ -303,6 +321,7 @@ impl Settings {
     /// There is one only if some rule matches all events, and no rule keeps events forever.
     pub(crate) fn longest_retention(&self) -> Option<i64> {
         let rules = &self.rules.retention.rules;
+        // Return `None` unless some rule matches all events.
         rules
             .iter()
             .find(|rule| rule.kinds.is_empty() && rule.group.is_none())?;

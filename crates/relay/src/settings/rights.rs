@@ -1,11 +1,17 @@
-//! May this operator make this change, or see this page? (RELAY-32)
+//! Decides whether an operator may make a change or see a page (RELAY-32).
 //!
 //! An *operator* may change the relay's settings while it runs. An *admin* is an operator with every
 //! permission. Other operators have been granted *methods* of NIP-86, directly or through a role, and each
 //! method permits one sort of change. `Operator::Local` is somebody with direct access to the store, and is
 //! always an admin.
 //!
-//! Operators' changes are stored as *records*, and override the configuration.
+//! A *role* is a named set of methods. A *right* is a role or a method that was granted to a *holder*, which is a key
+//! or a role. `Rights` is all that a key may do as a result. A `Method` is a method's name and its `Call`, which says
+//! what the method does.
+//!
+//! A `Change` sets one *entry* (such as a key or a word) of a *subject* (such as the authors or the words). It allows,
+//! denies or describes the entry, or clears it with the value `None`. To deny an author or an event is to *ban* it.
+//! Changes are stored as *records*. `self.stored` is their result, which overrides the configuration in `self.rules`.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +80,7 @@ impl Settings {
         ))
     }
 
-    /// Returns the permissions that were granted to a key. A banned key has none.
+    /// Returns the rights that were granted to a key. A banned key has none.
     fn rights(&self, key: &PublicKey) -> Option<Rights> {
         self.stored
             .grants
@@ -82,11 +88,13 @@ impl Settings {
             .filter(|_| self.ban_of(key).is_none())
     }
 
+    /// Returns `true` for the local operator, a key that the configuration names, and a key with the role `admin`.
     pub(crate) fn is_admin(&self, operator: Operator) -> bool {
         let Operator::Key(key) = operator else { return true };
         self.is_configured_operator(&key) || self.rights(&key).is_some_and(|rights| rights.is_admin)
     }
 
+    /// Returns `true` for an admin, and for a key that was granted any method other than those for invites.
     pub(crate) fn is_operator(&self, operator: Operator) -> bool {
         self.is_admin(operator)
             || matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(Rights::operates))
@@ -99,6 +107,7 @@ impl Settings {
         keys.filter(|key| self.is_operator(Operator::Key(*key))).collect()
     }
 
+    /// Decides whether an operator may create invites, which NIP-86 calls claims.
     pub(crate) fn may_invite(&self, operator: Operator) -> bool {
         self.may_call(operator, &(CREATE_CLAIM, Call::Invite))
     }
@@ -114,7 +123,9 @@ impl Settings {
                 self.rules.has_members
                     && (self.is_admin(operator) || is_granted(name) || is_granted(CREATE_CLAIM))
             }
+            // Anybody may ask which methods they can call.
             Call::Methods => true,
+            // An admin may call every method, and any operator those that only read. Other calls need a grant.
             _ => self.is_admin(operator) || call.reads() && self.is_operator(operator) || is_granted(name),
         }
     }
@@ -128,6 +139,7 @@ impl Settings {
     /// Checks that an operator may make changes of this type. Does not check that the change is valid.
     pub(crate) fn check_permission(&self, by: Operator, change: &Change) -> Result<(), String> {
         let current = self.stored.get(change.subject, &change.entry);
+        // Find the method that makes this change. If there is none, only an admin may make it.
         match METHODS.iter().find(|(_, call)| call.makes(change, current)) {
             _ if self.is_admin(by) => Ok(()),
             Some(method) if self.may_call(by, method) => Ok(()),
@@ -166,12 +178,16 @@ impl Settings {
                 }
                 Ok(())
             }
+            // The built-in roles are fixed, and a role must not have the name of a method.
             (Subject::Role, _) if [ADMIN, MODERATOR].contains(&entry) || is_method(entry) => {
                 Err(format!("`{entry}` cannot be changed"))
             }
+            // `author` parses a public key.
             (Subject::Role, _) if author(entry).is_ok() => {
                 Err("a public key cannot be the id of a role".into())
             }
+            // Only an existing role can be deleted, and only a granted right revoked. The entry of a right is its
+            // holder, a space, and the role or method.
             (Subject::Role | Subject::Right, _) if change.value.is_none() => {
                 let known = self.stored.get(change.subject, entry).map(drop);
                 known.ok_or_else(|| match entry.split_once(' ') {
@@ -186,8 +202,8 @@ impl Settings {
                 let (holder, right) = entry.split_once(' ').unwrap_or_default();
                 self.check_grant(holder, right)
             }
-            // This change deletes the quarantined events of an earlier change, whose number is the entry. It is
-            // valid only while those events are held.
+            // The events that a ban removes are held in a quarantine for a while, so that the ban can be undone. This
+            // change deletes them for good, and its entry is the number of the change that has removed them.
             (Subject::Quarantine, _) => match entry.parse().map(|case| self.hold(case)) {
                 Ok(Hold::Since(_)) => Ok(()),
                 Ok(Hold::Purged) => Err(format!("the events of change {entry} are already deleted")),
@@ -199,7 +215,7 @@ impl Settings {
         }
     }
 
-    /// Checks that a role or method can be granted to a key or a role.
+    /// Checks that `right` can be granted to `holder`. A key can hold roles and methods, and a role only methods.
     fn check_grant(&self, holder: &str, right: &str) -> Result<(), String> {
         let is_role = self.stored.is_role(right);
         let is_grantable = match author(holder) {
@@ -226,8 +242,8 @@ impl Settings {
         is_grantable.then_some(()).ok_or_else(refusal)
     }
 
-    /// Explains why a change has nothing to lift, if its author or word is listed in the configuration.
-    /// `as_allowed` selects the list of allowed entries instead of the denied ones.
+    /// Returns advice if the configuration lists the change's author or word, and no operator has overridden that.
+    /// Clearing such an entry has no effect. `as_allowed` selects the list of allowed entries instead of denied ones.
     pub(crate) fn listed_in_configuration(&self, change: &Change, as_allowed: bool) -> Option<String> {
         if change.subject == Subject::Word {
             let is_in_force = !as_allowed

@@ -63,7 +63,7 @@ pub struct Rules {
     /// back (RELAY-35, 95). Default 7.
     pub undo_days: u32,
     /// Lets keys join with invites and leave, and publishes the list of members (NIP-43, RELAY-53). This and
-    /// [`has_rooms`](Self::has_rooms) need both stores on one database handle.
+    /// [`has_rooms`](Self::has_rooms) need the event store and the coordination store on one database handle.
     pub has_members: bool,
     /// The page where people pay for a membership, for the information document. It may be empty.
     pub payments_url: String,

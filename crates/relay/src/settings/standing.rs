@@ -3,12 +3,16 @@
 //!
 //! An *allowed author* is a key that a list, a group or an operator allows. An *operator* may change the
 //! settings while the relay runs. A *group* is a configured set of authors. A *stranger* is any key that is not
-//! allowed or banned.
+//! allowed or banned. The *lists* are the configuration's allowed and denied authors.
+//!
+//! A group has one of four settings for writing: it allows its members, forbids them to write, leaves the decision to
+//! the lists, or is *write-only*, which lets them publish but gives them no other right.
 
 use esker_nostr::PublicKey;
 
 use super::{ALLOWED, Operator, READERS, Settings, Subject, Target, WRITERS, has};
 
+/// The rights that a key has before any event or filter is considered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     /// An allowed author, who may read and write even if the relay is closed to strangers.
@@ -26,15 +30,18 @@ pub(super) enum Standing {
 }
 
 impl Settings {
+    /// Returns the standing of a key. The first check that applies decides.
     pub(super) fn standing(&self, key: &PublicKey) -> Standing {
         if self.ban_of(key).is_some() {
             return Standing::Banned;
         }
 
-        // A group that may only write leaves every other decision to the lists.
+        // The key's first group applies. `writes` is `Some(true)` if that group allows its members, and `Some(false)`
+        // if it forbids them to write. It is `None` if the lists decide, as they do for a write-only group.
         let group = self.group_of(&[*key]);
         let only_writes = group.is_some_and(|group| self.rules.write_only_groups.contains(&group.name));
         let writes = group.filter(|_| !only_writes).and_then(|group| group.writes);
+        // `stored` has the operators' changes. An operator or a group that allows the key overrides the denied list.
         if self.stored.allows(Target::Author(*key)) == Some(true) || writes == Some(true) {
             return Standing::Member;
         }
@@ -45,8 +52,8 @@ impl Settings {
             return Standing::Banned;
         }
 
-        // `writes` is `None` or `Some(false)` at this point, so the second value means that no group forbids
-        // writing.
+        // The pair is (the key is allowed, its group does not forbid writing), because `writes` cannot be `Some(true)`
+        // at this point.
         match (is_operator || has(&list.allowed, key), writes.is_none()) {
             (true, true) => Standing::Member,
             (true, false) => Standing::Reader,
@@ -57,7 +64,8 @@ impl Settings {
     }
 
     /// Returns the number of the change with which an operator has banned this key. That number also names the
-    /// ban's events in the quarantine. No ban reaches a key that the configuration makes an operator.
+    /// ban's *case*: its events, which are kept hidden for an undo. A key that the configuration makes an operator
+    /// cannot be banned.
     pub(crate) fn ban_of(&self, key: &PublicKey) -> Option<i64> {
         let case = self.stored.case_of(Target::Author(*key));
         case.filter(|_| !self.is_configured_operator(key))
@@ -73,7 +81,7 @@ impl Settings {
         self.standing(key) == Standing::Banned
     }
 
-    /// The operators that the configuration names, each with the name of that configuration key.
+    /// The operators that the configuration names, each with the name of the setting that lists it.
     pub(crate) fn configured_operators(&self) -> impl Iterator<Item = (PublicKey, &'static str)> {
         let owner = PublicKey::from_hex(&self.rules.info.pubkey).map(|key| (key, "relay.pubkey"));
         owner
@@ -85,7 +93,7 @@ impl Settings {
         self.rules.operators.contains(key) || PublicKey::from_hex(&self.rules.info.pubkey) == Some(*key)
     }
 
-    /// True if only allowed authors may write.
+    /// True if only allowed authors may write. In the configuration, a non-empty allowed list implies this.
     pub(crate) fn limits_writers(&self) -> bool {
         let lists = &self.rules.lists;
         self.is_limited(WRITERS)
@@ -98,7 +106,7 @@ impl Settings {
     }
 
     /// Returns whether an operator has limited the writers or the readers, or `None` if that is left to the
-    /// configuration.
+    /// configuration. `entry` is `WRITERS` or `READERS`, and its value `ALLOWED` means "only allowed authors".
     fn is_limited(&self, entry: &str) -> Option<bool> {
         let value = self.stored.get(Subject::Relay, entry);
         value.map(|value| value.text() == ALLOWED)

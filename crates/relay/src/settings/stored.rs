@@ -1,15 +1,28 @@
-//! The result of all the operators' changes so far, and the work that those leave for the quarantine.
+//! The settings that operators have changed while the relay runs, and the work that those changes leave to do.
 //!
-//! A *case* is the events that one ban or sudden removal has moved into the quarantine. It has the number of
-//! that record. A change with an [`Effect`] on stored events stays *pending* until the leader has carried it
-//! out and recorded that. If the store has no space for it, it is *deferred*.
+//! The changes are numbered *records* in an append-only stream. Every *node* (process of the relay) builds the same
+//! `Stored` by applying the records in order. A *change* sets one *entry*, such as a public key or a kind, of a
+//! `Subject`. An *action* is the changes that an operator has made in one step. The *history* lists recent changes, so
+//! that they can be undone.
 //!
-//! All collections are persistent: a clone shares them, and a change copies only the path to its own entry.
+//! Access:
 //!
-//! Every node builds a `Stored` by applying the numbered *records* of the stream of settings in order. A change
-//! sets one *entry*, such as a key or a kind, of a `Subject`. An *action* is the changes that an operator has
-//! made in one step. The *quarantine* holds events for a limited time, so that they can come back. A removal is
-//! *sudden* if ageing does not explain it. A key *vanishes* when it asks the relay to forget it (NIP-62).
+//! - A *method* is one call of the management API (NIP-86), and a *role* is a named set of methods.
+//! - A *grant* gives a role or method (the *right*) to a key or role (the *holder*). It is stored as an entry of
+//!   `Subject::Right` with the text `holder right`.
+//! - An allowed key is a *member*, and its membership may have an end.
+//!
+//! Stored events:
+//!
+//! - The *quarantine* hides events for a limited time before they are deleted, so that they can come back.
+//! - A *sudden removal* is an automatic one that the events' ageing does not explain, so that a retention setting or
+//!   the clock may be wrong.
+//! - A *case* is the events that one ban or sudden removal has moved into the quarantine. It has the number of that
+//!   record.
+//! - A change with an [`Effect`] on stored events is *pending* until the *leader*, the node that does the background
+//!   work, has carried it out and written a `Done` record. If the store has no space for that, it is *deferred*.
+//!
+//! All collections are persistent data structures, so a clone is cheap and shares their memory.
 
 use std::{any::Any, fmt::Debug, hash::Hash, net::IpAddr, sync::Arc};
 
@@ -42,7 +55,7 @@ pub(crate) trait Annex: Any + Debug + Send + Sync {
     /// Returns the state after a record, or `None` if the record is not one of this feature's.
     fn with(&self, record: serde_json::Value) -> Option<Arc<dyn Annex>>;
 
-    /// Returns the state without a key that has vanished, or `None` if it has nothing about the key.
+    /// Returns the state without a key that has asked to be forgotten, or `None` if it has nothing about the key.
     fn without(&self, key: PublicKey) -> Option<Arc<dyn Annex>>;
 }
 
@@ -50,6 +63,7 @@ pub(crate) trait Annex: Any + Debug + Send + Sync {
 #[derive(Debug, Clone)]
 pub(crate) struct Ban {
     pub(crate) target: Target,
+    /// The operator who has most recently banned the target.
     pub(super) by: Operator,
     /// The time at which it last moved events into the quarantine.
     pub(crate) held_at: i64,
@@ -58,9 +72,10 @@ pub(crate) struct Ban {
 /// A case with events that the relay has removed suddenly.
 #[derive(Debug, Clone)]
 pub(crate) struct Removal {
+    /// The setting that has removed the events.
     pub(crate) cause: Cause,
-    /// The time at which the case was opened. `None` once events have come back from it, so that it gets no
-    /// more.
+    /// The time at which the case was opened. `None` once events have come back from it, after which no further
+    /// events are added to it.
     pub(crate) open_since: Option<i64>,
     /// The time at which it last got events.
     pub(crate) held_at: i64,
@@ -78,9 +93,10 @@ pub(crate) enum Target {
 pub(crate) struct Stored {
     /// The number of the last record that was applied.
     pub(crate) number: i64,
-    /// The settings, each with the time of its change.
+    /// For each subject, a map from an entry to its value and the time of its last change.
     entries: BySubject<(Value, i64)>,
-    // `targets`, `kinds` and `addresses` have the same entries, parsed. True means allowed, and false denied.
+    // `targets`, `kinds` and `addresses` repeat parts of `entries` in parsed form, for fast look-ups. True means
+    // allowed, and false denied.
     targets: HashMap<Target, bool>,
     kinds: HashMap<u16, bool>,
     addresses: HashMap<IpNet, bool>,
@@ -102,11 +118,12 @@ pub(crate) struct Stored {
     pub(crate) pending: Map<i64, Effect>,
     /// The effects that wait for free space, by the numbers of their changes.
     pub(crate) deferred: Map<i64, Effect>,
-    /// The numbers of the records that cannot be read. They close the relay (RELAY-101).
+    /// The numbers of the records that cannot be read. Each may hold a restriction, so they close the relay
+    /// (RELAY-101).
     pub(crate) unreadable: Set<i64>,
-    /// The number of the record that last replaced the secret of sessions.
+    /// The number of the record that last replaced the secret of the web console's sessions.
     pub(crate) sessions_rotated_at: i64,
-    /// The keys that the relay has given up, or was about to.
+    /// The relay's own former signing keys. After an interrupted rotation, this may include the present key.
     pub(crate) former_keys: Set<PublicKey>,
     pub(crate) history: History,
     /// The state of the invites, or of another feature that keeps its records in this stream.
@@ -126,10 +143,12 @@ impl Stored {
         self.number = number;
         match record {
             Record::Change { change, by, at } => self.change(HistoryEntry::new(number, change, by, at)),
+            // The latest `changes` changes were one action.
             Record::Together { changes } => self.history.join(changes),
             Record::Done { change, events, at } => self.done(change, events, at),
             Record::Deferred { change, events } => {
-                // A change that is not pending is an earlier ban, which has found more events to hide.
+                // The effect moves from `pending` to `deferred`. A change that is not pending is an earlier ban, which
+                // has found more events to hide.
                 let effect = self.pending.get(&change).copied();
                 self.deferred
                     .insert_mut(change, effect.unwrap_or(Effect::Hide(change)));
@@ -146,6 +165,7 @@ impl Stored {
                 self.removals.insert_mut(number, removal);
                 self.add_to_history(cause.entry(), Effect::Hide(number), at);
             }
+            // Events of a sudden removal have come back from the quarantine.
             Record::Returned { case, events, at } => {
                 if let Some(removal) = self.removals.get_mut(&case) {
                     removal.open_since = None;
@@ -153,12 +173,14 @@ impl Stored {
                 self.add_to_history(&format!("events of change {case}"), Effect::Restore(case), at);
                 self.set_event_count(number, events);
             }
+            // A record that only the annex can interpret.
             Record::Members(MemberRecord::Other(record)) => {
                 let next = self.annex.as_ref().and_then(|annex| annex.with(record));
                 self.annex = next.or(self.annex.take());
             }
             Record::Members(record) => {
-                // The history shows the end of a membership with the change that has allowed the key.
+                // `Until` sets the end of a membership. The history shows that end as part of the key's latest change,
+                // if that change has allowed the key.
                 if let MemberRecord::Until { key, at } = &record
                     && let Some(number) = self.history.latest(Subject::Author, key).map(|made| made.number)
                     && let Some(made) = self.history.get_mut(number)
@@ -169,6 +191,7 @@ impl Stored {
                 self.terms.apply(record);
             }
             Record::Vanished { key } => self.forget(&key),
+            // An operator has given up an unreadable record.
             Record::Dropped { record } => drop(self.unreadable.remove_mut(&record)),
             Record::SessionsRotated => self.sessions_rotated_at = number,
             Record::KeyRotated { former } => {
@@ -176,16 +199,17 @@ impl Stored {
                     self.former_keys.insert_mut(key);
                 }
             }
+            // These records change no setting.
             Record::Used { .. } | Record::KeyCreated => {}
         }
     }
 
-    /// Drops old actions from the history. Those of the last `kept` seconds stay.
+    /// Drops old actions from the history. The latest ones stay, and so do those of the `kept` seconds before them.
     pub(crate) fn forget_old_actions(&mut self, now: i64, kept: i64) {
         self.history.forget_old_actions(now, kept);
     }
 
-    /// Adds something that the relay has done by itself to the history.
+    /// Adds a sudden removal, or the return of its events, to the history. `entry` describes the events.
     fn add_to_history(&mut self, entry: &str, effect: Effect, at: i64) {
         let change = Change::new(Subject::Removal, entry, None);
         let mut made = HistoryEntry::new(self.number, change, Operator::Local, at);
@@ -200,17 +224,18 @@ impl Stored {
         }
     }
 
-    /// Notes that the effect of a change was carried out, or that its case has got more events.
+    /// Applies a `Done` record: the effect of a change was carried out, or its case has got more events. `events` is
+    /// their number.
     fn done(&mut self, change: i64, events: u64, at: i64) {
-        // The records of older releases have no time.
+        // In the records of older releases, `at` is 0.
         if let Some(ban) = self.bans.get_mut(&change).filter(|_| at != 0) {
             ban.held_at = at;
         }
         let removal = self.removals.get_mut(&change).map(|removal| removal.held_at = at);
 
-        // The history gets the count of a pending change or a sudden removal, and that of a deferred change if
-        // its retry has reached any events. A `Done` record that only extends a ban's time leaves the count as
-        // it is.
+        // The change leaves both `pending` and `deferred`. The history gets the number of events if the change was
+        // pending or is a sudden removal, or if it was deferred and its retry has reached any events. Otherwise the
+        // record only renews a ban's `held_at`.
         let was_open = self.pending.remove_mut(&change) || removal.is_some();
         if self.deferred.remove_mut(&change) && events > 0 || was_open {
             self.set_event_count(change, events);
@@ -241,6 +266,7 @@ impl Stored {
 
         made.effect = match (target, change.subject) {
             (Some(target), _) => self.ban_or_lift(target, &made),
+            // The entry is the number of the case whose events are to be deleted.
             (_, Subject::Quarantine) => entry.parse().ok().map(Effect::Purge),
             _ => None,
         };
@@ -287,8 +313,8 @@ impl Stored {
             Subject::Relay | Subject::Role | Subject::Quarantine | Subject::Removal => {}
         }
 
-        // A new decision about a key replaces the memory of its expired membership, and may change whether it
-        // is named.
+        // `terms` remembers an expired membership (a *lapse*), so that it can be brought back. A new decision about
+        // the key discards that, and may change whether the key belongs in `named`.
         if let Some(key) = change::key_of(subject, entry) {
             self.terms.forget_lapse(&key);
             if self.allows(Target::Author(key)) == Some(true) || self.grants.of(&key).next().is_some() {
@@ -299,8 +325,10 @@ impl Stored {
         }
     }
 
-    /// Opens or closes the case of a target, and returns the effect. A second ban continues the case. It is
-    /// carried out again if another operator made it, because an admin's ban reaches further.
+    /// Opens the target's case for a ban, or closes it for any other change. Returns the effect on stored events.
+    ///
+    /// A repeated ban continues the existing case. It is carried out again only if a different operator made it,
+    /// because only an admin's ban also hides the events of operators.
     fn ban_or_lift(&mut self, target: Target, made: &HistoryEntry) -> Option<Effect> {
         let known = self.case_of(target);
         if !made.change.denies() {
@@ -324,7 +352,8 @@ impl Stored {
         Some(Effect::Hide(made.number))
     }
 
-    /// Forgets everything about a key except a ban (RELAY-102).
+    /// Forgets everything but a ban about a key that has asked to vanish (NIP-62, RELAY-102). `holder` is the key in
+    /// hexadecimal.
     fn forget(&mut self, holder: &str) {
         let Some(key) = PublicKey::from_hex(holder) else {
             return;
@@ -336,6 +365,7 @@ impl Stored {
         self.terms.set_until(key, None);
         self.terms.forget_lapse(&key);
 
+        // The history loses all the key's changes, except for a current ban.
         self.history.forget(Subject::Right, holder);
         match self.case_of(Target::Author(key)) {
             Some(ban) => self.history.forget_before(ban),
@@ -362,7 +392,7 @@ impl Stored {
                 .is_some_and(|annex| annex.without(key).is_some())
     }
 
-    /// Returns the changes that have granted a key its rights, and then the change that has allowed it.
+    /// Returns a key's privileges in the form of changes: its grants, and then the entry that allows it, if any.
     pub(super) fn privileges(&self, key: &PublicKey) -> Vec<Change> {
         let rights = self
             .grants
@@ -382,7 +412,7 @@ impl Stored {
         self.privileges(key).iter().filter_map(at).max()
     }
 
-    /// Each key or role with a role or method that was given to it.
+    /// Yields each grant as its holder and its right.
     pub(crate) fn grants(&self) -> impl Iterator<Item = (&str, &str)> {
         self.entries(Subject::Right)
             .filter_map(|(entry, _)| entry.split_once(' '))
@@ -444,10 +474,12 @@ impl Stored {
         get(&self.cases, &target)
     }
 
-    /// Returns the case of a change. For a repeated ban, that is the case of the first ban.
+    /// Returns the case of the change with this number. That is the number itself, except for a repeated ban, which
+    /// belongs to the case of the first ban.
     pub(crate) fn case_of_change(&self, number: i64) -> i64 {
         let ban = self.history.get(number).filter(|made| made.change.denies());
         let case = ban.and_then(|ban| self.case_of(Target::of(&ban.change)?));
+        // A case with a higher number is from a new ban, after this one was lifted.
         case.map_or(number, |case| case.min(number))
     }
 
@@ -457,7 +489,7 @@ impl Stored {
         !self.bans.is_empty() && (!self.pending.is_empty() || !self.deferred.is_empty())
     }
 
-    /// True if a client at this address may not connect. The smallest network with the address decides.
+    /// True if a client at this address may not connect. The smallest listed network that contains it decides.
     pub(crate) fn blocks(&self, address: IpAddr) -> bool {
         let whole = IpNet::from(address);
         !self.addresses.is_empty()

@@ -1,9 +1,19 @@
-//! May this client write this event? (RELAY-25, 26, 36, 38, 39, 206, 220)
+//! Decides whether a client may write an event (RELAY-25, 26, 36, 38, 39, 206, 220).
 //!
-//! An *allowed author* (`Standing::Member`) is a key that a list, a group or an operator allows, and a
-//! *stranger* is a key about which nothing is decided. A *withdrawal* is a deletion request or a request to
-//! vanish. A *room* is a group of NIP-29. A *group* is a configured set of authors with its own limits. An
-//! *open kind* is one of remote signers and wallets, which any client may send if the configuration says so.
+//! `self.rules` and `self.fixed` are the configuration. `self.stored` has the decisions that operators have made while
+//! the relay runs, which override the configuration. A *group* is a configured set of authors with its own limits.
+//!
+//! Together they give each key a `Standing`:
+//!
+//! - A `Member`, or *allowed author*, may write even if the relay is closed to strangers (`limits_writers`).
+//! - A `Writer` may publish its own events, but has no other right.
+//! - A `Stranger` is a key about which nothing is decided.
+//! - A key of any other standing, such as `Banned`, may not write.
+//!
+//! A *withdrawal* is a deletion request or a request to vanish. A *room* is a chat of NIP-29, and a *group message* is
+//! an encrypted message of kind 445. Neither is related to the configured groups. A *gift wrap* (NIP-59) is an
+//! encrypted event that is signed with a one-time key. An *open kind* is a kind that remote signers and wallets use,
+//! and that any client may send if the configuration says so.
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -17,15 +27,16 @@ pub(crate) struct Write<'a> {
     pub(crate) event: &'a Event,
     /// The keys that the client has authenticated. `None` for an event from another relay.
     pub(crate) keys: Option<&'a [PublicKey]>,
-    /// False before the signature check, when anybody could use the key of another.
+    /// True once the signature is checked. Until then, the event's author may be forged.
     pub(crate) is_verified: bool,
+    /// The current time in Unix seconds.
     pub(crate) now: i64,
 }
 
 /// The counter that a refusal increases, and the reason that the client gets.
 type Refused = (Refusal, PrefixedReason);
 
-/// The kinds that are signed with a key which is used once.
+/// The kinds that are signed with a one-time key, so that their author does not identify the sender.
 const ONE_TIME: [u16; 3] = [kind::GIFT_WRAP, kind::EPHEMERAL_GIFT_WRAP, kind::GROUP_MESSAGE];
 
 /// The refusal of an event of those kinds from a client that has not authenticated.
@@ -33,11 +44,12 @@ const SENDER_UNKNOWN: &str = "only an allowed author may send this event here (N
 
 const AUTHOR_DENIED: &str = "this relay does not accept events from this author";
 
-/// The key that an event counts for: the recipient of a gift wrap, and otherwise the author.
+/// Returns the key whose rights and limits apply to an event: the recipient of a gift wrap, and otherwise the author.
 fn writer(event: &Event) -> PublicKey {
     if event.kind() == kind::EPHEMERAL_GIFT_WRAP {
         return tagged(event, &["p"]).next().unwrap_or_else(|| event.pubkey());
     }
+    // `owner` returns the recipient only for the gift wraps that are not ephemeral.
     event.owner()
 }
 
@@ -54,11 +66,13 @@ impl Settings {
     /// words. After it, this checks the author, bans and the event's age.
     pub(crate) fn may_write(&self, write: &Write<'_>) -> Result<(), Refused> {
         let event = write.event;
+        // While the stored settings are damaged, only the configured operators may write.
         self.check_readable(&[event.pubkey()])
             .map_err(|reason| (Refusal::Other, reason))?;
 
         if self.rules.has_members && matches!(event.kind(), kinds::JOIN | kinds::LEAVE) {
-            // The lists of authors and kinds would keep out those who are invited.
+            // On a relay with invites (NIP-43), only a ban refuses a request to join or leave. The lists of authors and
+            // kinds would keep out those who are invited. For a banned key, `check_author` returns the refusal.
             let is_banned = write.is_verified && self.standing(&event.pubkey()) == Standing::Banned;
             return if is_banned {
                 self.check_author(write)
@@ -67,16 +81,18 @@ impl Settings {
             };
         }
 
+        // The second call, after the signature check.
         if write.is_verified {
             self.check_author(write)?;
             return self.check_retention(event, write.now);
         }
 
+        // The first call, before the signature check.
         if let Some(keys) = write.keys {
             self.check_sender(event, keys)?;
         }
-        // A member's withdrawal skips the remaining checks. Another author's is excused from them only if it
-        // withdraws a stored event. That needs the store, so the relay's policies look it up.
+        // A member's withdrawal skips the remaining checks. Another author's withdrawal skips them only if it
+        // withdraws a stored event. That takes a lookup in the store, so the relay's policies decide it, not this file.
         if is_withdrawal(event.kind()) && self.standing(&event.pubkey()) == Standing::Member {
             return Ok(());
         }
@@ -85,7 +101,7 @@ impl Settings {
         self.check_words(event)
     }
 
-    /// The most bytes of this event.
+    /// Returns the size limit for this event in bytes: that of its writer's group, or else the relay's.
     pub(crate) fn event_bytes(&self, event: &Event) -> usize {
         let own = self
             .group_of(&[writer(event)])
@@ -93,7 +109,7 @@ impl Settings {
         own.unwrap_or(self.fixed.limits.event_bytes)
     }
 
-    /// The most events per minute of an author, or 0.
+    /// Returns the rate limit of the author's group, or else the relay's. 0 means no limit.
     pub(crate) fn events_per_minute(&self, author: PublicKey) -> u32 {
         let own = self.group_of(&[author]).and_then(|group| group.events_per_minute);
         own.unwrap_or(self.rules.demands.events_per_minute)
@@ -119,6 +135,7 @@ impl Settings {
     fn check_sender(&self, event: &Event, keys: &[PublicKey]) -> Result<(), Refused> {
         // A banned key counts as authenticated only for a withdrawal.
         let counts = |key| is_withdrawal(event.kind()) || self.standing(key) != Standing::Banned;
+        // `demand` names the requirement that the client fails, if any.
         let demand = if kind::APP_DATA.contains(&event.kind()) && self.guards_app_data() {
             (!keys.contains(&event.pubkey()))
                 .then_some("app data only from its authenticated author (NIP-78)")
@@ -158,6 +175,7 @@ impl Settings {
     fn check_kind(&self, event: &Event) -> Result<(), Refused> {
         let kind = event.kind();
         let own = self.group_of(&[writer(event)]).map(|group| &group.kinds);
+        // The group's list applies only if it is not empty, and no operator has decided about this kind.
         let detail = match own.filter(|own| !own.is_empty() && self.stored.allows_kind(kind).is_none()) {
             Some(own) if has(own, &kind) => return Ok(()),
             Some(own) => format!(
@@ -170,6 +188,7 @@ impl Settings {
         Err((Refusal::DeniedKind, PrefixedReason::blocked(detail)))
     }
 
+    /// Refuses an event whose content has a word that an operator or the configuration denies.
     fn check_words(&self, event: &Event) -> Result<(), Refused> {
         let configured = &self.rules.denied_words;
         let stored = &self.stored.words;
@@ -178,13 +197,13 @@ impl Settings {
         }
 
         let content = event.content().to_lowercase();
-        let has = |word: &&String| text::has_word(&content, word);
-        // An operator's decision about a word overrides the configuration.
+        let occurs = |word: &&String| text::has_word(&content, word);
+        // A configured word is in force only if no operator has decided about it.
         let is_in_force = |word: &&String| self.stored.get(Subject::Word, word).is_none();
         let found = stored
             .iter()
-            .find(has)
-            .or_else(|| configured.iter().filter(has).find(is_in_force));
+            .find(occurs)
+            .or_else(|| configured.iter().filter(occurs).find(is_in_force));
         found.map_or(Ok(()), |word| {
             Err((Refusal::DeniedWord, PrefixedReason::denied_word(word)))
         })
@@ -195,30 +214,34 @@ impl Settings {
         let blocked = |detail: &str| Err((Refusal::DeniedAuthor, PrefixedReason::blocked(detail)));
         let author = event.pubkey();
         let writer = writer(event);
+        // The two keys differ only for a gift wrap. Its author must not be banned, and its recipient decides the rest.
         if author != writer && self.standing(&author) == Standing::Banned {
             return blocked(AUTHOR_DENIED);
         }
 
         let standing = match self.standing(&writer) {
-            // A right to write does not make the relay that key's inbox.
+            // A `Writer` may publish its own events, but may receive gift wraps only as a stranger may.
             Standing::Writer if author != writer => Standing::Stranger,
             standing => standing,
         };
+
         // The arms with an empty body continue with the check for tagged members below. `keys.is_some()` means
         // that the event comes from a client, and not from another relay.
         match standing {
             Standing::Member | Standing::Writer => return Ok(()),
+            // The relay is open to strangers, or has signed the event itself.
             Standing::Stranger if !self.limits_writers() || self.own_key == Some(author) => return Ok(()),
             Standing::Stranger if keys.is_some() && self.is_open_kind(event.kind()) => return Ok(()),
-            // The room refuses this unless the author is in it.
+            // Anybody may ask to leave a room. The room's own rules refuse the request of an author who is not in it.
             Standing::Stranger
                 if self.rules.has_rooms && event.kind() == kinds::LEAVE_ROOM && keys.is_some() =>
             {
                 return Ok(());
             }
-            // The recipient's wallet signs the receipt, and wallets are not members.
+            // A zap receipt (NIP-57) is signed by the wallet of the payment's recipient, and wallets are not members.
             Standing::Stranger if self.rules.has_rooms && event.kind() == kinds::ZAP_RECEIPT => {}
-            // Nothing removes a withdrawal, so a tag must not be enough to store one.
+            // `accept_replies` admits events that tag a member. Withdrawals are kept forever, so a tag must not be
+            // enough to store one.
             Standing::Stranger if self.rules.accept_replies && !is_withdrawal(event.kind()) => {}
             Standing::Stranger if self.rules.accept_group_messages && event.kind() == kind::GROUP_MESSAGE => {
                 return self.check_group_message_sender(*keys);
@@ -235,6 +258,7 @@ impl Settings {
         {
             return Ok(());
         }
+        // The client has not authenticated yet, and the event may pass once it does.
         if one_time_keys.is_some_and(<[_]>::is_empty) {
             return Err((
                 Refusal::DeniedAuthor,
@@ -257,7 +281,7 @@ impl Settings {
         Err((Refusal::DeniedAuthor, reason))
     }
 
-    /// Refuses an event that the relay would remove again.
+    /// Refuses an event that the relay would remove again, because a ban hides it or it is too old to keep.
     fn check_retention(&self, event: &Event, now: i64) -> Result<(), Refused> {
         match self.retention(event, event.owner(), now) {
             RetentionDecision::Kept => Ok(()),

@@ -4,6 +4,12 @@
 //! The rules are saved with the *epoch* of the change log, which a restore replaces. Rules from another epoch
 //! are therefore those of a backup. The relay warns instead of overwriting them, until it applies them all or
 //! an operator accepts the change.
+//!
+//! For example, a private relay is restored on a new host whose configuration lacks `policy.readers`. Without this
+//! record, it would serve its events to everyone, and nobody would be told.
+//!
+//! A `Node` is one process's view of a relay: its store and its current settings. A *blob* is a small named value in
+//! the store. An *allowed author* is a key that the relay's operators have admitted.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
@@ -125,7 +131,8 @@ fn rules_of(settings: &Settings) -> BTreeSet<AccessRule> {
 }
 
 /// Adds the rules of `source` to those that `node` is expected to apply, when the events of `source` are merged
-/// into `node`. Returns the source's rules that `node` lacks.
+/// into `node`. `source` is another store, and `node` is the destination. Returns the source's rules that the
+/// destination does not apply.
 pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<AccessRule>, Error> {
     let expected = RecordedAccess::read(source).await?;
     let mut own = RecordedAccess::read(node).await?;
@@ -183,7 +190,7 @@ async fn try_to_record(node: &Node) -> bool {
 }
 
 /// Returns the service that keeps the recorded rules up to date. They are first recorded before the relay
-/// serves, so that its first backup has them.
+/// serves (`prepared`), so that its first backup has them. The leader is the one node that runs such services.
 pub(super) fn service() -> Service {
     Service::on_leader("access rules", follow).prepared(async |node| {
         try_to_record(&node).await;
@@ -204,7 +211,8 @@ async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
     }
 }
 
-/// The recorded rules as a part of the relay's state.
+/// Registers the recorded rules as a `Part`, one kind of the relay's stored state. A copy of the store then includes
+/// the blob (`Copier`), and the health report warns of missing rules (`findings`).
 pub(crate) struct AccessState;
 
 impl Part for AccessState {

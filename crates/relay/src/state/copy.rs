@@ -9,6 +9,10 @@
 //! it, and its *epoch* is a number that identifies the log. A *part* is one kind of state, such as the
 //! settings. A *blob* is a small named value in the event store. A *run* is one `StoreCopy`, and the
 //! destination is also called the *target*.
+//!
+//! A `Node` gives access to one store. Besides the events, a store has a *coordination* side, with *objects* (queues,
+//! streams and schedules), secrets and locks. Those that no part of the relay `owns` belong to *applications*: other
+//! programs that use the same store as their job queue.
 
 use std::{mem::take, sync::Arc};
 
@@ -31,7 +35,8 @@ type Result<T = ()> = std::result::Result<T, CopyError>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CopyError {
-    /// The destination has this relay's key and events, but the source has no position for it.
+    /// The destination has events and this relay's key, but no earlier run has saved a position. So it is a copy that
+    /// was made in another way, and that this run cannot bring up to date.
     #[error(
         "the destination holds another state of this relay, and would keep events that the source has \
          deleted; copy to a new store"
@@ -70,11 +75,12 @@ pub type LeftBehind = (&'static str, Vec<String>);
 /// The kind of store that is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopySource {
-    /// A relay's store, which records the position of the copy.
+    /// A relay's store. It records the position of the copy in its own change log.
     Relay,
-    /// A store without events, with the hash of its location. It needs no position.
+    /// A store that has only the coordination side. The number is a hash of its location, which identifies it.
     JobDatabase(u64),
-    /// The temporary copy of the backup with this hash. The destination records the position.
+    /// A backup, identified by this hash. Each run reads a new temporary copy of the backup, which cannot keep the
+    /// position for the next run. So the destination records the position.
     Backup(u64),
 }
 
@@ -91,6 +97,7 @@ pub async fn is_same_store(source: &Store, target: &Store) -> esker_coord_api::R
 pub struct StoreCopy {
     /// The two stores, and the list of what could not be copied.
     transfer: Transfer,
+    /// One for each part that has state to copy.
     copiers: Vec<Box<dyn Copier>>,
     /// True if the queues, streams, schedules, secrets and locks of applications are copied too.
     takes_apps: bool,
@@ -111,8 +118,8 @@ pub struct StoreCopy {
 }
 
 impl StoreCopy {
-    /// Prepares a copy. If the destination cannot become one, this fails before it has changed the
-    /// destination.
+    /// Prepares a run, which continues at the saved position if there is one. If the destination is unsuitable, this
+    /// fails before it has changed the destination.
     pub(crate) async fn begin(
         source: Arc<Node>,
         target: Arc<Node>,
@@ -123,11 +130,12 @@ impl StoreCopy {
         let end = log.end().await?;
         let target_end = target.store.log().end().await?;
 
-        // A relay's store keeps the position itself. A backup is read from a temporary copy, so the
-        // destination keeps its position.
+        // Load the position of the previous run into `saved`, which stays `None` in a first run. The source keeps it
+        // under a name with the destination's epoch. For a backup, the destination keeps it in a blob instead.
         let consumer = format!("copy to {:016x}", target_end.epoch());
         let mut saved = log.position_of(consumer.clone()).await?;
         let start = LogPosition::start(end.epoch(), end.offset());
+        // This number tells the source from others that were copied into the same destination.
         let mut source_id = end.epoch();
         let mut offset_blob = None;
         if let CopySource::Backup(hash) = kind {
@@ -139,8 +147,8 @@ impl StoreCopy {
             offset_blob = Some(blob);
         }
 
-        // This blob has the offset at which the destination's log ended before the first run. The events up to
-        // there are the destination's own.
+        // This blob has `Transfer::first_offset`: the offset at which the destination's log ended before the first run.
+        // The events up to that offset were not copied from this source.
         let first_blob = format!("{}from.{source_id:016x}", Transfer::BLOBS);
         let limits = PageLimits {
             events: 2_000,
@@ -174,7 +182,8 @@ impl StoreCopy {
             refused: 0,
         };
 
-        // A first run reads no removals, so it could not correct an older copy of the same relay.
+        // A first run reads only the events that the source still has, and no earlier removals. If the destination is
+        // an older copy of the same relay, it would therefore keep the events that the source has deleted since.
         if saved.is_none()
             && target.store.stats().await?.events > 0
             && copy.transfer.has_same_key().await? == Some(true)
@@ -183,6 +192,7 @@ impl StoreCopy {
         }
         copy.check().await?;
 
+        // The checks have passed, so a first run records where it begins in both logs.
         if saved.is_none() {
             target.save_blob(&first_blob, &target_end.offset()).await?;
             copy.transfer.first_offset = target_end.offset();
@@ -202,8 +212,8 @@ impl StoreCopy {
     async fn save(&mut self, position: LogPosition, is_end: bool) -> Result {
         let Transfer { source, target, .. } = &self.transfer;
         if let Some(blob) = &self.offset_blob {
-            // Each temporary copy of a backup skips a range of offsets, so its log ends at another one (DB-23).
-            // `i64::MAX` stands for the end, and `begin` limits it to the actual end.
+            // Each temporary copy of a backup skips a range of unused offsets (DB-23), so the next run's log ends at a
+            // different offset. `i64::MAX` stands for the end, and `begin` lowers it to the actual end.
             let offset = if is_end { i64::MAX } else { position.offset() };
             return Ok(target.save_blob(blob, &offset).await?);
         }
@@ -256,8 +266,6 @@ impl StoreCopy {
             ));
         }
 
-        // Of the applications' locks, only the fencing tokens are copied, so that they keep increasing in the
-        // destination.
         if self.takes_apps {
             let transfer = &self.transfer;
             for kind in KINDS {
@@ -268,6 +276,9 @@ impl StoreCopy {
             transfer
                 .copy_secrets(|name| !transfer.source.owns(Item::Secret(name)))
                 .await?;
+
+            // Of the applications' locks, only the fencing tokens are copied, so that they keep increasing in the
+            // destination. The name is empty because this table belongs to the whole store, and not to one object.
             transfer
                 .copy_rows(Table::Fences, "", |name| !transfer.source.owns(Item::Lock(name)))
                 .await?;
@@ -321,6 +332,7 @@ impl StoreCopy {
         self.store(events).await
     }
 
+    /// Inserts events into the destination, and counts them as copied or refused.
     async fn store(&mut self, events: Vec<Arc<Event>>) -> Result {
         if events.is_empty() {
             return Ok(());

@@ -7,12 +7,18 @@
 //! - The *target* (`Restore::node`) is the restored store, or the one that receives the merge.
 //!
 //! Their records of settings are equal up to some point, such as the time of the backup. The *later* grants
-//! are those that the source has made after that point. They are always reported, but repeated in the target
-//! only if the operator asks for that. A grant is never repeated if the target has withdrawn it since that
-//! point, or if its holder is banned or has vanished.
+//! are those among the source's records after that point (`Restore::later`). They are always reported, but repeated in
+//! the target only if the operator asks for that with `--with-grants` (`Restore::takes_grants`). A grant is never
+//! repeated if the target has withdrawn it since that point, or if its holder is banned or has vanished.
 //!
-//! A *merge* adds the events of another copy to a store. An *entry* is the thing that a change sets, such as a
-//! key or a role. A key has *vanished* if it has asked the relay to forget it (NIP-62).
+//! A *merge* adds the events of another copy to a store. A key has *vanished* if it has asked the relay to forget it
+//! (NIP-62).
+//!
+//! A change sets the value of one *entry*, or clears it with `None`. Its *subject* says what the entry is:
+//!
+//! - `Author`: a public key. Allowing the key makes it a member, and denying it bans it.
+//! - `Role`: the name of a role.
+//! - `Right`: a permission, written as `HOLDER RIGHT`. It gives a role or a management method to a key or a role.
 
 use std::collections::BTreeSet;
 
@@ -32,6 +38,7 @@ pub(super) fn can_grant(subject: Subject) -> bool {
 
 /// Reports each later grant, and repeats it in the target if the operator has asked for that.
 pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
+    // The target's own records since the stores have diverged. They show what the target has withdrawn.
     let target_only_records = later_records(&restore.node, &restore.previous).await?;
     let grants = select_grants(restore, &target_only_records);
 
@@ -63,7 +70,8 @@ fn select_grants(restore: &Restore, target_only_records: &[Record]) -> Vec<Vec<R
             continue;
         }
 
-        // A permission's entry is its holder and its role or method. It is withdrawn if either of them is.
+        // A permission also counts as withdrawn if its holder or its role is. `shuts_out` is true if the key that the
+        // grant is for is banned or has vanished.
         let key = key_of(change.subject, &change.entry);
         let is_withdrawn = withdrawn.contains(change.entry.as_str())
             || change.entry.split(' ').any(|part| withdrawn.contains(part))
@@ -78,7 +86,7 @@ fn select_grants(restore: &Restore, target_only_records: &[Record]) -> Vec<Vec<R
         if let Some(key) = key {
             // Lists the key in the report. `None` says that the grant is for the relay, and not for a room.
             restore.note_grant(key, None);
-            // A membership keeps the end that it has in the source.
+            // A membership keeps the expiry time that it has in the source.
             if change.subject == Subject::Author
                 && let Some(end) = source.stored.terms.until(&key)
             {
@@ -116,11 +124,13 @@ fn is_new_grant(source: &Settings, target: &Settings, change: &Change) -> bool {
 
     match target.stored.get(change.subject, &change.entry) {
         None | Some(Value::Denied(_)) => true,
+        // The target has the grant too, so only a renewed membership gives more.
         Some(_) => PublicKey::from_hex(&change.entry).is_some_and(|key| is_renewed(source, target, &key)),
     }
 }
 
-/// Returns `true` if the source has extended a membership since the target last decided about it.
+/// Returns `true` if the source has extended a membership since the target last decided about it: the membership
+/// expires later in the source, and the key's latest grant (`privileged_at`) is newer there.
 fn is_renewed(source: &Settings, target: &Settings, key: &PublicKey) -> bool {
     let end = |settings: &Settings| settings.stored.terms.until(key).unwrap_or(i64::MAX);
     end(source) > end(target) && source.stored.privileged_at(key) > target.stored.privileged_at(key)

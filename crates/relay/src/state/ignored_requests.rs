@@ -56,6 +56,7 @@ pub(super) async fn carry_out(node: &Node) -> Result<(), ServiceError> {
 /// Returns the stored requests that name one of the relay's URLs, but are not in force.
 async fn ignored(node: &Node) -> Result<Vec<Arc<Event>>, esker_events_api::Error> {
     let urls = node.settings().rules.info.all_urls();
+    // The store's quarantine interface is needed only because it lists the requests that are in force.
     let Some(quarantine) = node.store.quarantine().filter(|_| !urls.is_empty()) else {
         return Ok(Vec::new());
     };
@@ -65,6 +66,7 @@ async fn ignored(node: &Node) -> Result<Vec<Arc<Event>>, esker_events_api::Error
     let in_force: HashSet<_> = quarantine.honoured_requests().await?.into_iter().collect();
 
     // A request for all relays does not depend on the URLs, so storing it again would change nothing.
+    // `honours` tests only whether the request names one of `urls`. An `offset` is a position in the change log.
     requests.retain(|(offset, request)| {
         !in_force.contains(offset)
             && !vanish::names_all_relays(request)
@@ -76,6 +78,7 @@ async fn ignored(node: &Node) -> Result<Vec<Arc<Event>>, esker_events_api::Error
 /// Removes a request and stores it again in one commit, so that it has every effect of a new one. Returns
 /// `false` if the store no longer has or takes the request.
 async fn store_again(node: &Node, request: Arc<Event>) -> Result<bool, TurnError> {
+    // A turn is an exclusive write transaction on both stores. A short one soon ends if this process goes silent.
     let mut turn = node.begin_short().await?;
     if turn.delete([request.id()]).await? == 0 {
         return Ok(false);

@@ -15,8 +15,9 @@ use esker_events_api::{
 /// Makes the target's cases equal to the source's. Returns `false` if some events are damaged, and were left
 /// out.
 ///
-/// A *case* has the events of one ban or removal, and the number of that record of the settings. Only the
-/// cases up to `equal_to` are copied, because the two stores have the same records only up to there.
+/// A *case* holds the events of one ban or removal. Each ban or removal is a numbered record in the log of the
+/// relay's settings, and its case has the same number. The logs of the two stores are equal only up to the number
+/// `equal_to`, so later cases are not copied.
 pub(super) async fn copy(
     source: &dyn Quarantine,
     target: &dyn Quarantine,
@@ -38,6 +39,7 @@ pub(super) async fn copy(
         after = 0;
         while let page @ [.., last] = &*source.read(case, after, PageLimits::default()).await? {
             after = last.cursor;
+            // Copy the events that the target lacks. `Held::event` returns `None` for a damaged event.
             let missing = page.iter().filter(|held| !only_in_target.remove(&held.id));
             let missing = missing
                 .map(Held::event)
@@ -48,8 +50,8 @@ pub(super) async fn copy(
             }
         }
 
-        // The remaining events have left the source's case. One that has moved to an earlier case has already
-        // left the target's case too, so it is not deleted here.
+        // The remaining events have left the source's case, so releasing them to `Nowhere` deletes them. An event
+        // that has moved to an earlier case is safe: the copy of that case has already moved it in the target.
         for ids in Vec::from_iter(only_in_target).chunks(500) {
             target.release(ids.to_vec(), Destination::Nowhere).await?;
         }

@@ -1,21 +1,27 @@
-//! Carries decisions over into a restored store, and merges the events of another copy (RELAY-104, 105).
+//! Completes the restore of a backup, and merges the events of another copy of the store (RELAY-104, 105).
 //!
-//! Both operations compare two stores. `node` is the store that is changed, and the other one is only read.
+//! Both operations compare two stores, each of which is opened as a `Node`. `node` is the *destination*, which is
+//! changed. The other store is only read. It is called `previous` or `source`, and `theirs` is a snapshot of its
+//! settings.
 //!
 //! - [`carry_over`] follows a restore. The `previous` store is the one that the backup has replaced. Its
 //!   bans, removals, deletion requests and requests to vanish are repeated, so that a restore brings back
 //!   nothing that was taken away. Its other events are only counted as lost.
 //! - [`merge`] adds the events of a `source`, usually a backup, that the store lacks. It leaves out every
-//!   event that is withdrawn, banned or outdated here, or that more people could read here than in the
-//!   source.
+//!   event that is withdrawn, banned or too old for the destination, or that more people could read there than in
+//!   the source.
 //!
 //! # Terms
 //!
-//! A *part* is one kind of the relay's state, such as its settings or its rooms. A *grant* makes a member, or
-//! gives a role. It is *later* if only the other store has it. An event is *withdrawn* by a deletion request or
-//! a request to vanish (NIP-62). The *quarantine* holds banned and removed events for a limited time, in
-//! numbered *cases*. A `Restore` has both stores and the report, in which `keep` and `lose` count things by
-//! name.
+//! - A *part* is one kind of the relay's state, such as its settings or its rooms. Each restores its own data.
+//! - The settings are a sequence of *records*, such as bans. A record is *later* if only the other store has it.
+//! - A *grant* makes a key a member, or gives it a role.
+//! - An event is *withdrawn* by a deletion request (NIP-09) or a request to vanish (NIP-62).
+//! - The *quarantine* holds banned and removed events for a limited time. A *case* is the numbered group of events
+//!   that one ban or removal has put there.
+//! - A `Restore` has both stores, and the report for the operator (`Carried`). Its methods `keep` and `lose` only
+//!   add to a labelled count in that report.
+//! - `own_key` is the key with which a store's relay signs its own events, such as lists of members.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -39,7 +45,8 @@ struct MissingEvents<'n> {
     tail: LogTail,
     source: &'n Node,
     node: &'n Node,
-    /// The unread cases of the source's quarantine, each with its cursor, once they are listed.
+    /// The unfinished cases of the source's quarantine, each as its number and the cursor after which reading
+    /// continues. `None` until the first read of the quarantine.
     cases: Option<Vec<(i64, i64)>>,
     /// The number of quarantined events that cannot be read. It is a lower bound, because an unreadable page
     /// counts as one.
@@ -77,6 +84,7 @@ impl<'n> MissingEvents<'n> {
         };
 
         let page = quarantine.read(case, after, PageLimits::default()).await?;
+        // Put the case back with its new cursor, unless the page was empty.
         cases.extend(page.last().map(|last| (case, last.cursor)));
         let events: Vec<_> = page.iter().filter_map(Held::event).map(Arc::new).collect();
         self.unreadable += page.len() - events.len();
@@ -93,6 +101,7 @@ impl<'n> MissingEvents<'n> {
             return Ok(page.unwrap_or_default());
         }
 
+        // Any other result means that the log has lost changes that were already read, or cannot continue.
         let Tailed::Changes(changes) = self.tail.read().await? else {
             return Err("the other store has gone back meanwhile".into());
         };
@@ -133,9 +142,10 @@ fn ids(events: &[Arc<Event>]) -> Vec<EventId> {
     events.iter().map(|event| event.id()).collect()
 }
 
-/// Stores events, and returns those that the store has accepted. They are first announced as not new, so that
-/// the hooks, which turn new events into jobs, skip them. The caller ends the announcement with
-/// `announce(&[])`.
+/// Stores events in the destination, and returns those that it has accepted.
+///
+/// Hooks turn new events into jobs, and must skip these old ones. So `announce` first records their ids. After its last
+/// call of this function, the caller must mark the end of the old events with `announce(&[])`.
 async fn store_again(node: &Node, mut events: Vec<Arc<Event>>) -> Result<Vec<Arc<Event>>> {
     if events.is_empty() {
         return Ok(events);
@@ -162,10 +172,11 @@ async fn store_again(node: &Node, mut events: Vec<Arc<Event>>) -> Result<Vec<Arc
     Ok(events)
 }
 
-/// Compares the settings of two stores, and reports or repeats the later grants of members and roles. Without
-/// `has_state`, the state of `previous` is ignored.
+/// The first step of both operations. It collects the later records and bans, and lets each part report the later
+/// grants. With `takes_grants`, the parts also repeat those grants in the destination.
 ///
-/// The grants are repeated only with `takes_grants`.
+/// `has_state` is false if the state of `previous` is unreadable or belongs to another relay. That state is then
+/// ignored.
 async fn begin(previous: Arc<Node>, node: Arc<Node>, has_state: bool, takes_grants: bool) -> Result<Restore> {
     let later = if has_state {
         settings::later_records(&previous, &node).await?
@@ -174,6 +185,8 @@ async fn begin(previous: Arc<Node>, node: Arc<Node>, has_state: bool, takes_gran
     };
 
     let theirs = previous.snapshot();
+    // Collect the authors and events that a later record names, and that `previous` still bans. Only a banned target
+    // has a case.
     let mut later_bans = HashSet::new();
     for record in &later {
         if let Record::Change { change, .. } = record {
@@ -185,7 +198,7 @@ async fn begin(previous: Arc<Node>, node: Arc<Node>, has_state: bool, takes_gran
         later,
         later_bans,
         vanished: vanish_requests::authors(&node).await?,
-        // An unreadable record may have withdrawn any of the grants.
+        // An unreadable record may have revoked any of the grants, so none is repeated then.
         takes_grants: takes_grants && theirs.stored.unreadable.is_empty(),
         previous,
         node,
@@ -200,8 +213,10 @@ async fn begin(previous: Arc<Node>, node: Arc<Node>, has_state: bool, takes_gran
     Ok(restore)
 }
 
-/// Signs the lists and notices that clients need after a recovery. `went_back` is true if the store was
-/// restored to an earlier state.
+/// Lets each part sign the events that describe its state to clients, such as lists of members, after a restore or a
+/// merge. `went_back` is true if the store was restored to an earlier state.
+///
+/// It does nothing if the relay has no key, or if a record of its settings is unreadable.
 pub(crate) async fn republish(node: &Node, went_back: bool) -> Result {
     let settings = node.snapshot();
     if settings.own_key.is_some() && settings.stored.unreadable.is_empty() {
@@ -212,8 +227,8 @@ pub(crate) async fn republish(node: &Node, went_back: bool) -> Result {
     Ok(())
 }
 
-/// Repeats the restrictions and withdrawals of the `previous` store in a restored one, and reports what is
-/// kept and lost.
+/// Repeats the restrictions and withdrawals of the `previous` store in a restored one, and reports what is kept and
+/// lost. With `takes_grants`, it repeats the later grants too.
 ///
 /// Without `has_state`, the previous store's settings cannot be read. Only its deletion requests and requests
 /// to vanish are then repeated.
@@ -230,12 +245,14 @@ pub(crate) async fn carry_over(
     for part in node.extensions.parts.iter().filter(|_| has_state) {
         part.carry_over(&restore).await?;
     }
+    // This counts one loss if the previous state is unreadable, and otherwise none.
     restore.lose_to_damage(
         "unreadable settings, with their bans and withdrawn rights",
         usize::from(!has_state),
     );
 
-    // Requests to vanish come last, because they also remove the notices that the parts have just signed.
+    // Of the missing events, store the withdrawals, and count the others as lost. This follows the parts' work, because
+    // a request to vanish must also remove the events about its author that the parts have just signed.
     let mut missing = MissingEvents::new(previous, node);
     // The events that the relay has signed follow from its state, so they do not count as lost.
     let own = previous.settings().own_key;
@@ -246,6 +263,7 @@ pub(crate) async fn carry_over(
             .collect();
         let requests = store_again(node, requests).await?;
 
+        // The store deletes the events of a vanished author. The parts remove the rest, such as memberships.
         let vanished = node.vanished_by(requests.iter().map(|request| &**request));
         for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
             part.forget(node, &vanished).await?;
@@ -273,8 +291,10 @@ pub(crate) async fn carry_over(
     Ok(restore.carried.into_inner())
 }
 
-/// Carries out the requests to vanish that are in force in the source, but not in `node`. A request names a
-/// relay's URL, which the command that runs this restore may not know.
+/// Carries out the requests to vanish that are in force in the source, but not in `node`.
+///
+/// Storing such a request is not always enough. A store honours it only if it names the relay's URL, and the command
+/// that runs the restore may not know that URL. So the source's decision is adopted.
 async fn honour_requests(source: &Node, node: &Node) -> Result {
     let vanished = vanish_requests::carry_over(source, node).await?;
     for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
@@ -311,7 +331,7 @@ pub struct Merged {
     /// The report about files, rooms and later members.
     #[serde(skip)]
     pub state: Carried,
-    /// The access rules of the source that this relay may lack.
+    /// The source's restrictions of access that the destination does not apply.
     #[serde(skip)]
     pub missing_access: Vec<AccessRule>,
 }
@@ -326,7 +346,8 @@ fn ensure_readable(node: &Node) -> Result {
 
 /// Adds the events of `source` that `node` lacks. Both nodes must have loaded their state.
 ///
-/// If the source is another relay's store, it contributes only events.
+/// If the source is another relay's store (`is_same_relay` is false), it contributes only events. With `takes_grants`,
+/// the later grants of the same relay are repeated.
 pub(crate) async fn merge(
     source: Arc<Node>,
     node: Arc<Node>,
@@ -338,12 +359,14 @@ pub(crate) async fn merge(
     let source = &*restore.previous;
     let node = &*restore.node;
     let mut merged = Merged {
+        // This also records in the destination that it is expected to apply the source's restrictions.
         missing_access: expect_access(source, node).await?,
         ..Merged::default()
     };
 
     let theirs = source.snapshot();
-    // An event that the source has banned comes back only if this store has lifted that ban.
+    // An event that the source has banned comes back only if the destination has lifted that ban, which only a copy of
+    // the same relay can have done. `restore.bans` is true if the destination has the ban, or has never seen it.
     let stays_banned = |event: &Event| {
         theirs.hides(event).is_some()
             && (!is_same_relay
@@ -368,12 +391,14 @@ pub(crate) async fn merge(
                 && !stays_banned(event)
                 && (is_withdrawal(event.kind()) || !settings.is_banned(&author))
                 && node.extensions.parts.iter().all(|part| part.admits(event));
+            // A welcome event must also pass the destination's retention rules.
             let decision = settings.retention(&**event, event.owner(), now);
             merged.outdated +=
                 u64::from(is_welcome && matches!(decision, RetentionDecision::Outdated { .. }));
             is_welcome && decision == RetentionDecision::Kept
         });
 
+        // Withhold the events that more people could read in the destination than in the source.
         let is_exposed = |event: &mut Arc<Event>| {
             node.extensions
                 .parts
@@ -388,7 +413,8 @@ pub(crate) async fn merge(
         merged.left_out += (found - withheld - stored) as u64;
     }
 
-    // A request that was meant for another relay must delete nothing here.
+    // Adopt the source's requests to vanish only if both stores have the same relay key. A request that was meant for
+    // another relay must delete nothing in the destination.
     if theirs.own_key.is_some() && theirs.own_key == node.snapshot().own_key {
         honour_requests(source, node).await?;
     }

@@ -4,8 +4,13 @@
 //! made after that backup. A later change is repeated if it permits less than the *restored* store does, as a
 //! ban or a revoked role does. The others are reported as lost, and `grants.rs` can repeat some of them.
 //!
-//! A change sets one *entry*, such as a key, of a `Subject`. `Restore::keep` and `Restore::lose` only count
-//! changes for the report.
+//! The settings are a log of `Record`s. A *change* sets or removes the value of one *entry* of a `Subject`. For
+//! example, a ban sets the entry for a public key of `Subject::Author` to `Denied`, and a membership sets it to
+//! `Allowed`. A *role* is a named group of operators. A *right* gives a role or a management method to a holder,
+//! which is a key or a role. Its entry is both names with a space between them, as in `moderator banpubkey`.
+//!
+//! `restore.node` is the restored store, and `restore.later` has the later records. `Restore::keep` and
+//! `Restore::lose` only count changes for the report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +28,7 @@ fn openness(subject: Subject, value: Option<&Value>) -> u8 {
     match (subject, value) {
         (_, None) => 1,
         (_, Some(Value::Denied(_))) => 0,
-        // The entries `writers` and `readers` restrict unless their value is `all`.
+        // The relay's entries `writers` and `readers` say who may use it. They restrict unless their value is `all`.
         (Subject::Relay, Some(value)) if value.text() != ALL => 0,
         _ => 2,
     }
@@ -34,14 +39,15 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
     let previous = restore.previous.snapshot();
     let restored = restore.node.snapshot();
 
-    // The author and time of each entry's last change, and the keys whose memberships got an end.
+    // Step 1: find the entries that were changed after the backup. `latest` has the operator and the time of each
+    // entry's last change. `timed` has the keys whose memberships got an end date.
     let mut latest = BTreeMap::new();
     let mut timed = BTreeSet::new();
     for record in &restore.later {
         match record {
             Record::Change { change, by, at } => {
                 // A role loses its holders when it is deleted, even if it is made again. So the deletion also
-                // counts as a change of each right that names the role. A right's entry is `HOLDER RIGHT`.
+                // counts as a change of each right in the restored store that names the role, in either half.
                 let is_dropped = |right: &&str| {
                     change.subject == Subject::Role
                         && change.value.is_none()
@@ -65,31 +71,37 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
         }
     }
 
+    // Step 2: compare each of these entries in the two stores. `records` collects what to add to the restored store.
     let mut records = Vec::new();
     for ((subject, entry), (by, at)) in latest {
-        // `value` and `wanted` describe the entry in the previous store, and `own` and `present` in the
-        // restored one.
+        // `value` is the entry's value in the previous store, and `own` is its value in the restored store.
         let [value, own] = [&previous, &restored].map(|settings| settings.stored.get(subject, entry));
+        // The relay's name, description and icon neither permit nor restrict anything.
         let is_description = subject == Subject::Relay && ![WRITERS, READERS].contains(&entry);
+        // `wanted < present` means that the previous store permits less than the restored store.
         let wanted = openness(subject, value);
         let present = openness(subject, own);
         // A key that has asked to vanish (NIP-62) must not get a new record that names it.
         let is_forgotten = key_of(subject, entry).is_some_and(|key| restore.has_vanished(&key, at));
 
         match subject {
-            // A purge deletes the quarantined events of a change, which it names by number. That number may
-            // belong to another change in the restored store.
+            // A purge permanently deletes the events that an earlier ban or removal has quarantined. It names that
+            // change by number, and the number may belong to another change in the restored store. So it is not
+            // repeated.
             Subject::Quarantine if value != own => restore.lose("purges", 1),
-            // The entry was granted and withdrawn after the backup. This record keeps a merge of a backup
-            // from that time from granting it again.
+            // A membership, role or right was given and withdrawn after the backup, so neither store has it. The
+            // withdrawal is still recorded. Otherwise, merging a backup from between those two changes
+            // (`esker restore --merge`) could give it again.
             _ if value.is_none() && own.is_none() && can_grant(subject) && !is_forgotten => {
                 let change = Change::new(subject, entry, None);
                 records.push(Record::Change { change, by, at });
             }
             _ if value == own => {}
+            // The next three arms are changes that do not restrict. They are only reported.
             _ if is_description || wanted == present => restore.lose("other changes of the settings", 1),
             _ if wanted > present && matches!(own, Some(Value::Denied(_))) => restore.lose("lifted bans", 1),
             _ if wanted > present => restore.lose("new members, roles and permissions", 1),
+            // The previous store permits less, so the change is repeated.
             _ => {
                 let change = Change::new(subject, entry, value.cloned());
                 restore.keep(
@@ -105,7 +117,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
         }
     }
 
-    // A membership that ends earlier in the previous store is a restriction too.
+    // Step 3: a membership that ends earlier in the previous store is a restriction too.
     for key in timed.iter().filter(|key| restored.is_member(key)) {
         if let Some(end) = previous.stored.terms.until(key)
             && restored.stored.terms.until(key).is_none_or(|own| end < own)
@@ -115,10 +127,13 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
         }
     }
 
-    // Each chunk is stored as one action, which operators can undo in one step. `TOGETHER` limits its size.
+    // Step 4: store the records. Each chunk becomes one action, which operators can undo as a whole. `TOGETHER` is the
+    // most changes that an action may have.
     for part in records.chunks(TOGETHER) {
         restore.node.store_action(part.to_vec()).await?;
     }
+
+    // A damaged record of the previous store may have been a restriction, so the report mentions it.
     restore.lose_to_damage(
         "unreadable changes of the settings",
         previous.stored.unreadable.size(),

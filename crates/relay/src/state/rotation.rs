@@ -6,7 +6,11 @@
 //!
 //! The relay signs two sorts of events. Its *lists* of members and rooms follow from its state, and are simply
 //! built again. The others, such as the records of rooms (NIP-29 groups), are the state itself, so each must be
-//! signed again. A *part* is one kind of that state.
+//! signed again.
+//!
+//! A *node* is one process of the relay, and the *console* is the operators' web interface. The relay's stored state is
+//! divided into *parts*, such as the members and the rooms, each of which can check and repair itself. Nodes learn of a
+//! rotation from a `Record` in the settings stream, the log of all changes to the settings.
 
 use std::sync::Arc;
 
@@ -49,6 +53,8 @@ fn signed_kinds(node: &Node) -> impl Iterator<Item = u16> {
 pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), ServiceError> {
     let keys = secret.clone().try_into().ok().and_then(Keys::from_secret);
     let keys = keys.ok_or("the new key is not valid")?;
+
+    // Record the present key as a former one first, so that `retire_keys` finds it in `former_keys`.
     let former = node.signer().await?.public_key();
     node.publish([Record::KeyRotated {
         former: former.to_string(),
@@ -59,6 +65,7 @@ pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), Servic
         let tags: Vec<_> = event.tags().map(owned).collect();
         Arc::new(keys.sign(event.kind(), event.created_at(), &tags, &event.content()))
     };
+    // The relay may have any number of events, so the pages do not share the time limit of one query.
     let mut pager = Pager::unbudgeted(Query::new([Filter::default()
         .authors([former])
         .kinds(signed_kinds(node))]));
@@ -69,17 +76,18 @@ pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), Servic
             .flat_map(Event::from_canonical)
             .map(sign)
             .collect();
-        // The announcement tells hooks that these events are not new. An empty list ends it.
+        // Hooks turn new events into jobs. The announcement tells them that these events are not new.
         node.announce(&events.iter().map(|event| event.id()).collect::<Vec<_>>())
             .await?;
         Refused::check(&node.store.insert_batch(events).await)?;
     }
+    // An empty list marks the end of the announced events.
     node.announce(&[]).await?;
 
     Ok(replace_secret(&node.coordination, RELAY_KEY, secret).await?)
 }
 
-/// Deletes what the former keys have signed for the relay, bans them, and signs the lists again.
+/// Deletes what the former keys have signed for the relay, bans those keys, and signs the lists again.
 pub(crate) async fn retire_keys(node: &Node) -> Result<(), ServiceError> {
     let own = node.signer().await?.public_key();
     node.refresh().await?;
@@ -107,7 +115,7 @@ pub(crate) async fn retire_keys(node: &Node) -> Result<(), ServiceError> {
         .await?;
     }
 
-    // A repair signs the lists with the new key.
+    // `true` asks each part to repair what its check finds. That signs the lists with the new key.
     for part in &node.extensions.parts {
         part.check(node, true).await?;
     }

@@ -1,11 +1,15 @@
 //! The stream of settings and the quarantine, as a part of the relay's state (RELAY-100 to 103).
 //!
-//! Each *record* of the stream is *sealed*: it is stored with a checksum and a second copy. Records have
-//! the same numbers in every copy of a store, so two stores are compared record by record. The quarantine
-//! belongs here, because its cases are numbered by those records.
+//! The changes that operators make at run time, such as bans, are appended to a durable stream as *records*. This file
+//! checks and repairs that stream, copies it to another store, and compares it with a restored backup. It implements
+//! `Part`, the trait for the stored state of one feature. A `Node` is the relay's handle on one store.
 //!
-//! The *quarantine* holds the events of bans and doubtful removals, and a *case* is the events of one such
-//! change. A `Part` is one kind of state, which knows how it is loaded, checked, copied and restored.
+//! Each record is *sealed*: it is stored with a checksum and a second copy. Records have the same numbers in every copy
+//! of a store, so two stores are compared record by record.
+//!
+//! The *quarantine* holds the events of bans and doubtful removals, so that they can be restored. A *case* is the
+//! events of one such change, and has the number of its record. That is why the quarantine is copied together with the
+//! records.
 
 use std::collections::VecDeque;
 
@@ -26,6 +30,7 @@ use crate::{
 /// The error for a stream that has lost records while it was being read.
 const LOST: &str = "the store has lost changes to the settings meanwhile; run the command again";
 
+/// The `Part` for the stream of settings. Its data is in the store, so it has no fields.
 pub(crate) struct SettingsStream;
 
 impl Part for SettingsStream {
@@ -37,6 +42,7 @@ impl Part for SettingsStream {
         Some(Box::new(SettingsCopier::default()))
     }
 
+    /// Applies the stored records, and computes the members of the groups that are defined by contact lists.
     fn load<'n>(&'n self, node: &'n Node) -> BoxFuture<'n, Result<(), Error>> {
         Box::pin(async move {
             node.load_changes().await?;
@@ -45,6 +51,8 @@ impl Part for SettingsStream {
         })
     }
 
+    /// Finds the damaged records, and repairs them if `repair` is set. A problem `is_derived` if the faulty data can be
+    /// rebuilt from other data.
     fn check<'n>(&'n self, node: &'n Node, repair: bool) -> Work<'n, Vec<Problem>> {
         Box::pin(async move {
             // A damaged record is written again from its second copy.
@@ -64,6 +72,8 @@ impl Part for SettingsStream {
                 .map(|&record| Record::Dropped { record })
                 .collect();
             if repair && !records.is_empty() {
+                // The stream's counter may be behind its last record. Advance it first, so that the new records follow
+                // that one.
                 node.repair_counter().await?;
                 node.store_action(records).await?;
             }
@@ -84,22 +94,27 @@ impl Part for SettingsStream {
         !node.settings().stored.unreadable.is_empty()
     }
 
+    /// After a restore, applies the bans and other restrictions that were made since the backup.
     fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(async move { Ok(super::restrictions::carry_over(restore).await?) })
     }
 
+    /// After a restore or a merge, reports the members and roles that only the other store has. It grants them again if
+    /// the operator has asked for that.
     fn carry_grants<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(super::grants::carry_over(restore))
     }
 
+    /// Ends the memberships of keys that have asked to vanish (NIP-62), by storing a record for each. `vanished` has
+    /// each key with the time of its request.
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
         Box::pin(async move {
             node.read_changes().await?;
             let settings = node.snapshot();
             let now = node.clock.now();
 
-            // A request to vanish (NIP-62) does not end a membership that began after it. A key that the
-            // settings do not mention needs no record.
+            // A request does not end a membership that began after it. `privileged_at` is the time at which the key was
+            // last allowed or granted something. A key that the settings do not mention needs no record.
             let is_meant = |(key, at): &(&_, &i64)| {
                 let joined = settings.stored.privileged_at(key);
                 joined.is_none_or(|joined| ends_membership(**at, joined, now))
@@ -126,8 +141,8 @@ pub(super) async fn seal_old_records(node: &Node) -> Result<(), ServiceError> {
 /// Returns the numbers of the records in some condition. If `writes` is set, it also writes them again with a
 /// new seal.
 async fn reseal(node: &Node, condition: Condition, writes: bool) -> Result<Vec<i64>, ServiceError> {
-    // A row of `Table::Events`, in the order of its columns. The text is the stream event's key, which has the
-    // seal, and the bytes are its payload.
+    // A row of `Table::Events`, which stores the entries of streams (not Nostr events). The columns are the offset, the
+    // time, the key (which has the seal), the payload and a job id.
     let row = |entry: &JournalEntry| {
         vec![
             Cell::Integer(entry.offset),
@@ -148,6 +163,7 @@ async fn reseal(node: &Node, condition: Condition, writes: bool) -> Result<Vec<i
 
         page.retain(|entry| entry.condition == condition);
         numbers.extend(page.iter().map(|entry| entry.number));
+        // A stream can only be appended to, so the rows are overwritten directly in the database's table.
         if let Some(tables) = engine(&node.coordination)
             .tables()
             .filter(|_| writes && !page.is_empty())
@@ -183,7 +199,8 @@ impl RecordReader {
     }
 }
 
-/// Returns the records of `previous` that follow the prefix which both stores have in common.
+/// Returns the records that a restore has lost: those of the replaced store `previous`, from the first one that
+/// `restored` lacks or has differently. Records that cannot be parsed are skipped.
 pub(super) async fn later_records(previous: &Node, restored: &Node) -> Result<Vec<Record>, ServiceError> {
     let mut theirs = RecordReader::default();
     let mut own = RecordReader::default();
@@ -203,7 +220,8 @@ pub(super) async fn later_records(previous: &Node, restored: &Node) -> Result<Ve
     Ok(later)
 }
 
-/// Appends the source's records to the destination, as long as the destination has no records of its own.
+/// Appends the source's records to the destination (`target`), as long as the destination has no records of its own.
+/// The two readers advance together.
 #[derive(Default)]
 struct SettingsCopier {
     source: RecordReader,
@@ -215,6 +233,7 @@ struct SettingsCopier {
 }
 
 impl Copier for SettingsCopier {
+    /// Refuses to copy from a source that has an unreadable record.
     fn check<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             transfer.source.read_changes().await?;
@@ -228,6 +247,7 @@ impl Copier for SettingsCopier {
         })
     }
 
+    /// Copies the new records. A copy of a store calls this before each page of Nostr events.
     fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             while !self.has_diverged && self.source.fill(&transfer.source).await? {
@@ -242,6 +262,7 @@ impl Copier for SettingsCopier {
                     continue;
                 }
 
+                // Compare the next record of each store, by its number and the hash of its JSON (`id`).
                 let identity = |entry: JournalEntry| (entry.number, entry.id());
                 let own = self.source.ahead.pop_front().map(identity);
                 self.has_diverged = own != self.target.ahead.pop_front().map(identity);
@@ -260,6 +281,8 @@ impl Copier for SettingsCopier {
         })
     }
 
+    /// Runs once the Nostr events are copied. It copies the last records, and then the quarantine's cases up to
+    /// `equal_to`. `quarantine::copy` returns `false` if it has left out damaged events.
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             self.before_events(transfer).await?;

@@ -1,11 +1,12 @@
 //! Lets every part of the state forget the keys that have asked to vanish (RELAY-102).
 //!
-//! The store itself deletes a key's events. The leader then ends the key's memberships, roles and the like,
-//! and saves the offset of the last request that it has handled. Forgetting a key twice is harmless, so a new
-//! leader continues at that offset.
+//! A request to vanish (NIP-62) asks the relay to delete everything about its author. The store itself deletes the
+//! author's events. The rest is in the *parts* of the relay's state, such as the settings and the rooms, which hold
+//! memberships and roles.
 //!
-//! A request to vanish (NIP-62) asks the relay to delete everything about its author. A *part* is one kind of
-//! state, such as the settings or the rooms. An *offset* is a position in the store's change log.
+//! The *leader*, one of the relay processes that share the store, calls `Part::forget` on each part. It then saves the
+//! last handled request's *offset*, its position in the store's change log, in a *blob*, a named value in the store.
+//! Forgetting a key twice is harmless, so a new leader continues at that offset.
 
 use std::{mem::take, sync::Arc};
 
@@ -30,8 +31,7 @@ const PROGRESS: &str = "relay.vanished";
 /// takes a bounded share of the time.
 const REST_FACTOR: u32 = 4;
 
-/// The offset in `PROGRESS`, as a part of the relay's state. Its copier translates that offset to the
-/// destination's log, and keeps the requests in force there.
+/// Makes the blob `PROGRESS` a part of the relay's state, so that a copy of the store to another database includes it.
 pub(crate) struct VanishProgress;
 
 impl Part for VanishProgress {
@@ -45,6 +45,8 @@ impl Part for VanishProgress {
 }
 
 impl Copier for VanishProgress {
+    /// Runs once the events are copied. It puts the source's requests in force in the target too, and translates the
+    /// saved offset, because offsets differ between stores.
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             super::vanish_requests::carry_over(&transfer.source, &transfer.target).await?;
@@ -62,6 +64,7 @@ impl Copier for VanishProgress {
 /// Requests to vanish, with their offsets.
 type Requests = Vec<(i64, Arc<Event>)>;
 
+/// The background task that runs `run` on the leader.
 pub(super) fn service() -> Service {
     Service::on_leader("requests to vanish", run)
 }
@@ -73,6 +76,7 @@ struct NewRequests {
     arrived: Notify,
 }
 
+/// Handles the stored requests after the saved offset, and then each new request as it is committed.
 async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     // Observing begins before the first read, so that no request falls between the two.
     let waiting = Arc::new(NewRequests::default());
@@ -94,6 +98,7 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     let mut done = node.blob(PROGRESS).await?.unwrap_or(0);
     let mut requests = stored_after(&node, done).await?;
     loop {
+        // A request may have been both read from the store and observed, so drop those that are already handled.
         requests.retain(|(offset, _)| *offset > done);
         if let Some(last) = requests.iter().map(|(offset, _)| *offset).max() {
             let began = Instant::now();

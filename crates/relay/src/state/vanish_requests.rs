@@ -6,6 +6,7 @@
 //! A request to vanish (NIP-62) deletes its author's events up to its own date. A store lists the requests that
 //! are in force by their offsets in its change log, through its `Quarantine` interface. Offsets differ between
 //! stores, so requests are matched by id. `Vanished` maps each author to the date of their newest request.
+//! `stored_after(node, 0)` returns all requests to vanish that a node's store has, with their offsets.
 
 use std::collections::HashSet;
 

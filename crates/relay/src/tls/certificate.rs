@@ -1,4 +1,7 @@
-//! A certificate with its key, ready for handshakes.
+//! A TLS certificate with its key, ready for handshakes.
+//!
+//! An *authority* is a certificate authority. Before it issues a certificate over ACME, it sets a *challenge*, which
+//! the relay answers in a special handshake to prove that it controls the host.
 
 use std::sync::Arc;
 
@@ -26,7 +29,9 @@ pub(super) struct Certificate {
     pub(super) pem: String,
     /// The host's own certificate, which is the first of the chain.
     pub(super) leaf: CertificateDer<'static>,
+    /// The start of the validity, in unix seconds.
     pub(super) not_before: i64,
+    /// The end of the validity, in unix seconds.
     pub(super) not_after: i64,
     /// The settings for handshakes with this certificate.
     pub(super) config: Arc<ServerConfig>,
@@ -94,7 +99,7 @@ pub(super) fn for_challenge(host: &str, answer: &str) -> Result<Arc<ServerConfig
     let certificate = parameters.self_signed(&key)?.der().clone();
 
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    // `from_der` would refuse the critical extension.
+    // `CertifiedKey::from_der` would refuse the certificate, because its ACME extension is marked as critical.
     let key = CertifiedKey::new(
         vec![certificate],
         default_provider().key_provider.load_private_key(key)?,

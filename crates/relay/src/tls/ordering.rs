@@ -6,7 +6,10 @@
 //!
 //! The *leader* is the one node that orders for all that share a store. The *authority* issues certificates
 //! over ACME. It first checks that the relay controls its host, with a *challenge* of the type TLS-ALPN-01 or
-//! HTTP-01. The *entry* is the stored progress, and also computes when the next attempt is due.
+//! HTTP-01. The *entry* is the stored progress, and also computes when the next attempt is due. That time covers the
+//! renewal, the back-off after a failure, and the authority's rate limits.
+//!
+//! A parameter named `present` is the stored certificate that the new one will replace, if there is one.
 
 mod protocol;
 mod transport;
@@ -31,7 +34,8 @@ use crate::{node::Node, services::ServiceError, text::duration};
 /// answers.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The shortest pause between two requests for the authority's renewal window (RFC 9773).
+/// The shortest pause between two requests for the *renewal window*: the time in which the authority would like the
+/// certificate to be renewed (RFC 9773).
 const ASK_SOONEST: Duration = Duration::from_mins(1);
 
 /// The longest such pause.
@@ -50,16 +54,17 @@ const CLOCK_GRACE: Duration = Duration::from_mins(10);
 /// The leader's state while it orders the certificates of one relay.
 struct OrderClient {
     node: Arc<Node>,
+    /// Holds the certificate that the relay serves in TLS handshakes.
     identity: Arc<Identity>,
     authority: Authority,
     client: HttpClient,
-    /// The key of the entry.
+    /// The name under which the entry is stored, made of the authority and the host.
     key: String,
     /// The shared state, as it was last loaded or changed.
     entry: CertificateEntry,
 }
 
-/// Keeps the certificate valid, without end.
+/// Keeps the certificate valid for as long as this node is the leader. It returns only with an error.
 pub(super) async fn run(
     node: Arc<Node>,
     identity: Arc<Identity>,
@@ -88,17 +93,19 @@ pub(super) async fn run(
             .pem
             .as_deref()
             .and_then(|pem| Certificate::parse(pem).ok());
+        // Without a readable certificate, the renewal is due at once.
         if present.is_none() {
             orders.entry.forget_certificate();
         }
 
         let now = orders.node.clock.now();
         let left = orders.entry.due_at() - now;
+        // `left` is the number of seconds until the next attempt is due.
         if left <= 0 {
             Box::pin(orders.attempt(present.as_ref())).await?;
             ask_at = Instant::now();
         } else if orders.entry.is_ahead_of(now) && started.elapsed() < CLOCK_GRACE {
-            // Wait for the clock to be corrected.
+            // The entry was saved in this clock's future. Wait for the clock to be corrected.
             sleep(POLL_INTERVAL).await;
         } else if orders.entry.follow_clock(now) || orders.entry.note_interruption() {
             // The entry's times were moved back with the clock, or an interrupted attempt was noted as its
@@ -108,6 +115,7 @@ pub(super) async fn run(
             // An attempt has failed. Poll, because an operator may ask for an early retry.
             sleep(POLL_INTERVAL).await;
         } else if let Some(present) = present.filter(|_| ask_at <= Instant::now()) {
+            // Nothing is due, so ask the authority whether the time of the renewal should move.
             let pause = orders.ask_about_renewal(&present).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "the authority has not said when to renew");
                 if error.cause.is_transient() {
@@ -118,13 +126,15 @@ pub(super) async fn run(
             });
             ask_at = Instant::now() + pause.clamp(ASK_SOONEST, ASK_LATEST);
         } else {
+            // Sleep until the attempt is due, but reload the entry at least every `RECHECK_SECS`.
             sleep(Duration::from_secs(left.min(RECHECK_SECS).unsigned_abs())).await;
         }
     }
 }
 
 impl OrderClient {
-    /// Reads the clock, and keeps the entry's times in step with it.
+    /// Returns the time in unix seconds. If the clock was set back, this also moves the entry's times back by as much,
+    /// so that no pause grows longer.
     fn now(&mut self) -> i64 {
         let now = self.node.clock.now();
         self.entry.follow_clock(now);
@@ -163,6 +173,7 @@ impl OrderClient {
     /// Orders a certificate, and stores the result.
     async fn attempt(&mut self, present: Option<&Certificate>) -> Result<(), ServiceError> {
         let now = self.now();
+        // Store the attempt as failed before it begins, so that a new leader also observes its back-off.
         self.entry.begin_attempt(now);
         self.save().await?;
 
@@ -171,7 +182,7 @@ impl OrderClient {
         match ordered {
             Ok(new) => {
                 // With a wrong clock, the certificate may not look valid yet. It is stored even so, and
-                // `update` offers it again.
+                // `Identity::update` tries again to install it.
                 if let Err(error) = self.identity.install(&new.pem) {
                     tracing::warn!(error, "cannot serve the new certificate yet; check the clock");
                 }
@@ -212,8 +223,9 @@ impl OrderClient {
                 Err(failure) => break failure,
             };
 
-            // A failed challenge switches the entry to the other type. Another order follows only after a
-            // resumed order, or to try HTTP-01, and only if the rate limits allow it now.
+            // The order is closed. If its challenge has failed, the entry has switched to the other type. Another
+            // order follows in two cases: the closed one was left over from an earlier attempt, or HTTP-01 is still
+            // untried. `within_limits_at` is the time from which the rate limits allow that order.
             let has_fallback = !used_http && self.uses_http();
             let now = self.now();
             if !(is_resumed || has_fallback) || self.entry.within_limits_at() > now {
@@ -222,6 +234,7 @@ impl OrderClient {
 
             tracing::warn!(error = %failure, "an order of a certificate has failed; placing another");
             if is_resumed {
+                // This attempt's own orders start with TLS-ALPN-01, if the rate limits leave room for both types.
                 self.entry.choose_first_challenge(now);
             } else {
                 earlier_errors = format!("{failure}; ");
@@ -255,6 +268,8 @@ impl OrderClient {
                 // carried out already, and resuming the order reads its actual status.
                 cause => cause.is_transient() || self.entry.order_url().is_some(),
             };
+
+            // `retries.wait` sleeps before the retry, or returns `false` to give up.
             if !may_succeed_later
                 || self.entry.within_limits_at() > now
                 || !retries.wait(failure.retry_after).await

@@ -71,8 +71,9 @@ impl Ports {
 
     /// Accepts connections, without end.
     ///
-    /// Each connection gets a permit from `limit`, whose account tracks its share of the memory budget. `relay`
-    /// supplies the time limits and the signal to shut down, and `hosts` routes each request to its relay.
+    /// Each connection gets a permit from `limit`. The permit's *account* tracks the connection's memory, and is
+    /// revoked if the connection holds the most while the memory budget is exceeded. `relay` supplies the time limits
+    /// and the signal to shut down, and `hosts` routes each request to its relay.
     pub(crate) async fn accept(&self, limit: &Arc<ConnectionLimit>, relay: &Arc<Relay>, hosts: &Arc<Hosts>) {
         let counters = &relay.node.counters;
         // These ports are never behind a proxy.
@@ -157,6 +158,7 @@ impl Identities {
         let hello = begun.client_hello();
         let identity = self.of(hello.server_name());
 
+        // An authority asks for a challenge by its protocol name (TLS-ALPN-01). The answer is a special certificate.
         if hello
             .alpn()
             .is_some_and(|mut offered| offered.any(|name| name == CHALLENGE_PROTOCOL))

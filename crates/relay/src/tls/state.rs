@@ -11,6 +11,11 @@
 //! *validation*, the authority checks that the relay controls its host, with a *challenge* of the type
 //! TLS-ALPN-01 or HTTP-01. Each rate limit is a bucket of *tokens*. Only the leader of the nodes makes
 //! attempts. An operator asks for a retry by reloading or restarting any node. All times are Unix seconds.
+//!
+//! An order goes through these steps: it is opened, gets a challenge, and gets its private key once the validation has
+//! passed. Then the authority issues the certificate (`succeed`), or the order is dropped (`close_order`).
+//!
+//! A *node* is one relay process. The nodes share the state through *blobs*, named JSON values in their common store.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,7 +36,7 @@ const BLOB: &str = "relay.certificates";
 /// The random id of the latest request to retry. Any node writes it.
 const RETRY_BLOB: &str = "relay.certificates.retry";
 
-/// The back-off after each pair of failed validations, in seconds.
+/// The back-off after each pair of failed validations (one with each type of challenge), in seconds.
 const AFTER_VALIDATION: [i64; 5] = [120, 480, 1200, 2400, 3600];
 
 /// The back-off after each other failure, such as a network that is not up yet, in seconds.
@@ -50,7 +55,7 @@ const RESUME_WITHIN: i64 = 300;
 /// concern only this order.
 const ORDER_TIMEOUT: i64 = 3600;
 
-/// The timeout during an outage, if the certificate may have been issued.
+/// Replaces `ORDER_TIMEOUT` during an outage if the order has its key, because the certificate may have been issued.
 const FINALIZED_ORDER_TIMEOUT: i64 = 86_400;
 
 /// The longest `Retry-After` that is obeyed.
@@ -62,6 +67,8 @@ const AFTER_SUCCESS: i64 = 2 * 86_400;
 /// The seconds by which the clocks of two nodes may differ.
 const CLOCK_SKEW: i64 = 600;
 
+/// The entries by a name that is made of the authority and the host. The parameter `key` of `load`, `save` and
+/// `request_retry` is that name.
 type Entries = BTreeMap<String, CertificateEntry>;
 
 /// The stored state of one host's certificate at one authority.
@@ -70,11 +77,12 @@ type Entries = BTreeMap<String, CertificateEntry>;
 pub(super) struct CertificateEntry {
     /// The credentials of the account.
     pub(super) account: Option<serde_json::Value>,
-    /// The chain and the key.
+    /// The certificate chain and its private key.
     pub(super) pem: Option<String>,
     pub(super) challenge: Option<Challenge>,
     /// The reason why the last attempt has failed.
     pub(super) error: Option<String>,
+    /// The category of `error`.
     pub(super) cause: FailureCause,
     order: Option<OpenOrder>,
     /// True if HTTP-01 is the challenge of the open order, or of the next one.
@@ -111,12 +119,13 @@ struct OpenOrder {
 /// An open challenge, which any node may be asked to answer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Challenge {
+    /// The authority's identifier of the challenge. It is unrelated to the tokens of rate limits.
     pub(super) token: String,
-    /// The key authorisation.
+    /// The key authorisation: the proof that the authority expects from the host.
     pub(super) answer: String,
 }
 
-/// Returns the back-off after a number of failures. The last one repeats.
+/// Returns the pause that follows a failure, given the number of earlier failures. The last of `pauses` repeats.
 fn back_off_seconds(pauses: &[i64], failures: usize) -> i64 {
     pauses[failures.min(pauses.len() - 1)]
 }
@@ -140,7 +149,7 @@ impl CertificateEntry {
             let failures = i64::try_from(self.validations).unwrap_or(i64::MAX);
             self.usage
                 .spend(&FAILED_VALIDATIONS, failures.min(3), self.saved_at);
-            // Two tokens remain, so that the operator can retry.
+            // Two of this bucket's 1,000 tokens remain, so that the operator can retry.
             self.usage
                 .spend(&CONSECUTIVE_FAILURES, failures.min(998), self.saved_at);
         }
@@ -170,6 +179,8 @@ impl CertificateEntry {
         }
     }
 
+    /// Stores the entry, and keeps those of other hosts and authorities. It first corrects the entry's times if the
+    /// clock was set back.
     pub(super) async fn save(&mut self, node: &Node, key: &str) -> Result<(), Error> {
         let now = node.clock.now();
         self.follow_clock(now);
@@ -200,7 +211,7 @@ impl CertificateEntry {
         self.renew_at.max(self.not_before).max(self.within_limits_at())
     }
 
-    /// The time from which the rate limits allow an order. Resuming one costs nothing.
+    /// The time from which each rate limit has a token for a new order. Resuming an open order costs nothing.
     pub(super) fn within_limits_at(&self) -> i64 {
         if self.order.is_some() {
             return 0;
@@ -222,7 +233,7 @@ impl CertificateEntry {
         self.saved_at - now > CLOCK_SKEW
     }
 
-    /// Moves its times back with a clock that was set back, and returns whether it did.
+    /// If the clock was set back, moves the entry's times back by as much, and returns `true`.
     pub(super) fn follow_clock(&mut self, now: i64) -> bool {
         if !self.is_ahead_of(now) {
             return false;
@@ -269,6 +280,7 @@ impl CertificateEntry {
         };
     }
 
+    /// Records an order that was just placed, with its URL at the authority.
     pub(super) fn open_order(&mut self, url: String, now: i64) {
         self.order = Some(OpenOrder {
             url,
@@ -286,6 +298,7 @@ impl CertificateEntry {
         self.order.as_ref()?.key.as_deref()
     }
 
+    /// Records the certificate's private key, once the validation has passed.
     pub(super) fn set_order_key(&mut self, key: String, now: i64) {
         if let Some(order) = &mut self.order {
             order.key = Some(key);
@@ -293,8 +306,8 @@ impl CertificateEntry {
         }
     }
 
-    /// Notes that the order was refused. If it has a key, its validation has passed and nothing was issued, so
-    /// it counts against no limit.
+    /// Notes that the authority has refused the order. If the order has a key, its validation has passed and nothing
+    /// was issued. The key and the challenge are then cleared, so that `close_order` counts the order against no limit.
     pub(super) fn note_rejection(&mut self) {
         if self.order.as_mut().and_then(|order| order.key.take()).is_some() {
             self.challenge = None;
@@ -312,6 +325,8 @@ impl CertificateEntry {
         } else if challenge.is_some() {
             self.usage.spend(&FAILED_VALIDATIONS, 1, now);
             self.usage.spend(&CONSECUTIVE_FAILURES, 1, now);
+            // The next automatic attempt waits for the back-off, and until both buckets have tokens to spare for the
+            // operator's retries.
             self.retry_at = (now + back_off_seconds(&AFTER_VALIDATION, self.validations / 2))
                 .max(
                     self.usage
@@ -337,12 +352,13 @@ impl CertificateEntry {
         is_interrupted
     }
 
+    /// Pauses for as long as the authority's `Retry-After` header demands.
     pub(super) fn obey_retry_after(&mut self, wait: Duration, now: i64) {
         // `now` is rounded down, so the pause needs one more second.
         self.not_before = now + wait.min(LONGEST_WAIT).as_secs().cast_signed() + 1;
     }
 
-    /// Ends an attempt without a certificate.
+    /// Ends an attempt without a certificate. An open order is kept for the next attempt, unless it has timed out.
     pub(super) fn fail(&mut self, failure: &OrderFailure, now: i64) {
         let timeout = if self.order_key().is_some() && failure.cause.is_transient() {
             FINALIZED_ORDER_TIMEOUT
@@ -368,7 +384,8 @@ impl CertificateEntry {
         self.back_off(now);
     }
 
-    /// Takes a new certificate. Its age counts from the relay's request, so a wrong clock does not make it look old.
+    /// Takes a new certificate, which is valid for `lifetime` seconds, and resets the failures. Its age counts from the
+    /// relay's request, so a wrong clock does not make it look old.
     pub(super) fn succeed(&mut self, pem: String, lifetime: i64, now: i64) {
         let requested_at = self.order.as_ref().map_or(now, |order| order.progressed_at);
         // The renewal is due after two thirds of the lifetime, less a random part of up to a thirtieth that
@@ -399,7 +416,8 @@ impl CertificateEntry {
     }
 }
 
-/// The certificates as a part of the relay's state. They move with it, because an authority issues only a few.
+/// Makes the certificates follow the store when it is copied (`Copier`) or restored (`Part::carry_over`), because an
+/// authority issues only a few. `Part` is the trait for the stored state of one feature.
 pub(crate) struct CertificateState;
 
 impl CertificateState {
@@ -409,7 +427,7 @@ impl CertificateState {
     }
 }
 
-/// Gives a store the entries of another that are newer than its own.
+/// Copies the entries of `from` that `to` lacks, or has in an older version.
 async fn take_newer(from: &Node, to: &Node) -> Result<(), Error> {
     let mut entries: Entries = to.blob(BLOB).await?.unwrap_or_default();
     let mut newer: Entries = from.blob(BLOB).await?.unwrap_or_default();
@@ -430,6 +448,7 @@ impl Part for CertificateState {
         Some(Box::new(Self))
     }
 
+    /// Copies newer entries from the store that is being replaced (`previous`) into the restored one (`node`).
     fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(async move { Ok(take_newer(&restore.previous, &restore.node).await?) })
     }

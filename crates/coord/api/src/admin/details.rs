@@ -17,10 +17,10 @@ use crate::{
     workflows::step_attempts::StepHistory,
 };
 
-/// The most jobs that one scan or one quick search reads from a table.
+/// The most jobs that are read from a database table to list them (`JobScan`), or for a search that is not thorough.
 pub const MAX_SCANNED: usize = 10_000;
 
-/// The most jobs that a search returns from each table.
+/// The most jobs that a search returns from each database table.
 pub const MAX_FOUND: usize = 50;
 
 /// The minutes for which a queue remembers its [`Activity`].
@@ -60,7 +60,7 @@ impl JobList {
     }
 }
 
-/// The start of a list, as far as [`MAX_SCANNED`] entries of the indexes show it.
+/// The ids in a `JobList`. An engine reads at most [`MAX_SCANNED`] jobs for it, so a long list is incomplete.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct JobScan {
@@ -115,8 +115,8 @@ impl JobScan {
         scan
     }
 
-    /// Returns the page of ids that follows the id `after`, or all ids if that is 0. Done jobs keep their order, and
-    /// the result is empty if `after` is not among them. Other lists are sorted by id.
+    /// Returns the ids that follow the id `after`, or all ids if that is 0. Done jobs keep their order, and the result
+    /// is empty if `after` is not among them. Other lists are sorted by id.
     pub fn after(&self, list: JobList, after: i64) -> Vec<i64> {
         let mut ids = self.ids.clone();
         if list != JobList::Done {
@@ -197,9 +197,9 @@ pub struct Parent {
 pub struct JobFacts {
     /// The store's time.
     pub now: i64,
-    /// When it was acknowledged, if it is done.
+    /// When the job became done.
     pub done_at: Option<i64>,
-    /// Its unique key, also if it has given the key up.
+    /// Its unique key, which prevents duplicate jobs. It is given even if the job no longer holds the key.
     pub unique_key: Option<String>,
     /// Its serial key.
     pub serial_key: Option<String>,
@@ -217,9 +217,9 @@ pub struct JobFacts {
     pub tenant_holders: Option<Vec<i64>>,
     /// Its parent, if that is still stored.
     pub parent: Option<Parent>,
-    /// Its latest report, as JSON (CJ-26).
+    /// The progress that its handler has reported last, as JSON (CJ-26).
     pub progress: Option<String>,
-    /// For a live job, the death of a worker or of its process that ended the previous attempt, if one was stored
+    /// Set for a live job whose previous attempt ended because its worker or process died, if that was recorded
     /// (CJ-21).
     pub crash: Option<Crash>,
 }
@@ -245,8 +245,8 @@ pub struct JobDetails {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Reason {
-    /// A word for programs: `signal`, `sleep`, `children`, `timeout`, `expired`, `retry`, `start`, `serial_key`, `tenant`, `paused`, `concurrency`, `rate`,
-    /// `claim` or `worker`.
+    /// A word for programs: `signal`, `sleep`, `children`, `timeout`, `expired`, `retry`, `start`, `serial_key`,
+    /// `tenant`, `paused`, `concurrency`, `rate`, `claim` or `worker`.
     pub kind: &'static str,
     /// A sentence for people. `sentence` appends the ids in `jobs` to it.
     pub text: String,
@@ -308,6 +308,7 @@ impl Reason {
 
 /// Describes a sleep if it is the back-off between two attempts of a step.
 fn backoff_text(sleep: &Step, histories: &[StepHistory]) -> Option<String> {
+    // A back-off is stored as a sleep step of its own. Find the step whose current failure has begun this sleep.
     let retried = histories.iter().find(|history| {
         let failure = history.current_failure();
         failure.is_some_and(|failure| failure.backoff.as_ref() == Some(sleep))
@@ -381,7 +382,8 @@ impl JobDetails {
     /// Why the job waits. `of_queue` is the result of [`queue_reasons`].
     pub fn reasons(&self, steps: &[Step], of_queue: &[Reason]) -> Vec<Reason> {
         let Self { job, facts } = self;
-        // A job that is not pending waits only if its claim has expired. The queue's reasons then apply to it too.
+        // A *pending* job is scheduled or ready. Any other job waits only if it was running and its claim has expired.
+        // The queue's reasons then apply to it too.
         if job.state != JobState::Pending {
             let is_lost = crate::is_claim_expired(job, facts.now);
             let lost = Reason::new(
@@ -402,7 +404,8 @@ impl JobDetails {
             )];
         }
 
-        // Keys and limits matter only once the job's start time has come. A paused queue is always reported.
+        // A job is *due* if its start time has come. Only then do its serial key, its tenant and the queue's limits
+        // matter. A paused queue is always reported.
         let mut reasons = self.own_reasons(steps);
         let is_due = reasons.is_empty();
 
@@ -418,6 +421,7 @@ impl JobDetails {
         ];
         for (kind, noun, key, holders) in keys {
             if let (true, Some(key), Some(holders)) = (is_due, key, holders) {
+                // The ending for no, one or several holders. `Reason::sentence` appends their ids.
                 let behind = [".", ", behind job", ", behind jobs"][holders.len().min(2)];
                 let text = format!("Waits for a place of the {noun} {key:?}{behind}");
                 reasons.push(Reason {
@@ -450,8 +454,8 @@ impl JobDetails {
         let awaited: Vec<_> = steps.iter().filter(|step| self.sleeps_on(&step.name)).collect();
         if !awaited.is_empty() {
             let histories = StepHistory::group(steps.to_vec());
-            // If the wait of any step is over, the job counts as due and has no reason of its own. On PostgreSQL, its
-            // `run_at` stays in the future until the next claim wakes it.
+            // If the wait of any step is over, `collect` yields `None`, and the job counts as due. `run_at` does not
+            // show this on PostgreSQL, where it stays in the future until a worker next looks for jobs.
             let reasons: Option<Vec<_>> = awaited
                 .into_iter()
                 .map(|step| Reason::of_step(step, &histories))

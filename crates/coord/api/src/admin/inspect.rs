@@ -25,7 +25,7 @@ pub struct Inspection {
 /// Job counts for a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct QueueInspection {
-    /// The queue's name. An outbox appears under the name of its underlying queue.
+    /// The queue's name. An outbox, which delivers to an external system, appears under the name of its queue.
     pub name: String,
     /// Pending jobs that can start now. Expired jobs are included until a claim or a sweep finds them.
     pub ready: u64,
@@ -70,7 +70,7 @@ pub struct LockInspection {
     pub name: String,
     /// The owner's name.
     pub owner: String,
-    /// The lock's fencing token.
+    /// The lock's fencing token: a number that increases whenever the lock is acquired anew.
     pub fence: i64,
     /// Seconds until the lock expires.
     pub expires_in_s: i64,
@@ -111,7 +111,7 @@ impl StreamInspection {
 }
 
 impl ConsumerInspection {
-    /// Creates the entry for a consumer of a stream whose newest offset is `last`.
+    /// Creates the entry for a consumer of a stream whose newest offset is `last`, and whose offsets have no gaps.
     pub fn new(name: String, offset: i64, last: i64) -> Self {
         Self {
             name,

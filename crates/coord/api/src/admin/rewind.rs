@@ -8,8 +8,8 @@ use crate::{Gate, Spec};
 /// The seconds by which two readings of a correct clock may disagree.
 pub const CLOCK_TOLERANCE: i64 = 2;
 
-/// The seconds by which a schedule's next run may be too far ahead. After a smaller step back, the schedule waits for
-/// the clock, so that no run is repeated.
+/// A schedule's next run is moved back only if it is more than this many seconds (a day) too far ahead. If the clock
+/// was set back by less, the schedule waits for the clock, so that no run is repeated.
 const SCHEDULE_TOLERANCE: i64 = 86_400;
 
 /// Checks the stored `end` of a lease (a lock, or a worker's claim of a job) that lasts `length` seconds. If even a
@@ -20,7 +20,8 @@ pub fn cut_lease(end: i64, length: i64, now: i64) -> Option<i64> {
 }
 
 /// Returns `true` if a queue's last claim of a job seems to lie in the future. The next claim then starts the rate
-/// limit anew, and moves the jobs that a fair queue has admitted in the future back to now.
+/// limit anew. In a *fair* queue, whose tenants take turns, it also moves the jobs that were admitted in the future
+/// back to now.
 ///
 /// The `Gate` holds the queue's settings and the state of its limits. Only a queue that has a rate or is fair records
 /// its claims there (`counts_claims`). `slot_second` is the second in which the rate allows the next claim, which is at
@@ -30,7 +31,8 @@ pub fn is_ahead(gate: &Gate, now: i64) -> bool {
     gate.counts_claims() && !gate.settings.paused && cut_lease(gate.slot_second, period, now).is_some()
 }
 
-/// Returns the first time after `now` at which a schedule is due, if the stored time `next` is impossibly far ahead.
+/// Checks a schedule's stored due time `next`. If it is impossibly far ahead, returns the first time after `now` at
+/// which the schedule's rule `spec` is due. `None` means that `next` can stay.
 pub fn rewind_schedule(spec: &Spec, next: i64, now: i64) -> Option<i64> {
     let first = spec.first(now);
     (next > first.saturating_add(SCHEDULE_TOLERANCE)).then_some(first)

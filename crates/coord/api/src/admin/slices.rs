@@ -27,7 +27,7 @@ use crate::{
 /// The most jobs in a slice.
 const MAX_JOBS: usize = 250;
 
-/// The most events in a slice, or the most steps and children of its jobs.
+/// The most rows in a slice: its events, or the saved workflow steps and child jobs of its jobs.
 const MAX_ROWS: u32 = 5000;
 
 /// The most bytes of payloads, errors and results in a slice.
@@ -75,7 +75,7 @@ enum Unmeasured {
 pub enum Trim {
     /// Those up to and including an offset (CS-08).
     UpTo(i64),
-    /// Those that all consumers have saved (CS-17).
+    /// Those up to the lowest position that any of the stream's consumers (its named readers) has saved (CS-17).
     Consumed,
     /// All of them, and in the end the consumers too (CS-19).
     WholeStream,

@@ -4,6 +4,9 @@
 //! or a schedule) at a time: it reads each of the object's tables page by page, and writes the rows to the other
 //! engine. A `Table` is a logical one, which each engine maps to its own schema. A copy stores a *fingerprint*, a hash
 //! of the object's rows, to notice later whether the object has changed.
+//!
+//! A job is *live* until it is *done* or has failed for good (*dead*). A *stream* is a log of events at increasing
+//! *offsets*, and its *consumers* are named readers that save their offsets.
 
 use super::counters::LaggingCounter;
 use crate::{BoxFuture, Result};
@@ -67,21 +70,21 @@ pub type Row = Vec<Cell>;
 pub enum Table {
     /// One row with a queue's settings.
     Queue,
-    /// Its live jobs.
+    /// A queue's live jobs.
     Jobs,
-    /// Its dead jobs.
+    /// A queue's dead jobs.
     DeadJobs,
-    /// The done jobs that it keeps.
+    /// The done jobs that a queue keeps.
     DoneJobs,
-    /// The steps of its jobs.
+    /// The steps of a queue's jobs: named parts whose results are saved, so that later attempts skip them.
     Steps,
-    /// The children of its jobs.
+    /// The child jobs that a queue's jobs have started.
     Children,
     /// One row with a stream's newest offset.
     Stream,
-    /// Its events.
+    /// A stream's events.
     Events,
-    /// Its saved offsets.
+    /// The saved offsets of a stream's consumers.
     Consumers,
     /// One row with a schedule.
     Schedule,
@@ -89,23 +92,23 @@ pub enum Table {
     JobIds,
     /// The newest fencing token of each of the store's locks. Writing one never lowers it.
     Fences,
-    /// The store's secrets. Writing one never replaces another.
+    /// The store's named secrets, such as a relay's own key. Writing one never replaces an existing one.
     Secrets,
-    /// The progress of a queue's jobs.
+    /// The progress that the handlers of a queue's jobs have reported.
     ///
     /// New variants must come last, because stored fingerprints include the numbers of the variants.
     Reports,
     /// The worker crashes that are stored with a queue's live jobs. They have their own table, because a further column
     /// of `Jobs` would change the stored fingerprints.
     Crashes,
-    /// A queue's idempotency keys.
+    /// A queue's idempotency keys, by which it answers a repeated request with the original job.
     IdempotencyKeys,
     /// One row if a stream was ever deleted.
     StreamDeletion,
 }
 
 impl Table {
-    /// The names of the columns. Rows are ordered by the first two.
+    /// The names of the columns, whose meaning the engines' schemas define. Rows are ordered by the first two.
     pub fn columns(self) -> impl Iterator<Item = &'static str> + Clone {
         let columns = match self {
             Self::Queue => {
@@ -160,7 +163,7 @@ impl Table {
         })
     }
 
-    /// True if it has at most one row for a name.
+    /// True if the table has at most one row for an object.
     pub fn has_one_row(self) -> bool {
         matches!(
             self,
@@ -199,7 +202,7 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// The word for it.
+    /// The lower-case word for this kind.
     pub fn name(self) -> &'static str {
         match self {
             Self::Queue => "queue",
@@ -208,7 +211,7 @@ impl ObjectKind {
         }
     }
 
-    /// Its tables, in the order in which they are written.
+    /// The tables of such an object, in the order in which they are written.
     pub fn tables(self) -> &'static [Table] {
         use Table::{
             Children, Consumers, Crashes, DeadJobs, DoneJobs, Events, IdempotencyKeys, Jobs, Queue, Reports,
@@ -232,7 +235,9 @@ impl ObjectKind {
     }
 }
 
-/// An engine's rows. Writes bypass the rules of the contract and leave nothing in a journal.
+/// Raw access to an engine's rows. A `name` selects the queue, stream or schedule.
+///
+/// Writes bypass the usual rules of queues and streams, and add nothing to a queue's journal of job changes.
 pub trait Tables: Send + Sync {
     /// Returns the names of all objects of a kind.
     fn names(&self, kind: ObjectKind) -> BoxFuture<'_, Result<Vec<String>>>;
@@ -249,15 +254,16 @@ pub trait Tables: Send + Sync {
     /// Deletes all rows of an object.
     fn clear(&self, kind: ObjectKind, name: String) -> BoxFuture<'_, Result<()>>;
 
-    /// Finishes the copy of a queue: makes the jobs claimable that only seem to wait for a serial key or a step,
-    /// because the source engine had not updated them yet.
+    /// Finishes the copy of a queue: makes the jobs claimable that are stored as waiting only because the source engine
+    /// had not updated them yet. A job can wait for a step, or for earlier jobs with the same serial key.
     fn settle(&self, queue: String) -> BoxFuture<'_, Result<()>>;
 
     /// Advances all counters of the store, also those of its events, past the values that a restore or a fail-over may
     /// have lost, so that none is handed out twice (DB-12, DB-23).
     fn jump(&self) -> BoxFuture<'_, Result<()>>;
 
-    /// Returns the counters that are below a number in use, and with `repair` moves them forward (DB-33).
+    /// Returns the counters that are behind a number already in use, such as a job id, and so would hand it out again.
+    /// With `repair`, it also moves them forward (DB-33).
     fn check_counters(&self, repair: bool) -> BoxFuture<'_, Result<Vec<LaggingCounter>>>;
 
     /// Sets a secret, whether or not it exists.

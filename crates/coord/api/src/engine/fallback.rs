@@ -4,6 +4,10 @@
 //! Each internal call is documented on its trait, and is handled in one of three ways. It is built from public calls
 //! where that is possible. If it only serves bookkeeping or statistics, it does nothing and returns an empty result.
 //! Otherwise it fails through `lacking`, with the error "this engine cannot ...".
+//!
+//! The traits cover job queues and their workers, streams, locks, schedules, workflows (jobs that save their progress
+//! in *steps*) and administration. A *claim* is a worker's temporary hold on a job, and the claims from one request
+//! share a random *token*. A *wake* is a hint to waiting workers that something has changed.
 
 use std::sync::Arc;
 
@@ -45,6 +49,7 @@ use crate::{
 pub(crate) struct Fallback(pub(crate) Arc<dyn Engine>);
 
 impl FullEngine for Fallback {
+    /// Returns the public interface of the engine.
     fn released(&self) -> &dyn Engine {
         &*self.0
     }
@@ -147,12 +152,14 @@ impl QueueEngine for Fallback {
         Box::pin(async move {
             let mut polls = Vec::new();
             for queue in queues {
+                // `None` stands for the priority of the next job, which the public call does not tell.
                 polls.push(QueuePoll::new(self.0.next_work(queue).await?, None));
             }
             Ok(polls)
         })
     }
 
+    /// Returns the most jobs that a worker claims from one queue before the next queue has its turn.
     fn longest_turn(&self) -> usize {
         // Each queue costs a call of its own, so it always pays to take as many jobs as possible from one queue.
         usize::MAX
@@ -179,6 +186,7 @@ impl QueueEngine for Fallback {
         end: ClaimEnd,
         crash: Option<Crash>,
     ) -> BoxFuture<'_, Result<bool>> {
+        // The public calls can store neither a crash nor the reason for which a worker declines a job.
         let _ = crash;
         match end {
             ClaimEnd::Retry { error, delay } => self.0.retry(queue, claim, error, delay),
@@ -207,6 +215,7 @@ impl QueueEngine for Fallback {
         Box::pin(async move { self.0.report(queue, claim, result).await.map(drop) })
     }
 
+    /// Skips the repair of claims after the clock was set back.
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         let _ = queue;
         Box::pin(async { Ok(()) })
@@ -241,8 +250,9 @@ impl LockEngine for Fallback {
         holder: Option<LocalName>,
     ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            // The public trait releases a lock only by its fence (fencing token). `try_lock` tells that to the lock's
-            // owner. If the lock was free, this takes it for one second and releases it at once.
+            // The public trait releases a lock only by its *fence*, the number of the acquisition. `try_lock` returns
+            // the fence if `holder` has the lock. If the lock was free, this takes it for one second and releases it at
+            // once.
             if let Some(holder) = holder
                 && let LockAttempt::Held { fence, .. } = self.0.try_lock(name.clone(), holder, 1).await?
             {
@@ -270,6 +280,7 @@ impl ScheduleEngine for Fallback {
         lacking("record the owners of schedules")
     }
 
+    /// Skips the repair of schedules after the clock was set back.
     fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async { Ok(()) })
     }
@@ -302,6 +313,7 @@ impl WorkerEngine for Fallback {
 }
 
 impl WorkflowEngine for Fallback {
+    /// Returns a page of a job's steps, or `None` if the job does not exist.
     fn existing_steps(
         &self,
         queue: Name,
@@ -427,8 +439,10 @@ impl AdminEngine for Fallback {
 /// Runs an *exchange*, a worker's combined request to acknowledge finished jobs and to claim new ones, with one public
 /// call for each queue and each of the two parts.
 ///
-/// A *suspect* is a job on its last attempt that may have crashed its worker, and must run alone. The public calls
-/// cannot stop before a suspect, so every `Admission` other than `All` claims up to and including the first one.
+/// A *suspect* is a job on its last attempt that may have crashed its worker, and must run alone. A request's
+/// `Admission` says how to treat one, and `All` gives it no special treatment. The public calls cannot stop before a
+/// suspect, so every other `Admission` uses `claim_marked`. That claims up to and including the first suspect, and
+/// returns whether its last job is one.
 async fn exchange_in_parts(engine: &dyn Engine, exchange: Exchange) -> Result<ExchangeReply> {
     let mut reply = ExchangeReply::default();
     let acks: Vec<_> = exchange.acks_by_queue().collect();
@@ -469,6 +483,7 @@ async fn exchange_in_parts(engine: &dyn Engine, exchange: Exchange) -> Result<Ex
         };
 
         has_suspect |= ends_with_suspect;
+        // `risky` tells the worker that the last of these jobs is a suspect.
         let risky = jobs.last().filter(|_| ends_with_suspect).map(|last| RiskyJob {
             is_suspect: true,
             is_claimed: true,

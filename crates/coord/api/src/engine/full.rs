@@ -49,7 +49,7 @@ impl Deref for dyn FullEngine {
 }
 
 impl dyn FullEngine {
-    /// Deletes some of what one queue's retention settings no longer keep, and returns when to call this again.
+    /// Deletes one batch of the data that a queue's retention settings no longer keep. Returns when to call this again.
     pub async fn prune(&self, queue: Name) -> Result<NextTime> {
         Ok(self.prune_queues(vec![queue]).await?[0])
     }

@@ -157,8 +157,8 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// Cancels a request once a second, in case it was never answered and still takes the lock late. The request's owner
-/// must be unique, or this could free the lock of another call.
+/// Cancels a request once a second, in case it was never answered and still takes the lock late. A cancellation also
+/// releases the lock if `request.owner` holds it, so no other request may use that owner's name.
 pub(super) async fn cancel_repeatedly(store: &Store, request: &LockRequest) {
     for _ in 0..REPEATED_CANCELLATIONS {
         sleep(Duration::from_secs(1)).await;

@@ -33,13 +33,14 @@ pub fn lock_channel(lock: &Name) -> Channel {
 pub struct LockRequest {
     /// The lock.
     pub name: Name,
-    /// The owner that the lock gets.
+    /// The name under which the waiter will hold the lock.
     pub owner: LocalName,
-    /// The lock's ttl, in seconds.
+    /// The seconds after which the lock expires unless it is renewed.
     pub ttl: i64,
     /// A random number that identifies the waiter in the line.
     pub waiter: i64,
-    /// `true` until the waiter has had an answer. Such a request always writes.
+    /// `true` until the waiter has had a reply. Such a request must take the lock or join the line, so an engine does
+    /// not try to answer it with a read.
     pub is_first: bool,
     /// Set once the waiter has seen the lock reserved for others for too long, to the lock's fence at that time
     /// (CL-06). The waiter may overtake as long as the fence is still the same.

@@ -7,8 +7,10 @@
 //! which the process does not run, as when the machine sleeps. `store.0` is the storage engine, and `store.1` lists the
 //! running cleanups.
 //!
+//! A request is *in doubt* if it has failed, but may have reached the database, where it could still take the lock.
+//!
 //! Invariants:
-//! - Each request has its own owner, and each release names its fence. So no cleanup frees another holder's lock.
+//! - Each request has its own owner name, and each release names its fence. So no cleanup frees another holder's lock.
 //! - Until the guard exists, the request is responsible for freeing the lock. From then on, the guard is.
 //! - A guard checks the clock itself, so it reports a loss even if the renewal task has not run since a suspension.
 
@@ -48,7 +50,7 @@ impl Store {
     ///
     /// If this process dies, the lock expires after `ttl`. That is rounded up to whole seconds, and to at least two.
     ///
-    /// The call fails if its first request to the database does. Once it waits, it outlasts failures.
+    /// The call fails if its first request to the database does. Once it waits, it retries after transient failures.
     ///
     /// # Panics
     ///
@@ -74,8 +76,8 @@ pub struct GuardRequest {
 }
 
 impl GuardRequest {
-    /// Prepares a request. The name may be a reserved one. `owner` gets a random suffix, because the cleanup of
-    /// a request must not free the lock of another.
+    /// Prepares a request. The name may be one that is reserved for Esker's own locks. `owner` names the holder, and
+    /// gets a random suffix, because the cleanup of a request must not free the lock of another.
     pub fn new(store: &Store, name: Name, owner: Option<&str>, ttl: Duration) -> Result<Self> {
         let ttl = ceil_seconds(ttl);
         positive("ttl", ttl)?;
@@ -106,12 +108,12 @@ impl GuardRequest {
         self.guard(lock).await
     }
 
-    /// Waits for the lock. A failure of the database ends the wait only before the store's first answer.
+    /// Waits for the lock. Once the store has answered a first request, transient failures are retried.
     pub async fn wait(mut self) -> Result<LockGuard> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
         loop {
-            // Wait until the lock may be free, except before the first request (`is_first`) and before a retry after a
-            // failure (`backoff.taken() > 0`).
+            // `pause` waits until the lock may be free. It is skipped before the first request (`is_first`), and before
+            // a retry. `backoff.taken()` counts the failures since the last answer.
             if backoff.taken() == 0 && !self.waiter.request.is_first {
                 self.waiter.pause().await?;
             }
@@ -158,9 +160,11 @@ impl GuardRequest {
 pub struct LockGuard {
     held: Arc<HeldLock>,
     store: Store,
+    /// The request that took the lock, with its name, owner and ttl.
     request: LockRequest,
-    /// `true` if an earlier request may still take the lock after its release.
+    /// `true` if an earlier request is in doubt, and so may take the lock again after its release.
     is_in_doubt: bool,
+    /// The runtime for the cleanup, because the guard may be dropped outside it.
     runtime: Handle,
     /// The task that renews the lock. `None` once the release has begun.
     renewal: Option<AbortHandle>,
@@ -186,7 +190,8 @@ impl HeldLock {
         self.lost.cancel();
     }
 
-    /// Returns the loss, if there is one. After a suspension, the holder may run before the renewal does.
+    /// Returns the loss, if there is one. It first records an expired lease as a loss, because after a suspension the
+    /// holder may run before the renewal task does.
     fn loss(&self) -> Option<&LockLost> {
         if self.lease.has_expired() {
             self.lose(None);
@@ -196,6 +201,8 @@ impl HeldLock {
 
     /// Renews the lock until it is lost, and then records the loss. This is the renewal task.
     async fn renew(self: Arc<Self>, ttl: i64) {
+        // `keep_lease` returns `Ok` when the lock is lost, and an error when the database has been failing for too
+        // long.
         let keeping = self.lock.keep_lease(&self.lease, ttl);
         if let Some(kept) = self.lost.run_until_cancelled(keeping).await {
             self.lose(kept.err());
@@ -282,8 +289,10 @@ impl LockGuard {
         let request = self.request.clone();
         let fence = self.fence();
         let is_in_doubt = self.is_in_doubt;
+        // While `under_way` exists, `take_if_free` in this process waits for the release.
         let under_way = store.1.begin(&request.name);
         cleanup::spawn(&self.runtime, async move {
+            // The release is not flushed to disk, so a power cut may undo it. The lock then expires (CL-10).
             let release = || store.0.release_lock_unflushed(request.name.clone(), fence);
             let released = cleanup::retry(&request.name, request.ttl, release).await;
             drop(under_way);
@@ -293,6 +302,7 @@ impl LockGuard {
                 None => drop(sender),
             }
 
+            // Free the lock again if the request in doubt takes it late.
             if is_in_doubt {
                 cleanup::cancel_repeatedly(&store, &request).await;
             }
@@ -301,7 +311,8 @@ impl LockGuard {
     }
 }
 
-/// Ends a guard without a release, for a holder that may still be at work.
+/// Stops renewing the lock without releasing it, so that it stays taken until it expires. This is for a holder that may
+/// still be at work.
 pub fn leave_to_expire(mut guard: LockGuard) {
     if let Some(renewal) = guard.renewal.take() {
         renewal.abort();

@@ -5,13 +5,15 @@
 //! *overtakes* them.
 //!
 //! The *line* is the lock's queue of waiters in the database. A *wake* is a hint, sent at each release, that may be
-//! lost. A *fence* is a number that increases with each new holder. A *cleanup* is a background task that cancels the
-//! request of a dropped waiter. `store.0` is the storage engine, and `store.1` lists the running cleanups.
+//! lost. A *fence* is a number that increases with each new holder. The *owner* is the name under which a waiter holds
+//! the lock. A request is *in doubt* if it has failed in a way that leaves its effect unknown, as with a lost
+//! connection. A *cleanup* is a background task that cancels the request of a dropped waiter. `store.0` is the storage
+//! engine, and `store.1` lists the running cleanups.
 //!
 //! Invariants:
 //! - The first waiter polls more often than any reservation lasts, so a lost wake never costs it its turn.
 //! - A waiter overtakes only at the fence for which it has waited. Each new holder begins a new reservation.
-//! - A waiter that is dropped or fails frees only a lock that has its own, unique owner.
+//! - A waiter that is dropped or fails frees the lock only if no other waiter uses the same owner.
 
 use std::{pin::pin, time::Duration};
 
@@ -30,7 +32,7 @@ use crate::{
     BoxFuture, Error, LocalName, Lock, Name, Outcome, Result, Store, WakeReceiver, wakes::wait::until,
 };
 
-/// The longest time between two requests. Wakes can be lost, and older programs send none.
+/// The longest time between two requests. Wakes can be lost, and older versions of Esker send none.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The polling interval of the first waiter. It is shorter than every [`reservation`], so a lost wake costs no turn.
@@ -43,17 +45,18 @@ const EXPIRY_PAUSE: Duration = Duration::from_millis(10);
 /// rate of its requests from growing with the square of its length.
 const PAUSE_PER_WAITER: Duration = Duration::from_millis(2);
 
-/// The time for which a waiter leaves a free lock to those ahead: 0.6 to 0.75 s. The earliest waiter overtakes first.
+/// The time for which a waiter leaves a free lock to those ahead: 600 ms with one waiter ahead, 675 ms with two, and
+/// always at most 750 ms. It grows with `ahead`, so that the earliest waiter overtakes first.
 fn reservation(ahead: u32) -> Duration {
     Duration::from_millis(750 - 150 / u64::from(ahead.max(1)))
 }
 
-/// A call that wants a lock. If it is dropped in a tokio runtime, it leaves the line, and frees a lock that it has
-/// taken without knowing.
+/// One caller's wait for a lock. If it is dropped in a tokio runtime, it leaves the line. It also frees the lock if a
+/// request has taken it, but the caller has not received it.
 pub(crate) struct Waiter {
     pub(super) store: Store,
     pub(super) request: LockRequest,
-    /// `false` if other calls may hold the lock under the same owner. This waiter then never frees the lock.
+    /// `false` if other waiters may hold the lock under the same owner. This waiter then never frees the lock.
     has_unique_owner: bool,
     /// The request that is under way. The cleanup waits for its answer, so that the cancellation cannot arrive first.
     in_flight: Option<BoxFuture<'static, Result<LockReply>>>,
@@ -147,7 +150,8 @@ impl Waiter {
         let name = self.request.name.clone();
         let ttl = self.request.ttl;
         // A request also returns `Held` if the owner had the lock already, and does not extend it then. So the whole
-        // ttl is left only if no other call, no request in doubt and no earlier request can have taken the lock.
+        // ttl is left only if no other waiter, no request in doubt and no earlier request can have taken the lock.
+        // Otherwise the time left is the one that the store reports.
         let is_new = self.has_unique_owner && !self.is_in_doubt && !was_holder;
         let left = if is_new {
             Duration::from_secs(ttl.unsigned_abs())
@@ -164,7 +168,7 @@ impl Waiter {
         )))
     }
 
-    /// Leaves the release of the lock to its new holder.
+    /// Disables the cleanup. Call this when the caller gets the lock, and so becomes responsible for releasing it.
     pub(super) fn hand_over(&mut self) {
         self.needs_cleanup = false;
     }
@@ -176,7 +180,8 @@ impl Waiter {
             return Ok(());
         }
 
-        // `limit` is the longest time to wait, and `expiry` the time at which the holder's lock expires.
+        // `limit` is the longest time to wait, and `expiry` the time at which the holder's lock expires. `expiry.wait`
+        // is the time that was left until then.
         let (ahead, limit, expiry) = match self.last_reply {
             Some(LockReply::HeldByOther { expiry, ahead }) if expiry.wait.is_zero() => {
                 (ahead, EXPIRY_PAUSE, None)
@@ -246,6 +251,8 @@ impl Drop for Waiter {
         let has_unique_owner = self.has_unique_owner;
         let mut is_in_doubt = self.is_in_doubt;
         let mut last_reply = self.last_reply;
+        // The store lists this cleanup until `under_way` is dropped, so that a new request for the lock can wait for
+        // it.
         let under_way = store.1.begin(&request.name);
         cleanup::spawn(runtime, async move {
             if let Some(in_flight) = in_flight {
@@ -268,6 +275,7 @@ impl Drop for Waiter {
             }
             drop(under_way);
 
+            // A request in doubt may still reach the store after the cancellation, and take the lock.
             if is_in_doubt && has_unique_owner {
                 cleanup::cancel_repeatedly(&store, &request).await;
             }

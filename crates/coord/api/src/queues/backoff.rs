@@ -8,7 +8,8 @@ const MAX_DELAY_S: i64 = 3600;
 /// Returns a random delay, in seconds, before retrying a job that has been claimed `attempts` times.
 ///
 /// It is uniform over the integers from half of `d = min(base * 2^(attempts - 1), 3600)`, rounded up, to `d`, and at
-/// least 1.
+/// least 1. `base` is the longest delay after the first attempt. With a `base` of 5, the delays are 3 to 5 seconds,
+/// then 5 to 10, then 10 to 20.
 pub fn backoff(attempts: i64, base: i64) -> i64 {
     let (low, high) = bounds(attempts, base);
     random(|rng| rng.i64(low..=high))

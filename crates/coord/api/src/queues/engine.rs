@@ -1,8 +1,10 @@
 //! The internal calls of an engine for queues and their claims.
 //!
 //! An *engine* implements the store on one kind of database. A *claim* is a worker's temporary hold on a job, and is
-//! *valid* until it expires or ends. All claims of one call share a random *token*. A job's *stored crash* records that
-//! its previous attempt ended with the death of a process or a worker.
+//! *valid* until it expires or ends. A worker claims several jobs with one request, and those claims share a random
+//! *token*. To *acknowledge* a job is to end its claim as done. A job is *live* while it is pending or claimed, and
+//! *dead* once it has failed for good. A job's *stored crash* records that its previous attempt ended with the death of
+//! a process or a worker.
 
 use crate::{
     BoxFuture, Claim, LocalName, Name, QueueSettings, Result,
@@ -27,7 +29,7 @@ pub trait QueueEngine: Send + Sync {
     /// key or idempotency key (CJ-40).
     fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>>;
 
-    /// Returns the id of the job that has a key (CJ-41).
+    /// Returns the id of the job that has this unique key or idempotency key (CJ-41).
     fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>>;
 
     /// Like [`configure`](crate::Engine::configure), and records in the same transaction which apps have declared the
@@ -37,14 +39,16 @@ pub trait QueueEngine: Send + Sync {
     /// Like [`next_work`](crate::Engine::next_work), for several queues and with their priorities (CQ-20).
     fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>>;
 
-    /// The largest useful batch from one queue. A worker with several queues takes up to this many jobs from one of
-    /// them, because each further queue in a claim costs a search.
+    /// The number of jobs beyond which a worker gains nothing by claiming them from one queue instead of several. A
+    /// worker serves its queues in turns of at most this many jobs. Long turns save work, because each further queue in
+    /// a request costs a search.
     fn longest_turn(&self) -> usize;
 
     /// Acknowledges jobs and claims others, in one transaction (CQ-20).
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>>;
 
-    /// Returns the jobs that one call has claimed from a queue and still holds, each with its stored crash (CQ-03).
+    /// Returns the jobs of a queue that `worker` has claimed under `token` and still holds, each with its stored crash
+    /// (CQ-03).
     fn find_claims(
         &self,
         queue: Name,
@@ -52,8 +56,8 @@ pub trait QueueEngine: Send + Sync {
         token: i64,
     ) -> BoxFuture<'_, Result<Vec<FoundClaim>>>;
 
-    /// Ends a valid claim without acknowledging its job. A job that stays live keeps `crash` until its next
-    /// claim ends, and every other way to end a claim clears it (CJ-21).
+    /// Ends a valid claim without acknowledging its job. If the job stays live, `crash` becomes its stored crash until
+    /// its next claim ends. Every other way to end a claim clears the stored crash (CJ-21).
     ///
     /// Returns `false` if the claim is no longer valid.
     fn end_claim(
@@ -76,16 +80,17 @@ pub trait QueueEngine: Send + Sync {
     /// Returns whether a job was cancelled under this claim (CJ-23). The engine may forget that once the claim has expired.
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>>;
 
-    /// Like [`report`](crate::Engine::report), but does not store the value as the job's progress. It only goes to the
-    /// queue's journal and the job's parent, so without those, nothing is written.
+    /// Like [`report`](crate::Engine::report), but does not store the value as the job's progress. The value goes only
+    /// to the queue's journal (the stream of its jobs' changes) and to the job that has spawned this one. If neither
+    /// exists, nothing is written.
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>>;
 
     /// Repairs a queue after the clock was set back: each claim that began in the future is shortened to last only its
     /// own length from now (CX-14).
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>>;
 
-    /// Makes a pending job with a future start ready now, and returns whether it did. The sleeps that the job is in end
-    /// now too (CI-05).
+    /// Makes a pending job with a future start ready now, and returns whether it did. If the job's handler is suspended
+    /// in calls of `sleep`, those end now too (CI-05).
     fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
 
     /// Deletes one dead job, and returns whether the queue had it.

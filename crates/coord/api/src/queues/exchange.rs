@@ -1,10 +1,19 @@
-//! What a dispatcher asks of an engine: to poll many queues at once, and to exchange finished jobs for new ones (CQ-18 to CQ-20).
+//! What a dispatcher asks of an engine: to poll many queues at once, and to exchange finished jobs for new ones
+//! (CQ-18 to CQ-20).
 //!
 //! A *dispatcher* is the part of a worker that runs jobs, and an *engine* implements the store on one kind of database.
-//! A *claim* takes ready jobs for a worker, and an *acknowledgement* marks a claimed job as done. A *poll* only reads.
+//! A *claim* takes ready jobs for a worker, until their visibility timeout expires. An *acknowledgement* marks a
+//! claimed job as done. A *poll* only reads.
 //!
-//! A job that kills its worker also costs the jobs beside it an attempt. So a last attempt that follows a crash, a
-//! *suspect*, runs alone (CJ-21). A claim takes jobs in order, and stops early at a job that needs such care.
+//! Each run of a job is an *attempt*, and a job whose last attempt fails is *dead*. A job that kills its worker also
+//! costs the jobs beside it an attempt, so workers *isolate* such jobs (CJ-21):
+//!
+//! - A crash shows as an expired claim, or as a `Crash` that is stored with the job.
+//! - A job whose last attempt follows a crash of its worker is a *suspect*, and runs alone.
+//! - Any other last attempt must not run beside a suspect.
+//!
+//! Both kinds of last attempt are *risky*. A claim takes jobs in order, and its `Admission` says at which risky job it
+//! stops, so that the dispatcher can wait until that job may run.
 
 use std::time::Duration;
 
@@ -16,9 +25,9 @@ use crate::{Claim, Claimed, Job, LocalName, Name, NextTime, death_reason, is_sus
 /// The result of polling a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueuePoll {
-    /// A claim has work now.
+    /// A claim would find work now.
     Ready {
-        /// No ready job has a higher priority. It is `i64::MAX` if only a claim can tell.
+        /// An upper bound for the priorities of the ready jobs. It is `i64::MAX` if only a claim can tell them.
         priority: i64,
         /// The time of the store's clock.
         now: i64,
@@ -54,7 +63,7 @@ impl QueuePoll {
 pub enum Admission {
     /// Any job.
     All,
-    /// The claim ends with the first suspect, as in [`Engine::claim_marked`](crate::Engine::claim_marked).
+    /// The claim takes the first suspect and then ends, as in [`Engine::claim_marked`](crate::Engine::claim_marked).
     UpToSuspect,
     /// The claim ends before the first suspect.
     NoSuspects,
@@ -69,10 +78,13 @@ impl Admission {
     }
 }
 
-/// Returns whether a job gets its last attempt back, because that claim has expired while other jobs could
-/// have caused the crash (CJ-47). `crash` is the job's stored crash. The claim of a suspect stores
-/// [`Crash::Worker`], so a job that has run alone is not spared.
+/// Returns whether a job gets its last attempt back instead of becoming dead (CJ-47).
+///
+/// That applies if the attempt's claim has expired, and the job did not run alone, so that another job may have caused
+/// the crash. `crash` is the job's stored crash. Claiming a suspect stores [`Crash::Worker`], so that value shows that
+/// the job has run alone. A job with only one attempt is never spared.
 pub fn is_spared(job: &Job, crash: Option<Crash>, now: i64) -> bool {
+    // `false` asks what a claim would decide, as opposed to a sweep of expired jobs.
     death_reason(job, now, false) == Some(last_error::MAX_ATTEMPTS)
         && job.options.max_attempts > 1
         && crash != Some(Crash::Worker)
@@ -122,8 +134,8 @@ impl ClaimRequest {
     }
 
     /// Returns how many of the queue's first ready jobs to claim, and the job at which the admission has stopped the
-    /// claim. Each job in `ready` comes with its stored crash. `isolate` is the queue's setting, without which no job
-    /// is a suspect.
+    /// claim. `ready` has the jobs in the order of claiming, each with its stored crash. `isolate` is the queue's
+    /// setting, without which no job is a suspect.
     pub fn select<'j>(
         &self,
         ready: impl Iterator<Item = (&'j Job, Option<Crash>)>,
@@ -134,6 +146,7 @@ impl ClaimRequest {
             // The job is not claimed yet, so `attempts` lacks the coming attempt.
             let is_last_attempt = job.attempts + 1 >= job.options.max_attempts;
             let follows_stored_crash = is_last_attempt && crash == Some(Crash::Worker);
+            // The function `is_suspect` covers the other sign of a crash, an expired claim.
             let risky = RiskyJob {
                 is_suspect: isolate && (is_suspect(job) || follows_stored_crash),
                 is_claimed: self.admission == Admission::UpToSuspect,

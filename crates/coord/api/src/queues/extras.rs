@@ -1,5 +1,8 @@
 //! The options of a job that [`CheckedJob`] has no field for. Engines store them as JSON in one column, `options`.
 //!
+//! An *engine* stores jobs, for example in SQLite or PostgreSQL. A `CheckedJob` is a validated new job with the basic
+//! options, which every engine supports. A *schedule* enqueues a job at recurring times, and stores that job's options.
+//!
 //! To add an option, add a field to [`JobExtras`] and a method to [`NewJob`]. It is then stored wherever a job is,
 //! without a change of the schema. Only an option that the query for ready jobs searches by needs a column too.
 //!
@@ -24,10 +27,11 @@ pub struct JobExtras {
     /// The most jobs of the tenant that may run together with this one, which counts too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant_limit: Option<i64>,
-    /// True if saving a step of the job resets its count of attempts (CP-11).
+    /// True if saving a step of the job resets its count of attempts (CP-11). A *step* is a named part of a job whose
+    /// result is saved, so that later attempts skip it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub attempts_per_step: bool,
-    /// The idempotency key (CJ-32).
+    /// The key by which the queue answers a repeated enqueue with the original job (CJ-32).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
     /// The seconds for which that key outlives the job.
@@ -76,7 +80,7 @@ impl JobExtras {
         json.map_or(Some(Self::default()), |json| serde_json::from_str(json).ok())
     }
 
-    /// Fails if any option is set. This guards the paths that cannot store options.
+    /// Fails if any option is set. This keeps an engine without the column from silently dropping options.
     pub(crate) fn ensure_none(&self) -> Result<()> {
         self.to_json().map_or(Ok(()), |json| {
             let reason = format!("this engine cannot store the options {json}");
@@ -84,6 +88,7 @@ impl JobExtras {
         })
     }
 
+    /// Validates the tenant's name and limit.
     pub(crate) fn check(&self) -> Result<()> {
         self.tenant.as_deref().map_or(Ok(()), Name::check_key)?;
         self.tenant_limit
@@ -107,12 +112,13 @@ impl FullJob {
         Self { job, extras }
     }
 
-    /// Like [`CheckedJob::batch`].
+    /// Validates new jobs for a queue with these options. Unlike [`CheckedJob::batch`], it accepts jobs with extras.
     pub fn batch(
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
         queue: QueueOptions,
     ) -> Result<Vec<Self>> {
         let jobs = jobs.into_iter().map(|job| job.into().check(queue));
+        // A job without a trace context of its own continues the caller's trace.
         #[cfg(feature = "opentelemetry")]
         let jobs = {
             let current = super::telemetry::current();

@@ -130,10 +130,12 @@ pub fn is_claimable(job: &Job, now: i64) -> bool {
     open && job.attempts < job.options.max_attempts && job.expires_at.is_none_or(|expires| expires > now)
 }
 
-/// Returns `true` if this claimable job may have killed its worker: its claim expired, and its next attempt is the last (CJ-21).
+/// Returns `true` if this claimable job may have killed its worker, and its next attempt is the last. A claimable job
+/// that is still processing has an expired claim, which counts as a crash. Workers run such an attempt alone, so that
+/// another crash does not use up the last attempts of other jobs (CJ-21).
 ///
-/// Workers also isolate a last attempt after a crash that was stored before the claim expired. A [`Job`]
-/// does not show such a crash, so this function returns `false` for it.
+/// Workers do the same after a crash that was stored before the claim expired. A [`Job`] does not show such a crash, so
+/// this function returns `false` for it.
 pub fn is_suspect(job: &Job) -> bool {
     job.state == JobState::Processing && job.attempts + 1 >= job.options.max_attempts
 }

@@ -1,4 +1,7 @@
 //! The journal of a queue: a stream with each change of its jobs (CJ-15).
+//!
+//! A *stream* is a stored log of events, each with an increasing `offset`. A *claim* is a worker's temporary hold on a
+//! job, and a *report* is a value that the job's handler publishes, such as its progress or result.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -110,7 +113,8 @@ impl Queue {
     ///
     /// Returns [`Error::InvalidOption`] if the job is not in the journal: see [`keep_journal`](Self::keep_journal).
     pub async fn outcome(&self, job: i64) -> Result<JobOutcome> {
-        // Listen before the first read, so that the job cannot end unnoticed in between.
+        // A wake is a hint to read the journal again. Listen before the first read, so that the job cannot end
+        // unnoticed in between.
         let wakes = self.engine.listen(channels::ended(job)).await?;
         let mut waiting = WorkWaiter::new(self.engine.clone(), wakes);
         // If the caller is a job's handler, record its wait, so that its worker can warn when all handlers wait for
@@ -174,7 +178,7 @@ impl Queue {
 
 impl JobHandle {
     /// Appends a value, such as progress or the job's result, to the queue's journal. Returns `false` if the claim
-    /// is no longer valid. With or without a journal, a parent gets the value, and it is kept as the job's progress.
+    /// is no longer valid. Even without a journal, the value is kept as the job's progress, and its parent job gets it.
     pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {
         let value = serde_json::to_string(value).map_err(|error| Error::Codec(error.into()))?;
         self.engine.report(self.queue(), self.claim.clone(), value).await

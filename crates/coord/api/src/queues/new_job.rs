@@ -163,7 +163,7 @@ impl NewJob {
         self
     }
 
-    /// In a [schedule](crate::Store::schedule) that has missed several boundaries, enqueues the job only for the latest
+    /// In a [schedule](crate::Store::schedule) that has missed several due times, enqueues the job only for the latest
     /// of them (CD-05). By default, up to 64 get a job. This has no effect outside of schedules.
     #[must_use]
     pub fn latest_only(mut self) -> Self {

@@ -30,7 +30,7 @@ impl Default for QueueOptions {
 }
 
 impl QueueOptions {
-    /// The options that every outbox uses (CO-01).
+    /// The options of every outbox, which is a queue of deliveries to external systems (CO-01).
     pub const OUTBOX: Self = Self {
         visibility_timeout_s: 60,
         max_attempts: 5,

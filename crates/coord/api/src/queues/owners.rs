@@ -118,7 +118,7 @@ impl Setting {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum SettingsEdit {
-    /// The settings that the change names have no owner afterwards.
+    /// An operator's change. It overrides the declarations of the settings that it names, which then have no owner.
     Configure(SettingsChange),
     /// This app becomes an owner of the settings that the change names.
     Declare(String, SettingsChange),
@@ -170,7 +170,7 @@ impl SettingOwners {
         Value::Object(options).to_string()
     }
 
-    /// Applies an edit to these owners, and to the settings in `gate`.
+    /// Applies an edit to these owners, and to the queue's settings, which `gate` holds.
     pub fn apply(&mut self, gate: &mut Gate, edit: &SettingsEdit) {
         match edit {
             SettingsEdit::Configure(change) => {

@@ -25,8 +25,9 @@ pub struct Queue {
     pub(crate) engine: Arc<dyn FullEngine>,
     pub(crate) name: Name,
     options: QueueOptions,
-    /// True if this handle's workers run a last attempt alone when it follows a crash. It is false if handlers cannot
-    /// kill the worker's process (CJ-21).
+    /// True if this handle's workers isolate a job that may have crashed a worker: they run its last attempt while no
+    /// other job runs, so that another crash is the job's own. False if handlers cannot kill the worker's process
+    /// (CJ-21).
     pub(crate) isolates: bool,
 }
 
@@ -233,6 +234,7 @@ pub(crate) fn new_token() -> i64 {
 pub struct JobHandle {
     pub(crate) engine: Arc<dyn FullEngine>,
     job: Job,
+    /// Identifies this claim to the store, by the job's id, the worker's name and a random token.
     pub(crate) claim: Claim,
     /// The moment before the claim was requested, by this process's clock.
     pub(crate) asked: Instant,

@@ -1,4 +1,5 @@
-//! The serialised form of a job (CJ-31). Programs read its field names, so they do not follow the struct.
+//! The serialised form of a job (CJ-31). Other programs rely on its field names, so the names are written out
+//! instead of being derived from `Job`.
 
 use serde::{Serialize, Serializer, ser::SerializeStruct as _};
 

@@ -1,9 +1,12 @@
 //! The settings of queues, which all processes obey and which change at run time (CQ-11 to CQ-14).
 //!
-//! A *claim* takes ready jobs from a queue for a worker, and holds each until a deadline. `Gate` applies the settings
-//! to each claim. A *tenant* (a customer) or a *serial key* groups jobs under a concurrency limit of their own. In a
-//! *fair* queue these groups take turns: a job that its group's limit admits goes behind the jobs that were ready
-//! before.
+//! - A *claim* takes ready jobs from a queue for a worker, and holds each until a deadline. A claim that expires hints
+//!   at a crashed worker. `Gate` applies the settings to each claim.
+//! - A *tenant* (a customer) or a *serial key* groups jobs under a concurrency limit of their own. In a *fair* queue
+//!   these groups take turns: once its group's limit admits a job, the job goes behind the jobs that are already ready.
+//! - A *done* job has succeeded, and a *dead* job has failed for good or expired.
+//! - A queue's *journal* is an optional stream that records each state change of its jobs.
+//! - An *engine* is the implementation of the store for one kind of database.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::options::clamp_limit;
 use crate::{Error, Name, Queue, Result, Store};
 
-/// The most jobs that one claim of a fair queue moves behind the other ready jobs (CQ-14).
+/// The most jobs that one claim of a fair queue moves behind the other ready jobs (CQ-14). Each such move is a *turn*.
 pub const MAX_TURNS_PER_CLAIM: usize = 1000;
 
 /// The largest number of jobs that a concurrency limit or a rate may name.
@@ -36,7 +39,8 @@ pub struct QueueSettings {
     pub rate: Option<Rate>,
     /// Tenants and serial keys take turns. Default `false`.
     pub fair: bool,
-    /// A last attempt that follows an expired claim runs alone in its worker. Default `true`.
+    /// A job's last attempt runs alone in its worker if it follows an expired claim. A job that kills its process then
+    /// cannot use up the last attempts of other jobs. Default `true`.
     pub isolate: bool,
     /// The seconds for which done jobs are kept. By default, they are deleted at once.
     pub keep_done_s: Option<i64>,
@@ -47,6 +51,7 @@ pub struct QueueSettings {
 }
 
 impl QueueSettings {
+    /// Returns `true` if any of the `keep_*` periods is set, so that workers have old rows to delete.
     pub(crate) fn has_retention(&self) -> bool {
         self.keep_done_s
             .or(self.keep_dead_s)
@@ -169,7 +174,8 @@ impl SettingsChange {
         }
     }
 
-    /// Lets [tenants](crate::NewJob::tenant) and serial keys take turns, so that one's backlog does not hold up another (CQ-14).
+    /// Lets [tenants](crate::NewJob::tenant) and serial keys take turns, so that one's backlog does not hold up another
+    /// (CQ-14).
     #[must_use]
     pub fn fair(self, fair: bool) -> Self {
         Self {
@@ -178,8 +184,8 @@ impl SettingsChange {
         }
     }
 
-    /// Lets a job that may have killed its process have its last attempt alone (CJ-21). Its worker first waits for its other
-    /// handlers, so turn this off if those take very long.
+    /// Lets a job that may have killed its process have its last attempt alone (CJ-21). Its worker first waits for its
+    /// other handlers, so turn this off if those take very long.
     #[must_use]
     pub fn isolate(self, isolate: bool) -> Self {
         Self {
@@ -188,8 +194,8 @@ impl SettingsChange {
         }
     }
 
-    /// Keeps done jobs with their steps for so many seconds, for the dashboard and `esker queue show` (CQ-17). `None` deletes them at
-    /// once.
+    /// Keeps done jobs with their steps for so many seconds, for the dashboard and `esker queue show` (CQ-17). `None`
+    /// deletes them at once.
     #[must_use]
     pub fn keep_done_for(self, seconds: impl Into<Option<i64>>) -> Self {
         Self {
@@ -198,8 +204,8 @@ impl SettingsChange {
         }
     }
 
-    /// Lets running workers delete dead jobs after so many seconds, or after a job's own retention if it has one (CQ-17). `None` keeps
-    /// them.
+    /// Lets running workers delete dead jobs after so many seconds, or after a job's own retention if it has one
+    /// (CQ-17). `None` keeps them.
     #[must_use]
     pub fn keep_dead_for(self, seconds: impl Into<Option<i64>>) -> Self {
         Self {
@@ -208,7 +214,8 @@ impl SettingsChange {
         }
     }
 
-    /// Lets running workers trim the changes in the [journal](Queue::keep_journal) after so many seconds (CQ-17). `None` keeps them.
+    /// Lets running workers trim the changes in the [journal](Queue::keep_journal) after so many seconds (CQ-17).
+    /// `None` keeps them.
     #[must_use]
     pub fn keep_journal_for(self, seconds: impl Into<Option<i64>>) -> Self {
         Self {
@@ -217,6 +224,7 @@ impl SettingsChange {
         }
     }
 
+    /// Fails if a number that this change sets is out of range. A retention may be up to 100 years.
     pub(crate) fn check(&self) -> Result<()> {
         let within = |option, value: i64, most| {
             let reason = || Error::option(option, format!("it must be from 1 to {most}, not {value}"));
@@ -265,10 +273,13 @@ impl Controls {
 /// A queue's settings and the state of its rate limiter, as an engine stores them. It decides how many jobs a claim
 /// gets.
 ///
-/// A rate of `jobs` in `seconds` is counted in whole numbers: each second has `jobs` *places*, and each claimed job
-/// uses `seconds` of them. A job may be claimed if its first place is in the current second. Unused places are not
-/// saved up. For example, at 2 jobs in 3 seconds, a second has 2 places and a job uses 3, so a job starts every 1.5
-/// seconds.
+/// A rate of `jobs` in `seconds` lets one job start every `seconds / jobs` seconds. To avoid fractions, each second is
+/// divided into `jobs` *places*, and each claimed job uses `seconds` consecutive places. `slot_second` and `slot_part`
+/// point to the first unused place. A job may be claimed if its first place is in the current second. The unused places
+/// of past seconds are lost.
+///
+/// For example, at 2 jobs in 3 seconds, a second has 2 places and a job uses 3. In a busy queue, the jobs begin at
+/// place 0 of second 0, place 1 of second 1, place 0 of second 3, and so on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -279,7 +290,8 @@ pub struct Gate {
     pub slot_second: i64,
     /// The first unused place within `slot_second`.
     pub slot_part: i64,
-    /// The number of claims that have got jobs. It numbers the turns of a fair queue.
+    /// The number of claims that have got jobs. A fair queue notes it in each job that it moves back, and so orders
+    /// the jobs that were moved within the same second.
     pub round: i64,
 }
 
@@ -314,12 +326,12 @@ impl Gate {
         }
     }
 
-    /// Returns `true` if a claim that gets jobs must [`spend`](Self::spend).
+    /// Returns `true` if a claim that gets jobs must [`spend`](Self::spend), and store the changed gate.
     pub fn counts_claims(&self) -> bool {
         self.settings.rate.is_some() || self.settings.fair
     }
 
-    /// The number of jobs that a claim of `wanted` may get while `held` claims are valid.
+    /// The number of jobs that a claim for `wanted` jobs may get, while workers hold `held` of the queue's jobs.
     pub fn room(&self, wanted: usize, held: i64, now: i64) -> usize {
         // Nothing is claimed during a pause, or if the rate's next place is in a future second.
         if self.settings.paused || self.slot_second > now && self.settings.rate.is_some() {
@@ -338,10 +350,11 @@ impl Gate {
             .fold(wanted, usize::min)
     }
 
-    /// Notes that a claim has got some jobs, at least one.
+    /// Notes that a claim has got some jobs, at least one, and uses up their places.
     pub fn spend(&mut self, claimed: usize, now: i64) {
         self.round += 1;
         if let Some(Rate { jobs, seconds }) = self.settings.rate {
+            // The new first unused place, counted from the start of the current second. It may lie in a later second.
             let place = self.first_place(now) + i64::try_from(claimed).unwrap_or(jobs) * seconds;
             self.slot_second = now.saturating_add(place / jobs);
             self.slot_part = place % jobs;
@@ -369,8 +382,8 @@ impl Gate {
 }
 
 impl Queue {
-    /// Changes the queue's settings for all processes, and returns them (CQ-11). They bind every claim that starts after this
-    /// returns. An app can call it at each start: a pause stays, unless the change names it.
+    /// Changes the queue's settings for all processes, and returns them (CQ-11). They bind every claim that starts
+    /// after this returns. An app can call it at each start: a pause stays, unless the change names it.
     ///
     /// ```
     /// # use esker_coord_api::{Queue, Result, SettingsChange};

@@ -60,8 +60,8 @@ pub trait Task: Serialize + DeserializeOwned {
         None
     }
 
-    /// Return `true` to retry a job whose payload or step cannot be decoded, which otherwise becomes dead at once. During a deploy, a
-    /// worker of the new version can then pick up what an old one does not know.
+    /// Return `true` to retry a job whose payload or step cannot be decoded, which otherwise becomes dead at once.
+    /// During a deploy, a worker of the new version can then take the jobs that an old one cannot decode.
     fn retry_undecodable() -> bool {
         false
     }
@@ -123,7 +123,8 @@ impl<T: Task> Tasks<T> {
         self.queue.enqueue(job).await
     }
 
-    /// Enqueues a job, and says whether that was a repeat. See [`Queue::enqueue_or_find`].
+    /// Enqueues a job, and says whether an existing job with the same key was found instead. See
+    /// [`Queue::enqueue_or_find`].
     pub async fn enqueue_or_find(&self, task: impl Borrow<T>) -> Result<Enqueued> {
         let job = self.job_of(task)?;
         self.queue.enqueue_or_find(job).await
@@ -163,7 +164,7 @@ impl<T: Task> Tasks<T> {
         parent.spawn(step, &self.queue, jobs).await
     }
 
-    /// Creates or updates the named schedule, which enqueues this job at each boundary. See [`Store::schedule`].
+    /// Creates or updates the named schedule, which enqueues this job at the times in `spec`. See [`Store::schedule`].
     pub async fn schedule(&self, name: &str, spec: &str, task: impl Borrow<T>) -> Result<Schedule> {
         let job = self.job_of(task)?;
         self.queue.schedule(name, spec, job).await

@@ -86,6 +86,10 @@ impl Cron {
     }
 }
 
+/// Parses an expression without its time zone.
+///
+/// `NoWildcard` treats an expression without `*` in the minute or hour as a fixed time of day. Such a time fires
+/// exactly once on a day when the clocks change, even if its hour is skipped or doubled.
 fn parse_fields(pattern: &str) -> Option<croner::Cron> {
     CronParser::builder()
         .seconds(Seconds::Disallowed)

@@ -1,6 +1,10 @@
 //! Schedules, and the jobs of their boundaries (CD-03).
 //!
 //! A *boundary* is a time at which a schedule is due. To *fire* a boundary is to enqueue its job.
+//!
+//! `Schedule` is the handle that an application gets. `CheckedSchedule` is the definition that an *engine* (a storage
+//! backend, such as SQLite) stores and fires. A job's *extras* are its further options, and in a schedule they also
+//! hold the options of the schedule itself.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +54,8 @@ impl Queue {
         self.schedule_for(BTreeSet::new(), name, spec, job.into()).await
     }
 
-    /// Like [`schedule`](Self::schedule), and records which apps have declared it (CD-06).
+    /// Like [`schedule`](Self::schedule), and records the names of the apps whose code declares the schedule, as its
+    /// owners (CD-06).
     pub(crate) async fn schedule_for(
         &self,
         apps: BTreeSet<String>,
@@ -61,6 +66,7 @@ impl Queue {
         let name = Name::new(name)?;
         let spec = spec.parse()?;
 
+        // `latest_only` applies only to schedules, so `check` does not copy it into the extras.
         let latest_only = job.latest_only;
         let FullJob { job, mut extras } = job.check(self.options())?;
         extras
@@ -95,8 +101,9 @@ pub struct CheckedSchedule {
 }
 
 impl CheckedSchedule {
-    /// Returns the boundaries that fire at `now`, given that `next` is the first one that has not fired. Their jobs
-    /// count against the transaction's budget.
+    /// Returns the boundaries that fire at `now` and the first future one, given that `next` is the first boundary that
+    /// has not fired. It enqueues nothing, but deducts the jobs and their payloads from `budget`, the remaining
+    /// capacity of the caller's transaction.
     pub fn fire(&self, next: i64, now: i64, budget: &mut Budget) -> CatchUp {
         self.fire_with(&JobExtras::default(), next, now, budget)
     }

@@ -96,6 +96,7 @@ impl Effects<'_> {
         let saved = engine
             .save_offset(stream.clone(), consumer.clone(), to, from..=from)
             .await?;
+        // `check` returns the consumer's offset after the save, and fails if `to` is beyond the end of the stream.
         advance.expect(to, saved.check(stream, to)?)
     }
 }
@@ -134,7 +135,8 @@ impl OffsetAdvance {
         })
     }
 
-    /// Fails unless the offset that was found is the expected one.
+    /// Fails with `OffsetMoved` unless `found` is `expected`. That is the old offset before the save, and the new one
+    /// after it.
     pub fn expect(&self, expected: i64, found: i64) -> Result<()> {
         if found == expected {
             return Ok(());

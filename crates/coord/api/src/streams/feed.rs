@@ -1,16 +1,20 @@
-//! The reads and wakes that the subscriptions of one stream share (CS-20 to CS-22).
+//! Lets the subscriptions of one stream share their reads and their waits (CS-20 to CS-22).
 //!
-//! A *feed* is their shared state, and each subscription is one of its *readers*. A feed has no task. Each read and
-//! each wait is a shared future that any reader can drive, so a reader that is cancelled or frozen delays no other.
+//! A *stream* is an append-only log of events, which an *engine* (a database backend) stores. A *feed* is the shared
+//! state of a stream's subscriptions, and each subscription is one of its *readers*. A reader's *position* is the
+//! offset of the last event that it has read. A *page* is the result of one read.
 //!
-//! The time between two wakes is a *round*. Invariants:
+//! A reader calls `read`, and then `advance_to` if it got events, or `wait` if it got none. A feed has no task. Each
+//! read and each wait is a shared future that any reader can drive, so a cancelled or frozen reader delays no other.
+//!
+//! A *wake* is a hint that the stream has changed, and the time between two wakes is a *round*. Wakes can be lost, so a
+//! round also ends after a fixed *safety interval*.
+//!
+//! # Invariants
+//!
 //! - An empty page is valid only for the round in which its read began, because a later commit ends that round.
-//! - A page with events is valid in any round, because events never change. But they may have been trimmed since, so
-//!   the page serves only the readers that were there when its read began.
-//!
-//! A *wake* is a hint that the stream has changed. Wakes can be lost, so a round also ends after a fixed *safety
-//! interval*. A *page* is the result of one read, and a reader's *position* is the offset of the last event it has
-//! read.
+//! - A page with events is valid in any round, because events never change. But they may have been trimmed (deleted)
+//!   since, so the page serves only the readers that were there when its read began.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -46,8 +50,10 @@ static FEEDS: Mutex<BTreeMap<FeedKey, Weak<Feed>>> = Mutex::new(BTreeMap::new())
 /// A read in progress. Its result is in `Arc`s, because each reader that shares the read gets a clone.
 type PageRead = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
 
+/// The state that the readers of one stream share.
 struct Feed {
     stream: Stream,
+    /// The stream's wakes. Only the future in `FeedState::round_end` polls them.
     wakes: Arc<Mutex<WakeReceiver>>,
     state: Mutex<FeedState>,
 }
@@ -67,7 +73,8 @@ struct FeedState {
     running: BTreeMap<i64, WeakShared<PageRead>>,
     /// The pages that some reader has not passed, in the order of their arrival.
     pages: VecDeque<Arc<Page>>,
-    /// The empty page that serves the most readers: that of the latest round, and within it the lowest offset.
+    /// An empty page, which shows where the stream ends. The feed keeps the one that serves the most readers: that of
+    /// the latest round, and within it the lowest offset.
     end: Option<Arc<Page>>,
     /// The number of readers at each position.
     positions: BTreeMap<i64, usize>,
@@ -104,15 +111,16 @@ pub(super) struct FeedReader {
     round: u64,
     /// The number of reads that began before this reader joined or restarted. It takes no events from their pages.
     earlier_reads: u64,
-    /// True if no event was found since the last wait.
+    /// True from the end of a wait until the reader advances. It serves only to count lost wakes.
     has_waited: bool,
 }
 
 impl FeedReader {
-    /// Joins the stream's feed, or begins one. The reader gets all wakes from now on.
+    /// Joins the stream's feed at position 0, and creates the feed if needed. The reader gets all wakes from now on.
     pub(super) async fn join(stream: &Stream) -> Result<Self> {
         let feed = match Feed::find(stream) {
             Some(feed) if !stream.engine.is_closed() => feed,
+            // If the engine is closed, `listen` returns the error.
             _ => Feed::find_or_begin(stream, stream.listen().await?),
         };
 
@@ -135,16 +143,16 @@ impl FeedReader {
         self.position
     }
 
-    /// Continues after any offset. Only reads that begin from now on provide the events.
+    /// Moves to an arbitrary offset. The events then come only from reads that begin after this call.
     pub(super) fn restart_after(&mut self, offset: i64) {
         self.earlier_reads = lock(&self.feed.state).reads;
         self.move_to(offset);
     }
 
-    /// Continues after events that were read.
+    /// Moves forward to the offset of an event that this reader has read.
     pub(super) fn advance_to(&mut self, offset: i64) {
         self.move_to(offset);
-        // Count a lost wake, at most once for each round.
+        // Events that turn up after the safety interval have lost their wake. Count that at most once per round.
         if mem::take(&mut self.has_waited) && mem::take(&mut lock(&self.feed.state).lacks_wake) {
             self.feed.stream.engine.note_lost_wake();
         }
@@ -171,12 +179,15 @@ impl FeedReader {
         }
     }
 
-    /// Like [`read`](Self::read), but sees each commit that came before the call, even without its wake.
+    /// Like [`read`](Self::read), but bypasses the shared pages. So it sees each commit that came before the call, even
+    /// without its wake.
     pub(super) async fn read_alone(&self) -> Result<Vec<StreamEvent>> {
         read_page(&self.feed.stream, self.position).await
     }
 
     /// Waits for a wake since the last wait. If wakes can be lost, it waits no longer than the safety interval.
+    ///
+    /// Returns `Woken::Look` if the caller should read again.
     pub(super) async fn wait(&mut self) -> Woken {
         loop {
             let round_end = {
@@ -207,8 +218,10 @@ impl FeedReader {
         }
     }
 
-    /// Returns the events after the position, unless the page cannot tell this reader what they are.
+    /// Returns the page's events after the position, or `None` if the page is of no use to this reader. An empty list
+    /// means that the reader is at the end of the stream.
     fn events_in(&self, page: &Page) -> Option<Vec<StreamEvent>> {
+        // The page may have skipped events that this reader needs.
         if page.after > self.position {
             return None;
         }
@@ -290,6 +303,7 @@ impl Feed {
         read
     }
 
+    /// Returns a future that ends with the next wake, the safety interval, or the end of the wakes.
     fn round_end(&self) -> BoxFuture<'static, RoundEnd> {
         let wakes = Arc::clone(&self.wakes);
         let safety = safety_interval(&*self.stream.engine);
@@ -320,7 +334,8 @@ impl FeedState {
     /// Keeps a page for other readers. The oldest pages are evicted to stay within the limits.
     fn keep(&mut self, page: Arc<Page>) {
         if page.events.is_empty() {
-            // Prefer the later round, and then the lower offset, which is why the two `after` values are swapped.
+            // Prefer the later round, and then the lower offset. The `after` values are on swapped sides, so that the
+            // lower one wins.
             let is_better = |end: &Arc<Page>| (page.round, end.after) >= (end.round, page.after);
             if self.end.as_ref().is_none_or(is_better) {
                 self.end = Some(page);

@@ -75,7 +75,8 @@ impl Stream {
             return Ok(false);
         }
 
-        // Save only if the offset is still `saved`. The wake then tells a running consumer that it has moved.
+        // Save only if the offset is still `saved`. The wake-up, sent at the commit, then tells a running consumer
+        // that it has moved.
         let now_saved = transaction
             .save_offset(self.name.clone(), consumer, offset, saved..=saved)
             .await?
@@ -85,7 +86,7 @@ impl Stream {
         Ok(now_saved == offset)
     }
 
-    /// Deletes the events that all consumers have saved, and returns their number (CS-17). Without consumers, it
+    /// Deletes the events that all consumers have handled, and returns their number (CS-17). Without consumers, it
     /// deletes nothing. It works [in slices](Self::trim_in_slices).
     pub async fn trim_consumed(&self) -> Result<u64> {
         prepare_trim(self, Trim::Consumed).await?.finish().await

@@ -57,7 +57,7 @@ impl EventReceiver {
         }
     }
 
-    /// Waits for the next event. Returns `None` if the store was closed or its source has ended. After an error,
+    /// Waits for the next event. Returns `None` if the store was closed or can deliver no more wakes. After an error,
     /// the next call retries after a pause, which grows from 20 ms to 5 s.
     pub async fn recv(&mut self) -> Option<Result<StreamEvent>> {
         let mut woken = false;
@@ -106,6 +106,7 @@ impl EventReceiver {
     /// Returns the next event if one is available, without waiting for new ones.
     pub async fn try_recv(&mut self) -> Result<Option<StreamEvent>> {
         while self.page.is_empty() {
+            // Unlike a shared read, this one sees every earlier commit, even if its wake has not arrived yet.
             let events = self.feed.read_alone().await?;
             // This call does not wait for wakes, so `true` makes each empty page check for a move back.
             if !self.fill(events, true).await? {
@@ -144,8 +145,9 @@ impl EventReceiver {
         self.yielded.unwrap_or(0)
     }
 
-    /// The number of events that were [trimmed](Stream::trim_to) before this subscription could read them (CS-10). Each such gap is
-    /// logged as a warning too. A subscription that begins at 0 misses nothing before the oldest stored event.
+    /// The number of events that were [trimmed](Stream::trim_to) before this subscription could read them (CS-10). Each
+    /// such gap is logged as a warning too. A subscription that begins at 0 misses nothing before the oldest stored
+    /// event.
     pub fn missed(&self) -> u64 {
         self.missed
     }

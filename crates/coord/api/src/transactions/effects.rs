@@ -38,7 +38,8 @@ impl Effects<'_> {
         self.store(&queue, QueueOptions::default(), jobs).await
     }
 
-    /// Enqueues a delivery with the fixed outbox options (CO-01) and returns its id.
+    /// Enqueues a job in an *outbox*, a queue of deliveries to external systems, and returns its id. The job gets the
+    /// fixed outbox options (CO-01).
     pub async fn outbox_enqueue(&mut self, outbox: &str, delivery: impl Into<NewJob>) -> Result<i64> {
         let queue = outbox::queue_name(&Name::new(outbox)?);
         let ids = self.store(&queue, QueueOptions::OUTBOX, [delivery]).await?;
@@ -122,6 +123,7 @@ impl Effects<'_> {
         let stream = Name::new(stream)?;
         let consumer = LocalName::new(consumer)?;
 
+        // The save replaces only a lower offset, so a consumer never moves back.
         let lower = SavedOffset::below(offset);
         let saved = self
             .engine()

@@ -1,11 +1,12 @@
 //! Transactions that an application has opened with its own driver (CJ-01).
 //!
-//! An engine writes in them through statements whose parameters and results are all text, so that a driver's adapter
-//! needs only a few lines. Jobs and events are passed as JSON, with hex-encoded payloads.
+//! An application can enqueue jobs, acknowledge them and publish stream events in such a *foreign* transaction, so that
+//! they commit together with its own writes. An *adapter* wraps one driver, such as sqlx, as a `ForeignTransaction`.
+//! The *engine*, which implements the store on one kind of database, runs its statements through that trait.
 //!
-//! An *engine* implements the store on one kind of database. This module has the adapters' trait, and the JSON forms
-//! that engines pass to their statements (`JobToStore`, `EventToStore`, `ClaimToEnd`) and read back (`StoredJob`,
-//! `StoredEvent`, `StoredOffset`).
+//! All parameters and results are text, so that an adapter needs only a few lines. Jobs and events are passed as JSON,
+//! with hex-encoded payloads. This module has the JSON forms that engines pass to their statements (`JobToStore`,
+//! `EventToStore`, `ClaimToEnd`) and read back (`StoredJob`, `StoredEvent`, `StoredOffset`).
 
 mod blocking;
 
@@ -20,7 +21,8 @@ use crate::{
 
 /// A transaction that an application has opened with its own driver.
 ///
-/// The adapters for sqlx, diesel, diesel-async, sea-orm and tokio-postgres implement it. Applications call their `join`.
+/// The adapters for sqlx, diesel, diesel-async, sea-orm and tokio-postgres implement it. An application does not use it
+/// directly, but passes its transaction to the adapter's method `join`.
 pub trait ForeignTransaction: Send {
     /// The kind of database: `sqlite` or `postgres`.
     fn database(&self) -> &'static str;
@@ -55,6 +57,7 @@ impl From<ForeignError> for Error {
     }
 }
 
+/// A new job in JSON. A job that starts at once has neither `delay` (in seconds) nor `run_at` (a unix time).
 #[derive(Serialize)]
 struct JobToStore<'j> {
     payload: String,
@@ -69,6 +72,7 @@ struct JobToStore<'j> {
     #[serde(flatten)]
     keys: &'j JobKeys,
     trace_context: &'j Option<String>,
+    /// The options that have no field of their own, such as the tenant, as JSON text.
     options: Option<String>,
 }
 
@@ -77,7 +81,7 @@ pub fn jobs_to_json(jobs: &[CheckedJob]) -> String {
     full_jobs_to_json(&FullJob::plain(jobs.to_vec()))
 }
 
-/// Like [`jobs_to_json`], with the text of each job's column `options`.
+/// Like [`jobs_to_json`], for jobs with further options (`extras`), which are stored in the column `options`.
 #[doc(hidden)]
 pub fn full_jobs_to_json(jobs: &[FullJob]) -> String {
     fn job(job: &FullJob) -> JobToStore<'_> {
@@ -105,6 +109,7 @@ pub fn full_jobs_to_json(jobs: &[FullJob]) -> String {
     json(&jobs.iter().map(job).collect::<Vec<_>>())
 }
 
+/// A new stream event in JSON. Both fields are hex-encoded.
 #[derive(Serialize)]
 struct EventToStore {
     key: Option<String>,
@@ -120,15 +125,17 @@ pub fn events_to_json(events: &[NewEvent], text: impl Fn(&str) -> Cow<'_, str>) 
     json(&events.iter().map(event).collect::<Vec<_>>())
 }
 
-/// Identifies a worker's claim on a job that is to be acknowledged.
+/// A claim to acknowledge, in JSON. A *claim* is a worker's hold on a job, and acknowledging it marks the job as done.
 #[derive(Serialize)]
 struct ClaimToEnd {
+    /// The job's id.
     id: i64,
+    /// The number that tells this claim from the job's other claims.
     token: i64,
     worker: String,
 }
 
-/// Claims as a JSON array, with workers in hexadecimal digits. `text` is as for [`events_to_json`].
+/// Claims as a JSON array, with hex-encoded worker names. `text` escapes a name as the database stores it.
 pub fn claims_to_json(claims: &[Claim], text: impl Fn(&str) -> Cow<'_, str>) -> String {
     let claim = |claim: &Claim| ClaimToEnd {
         id: claim.id,
@@ -228,6 +235,7 @@ impl StoredEvent {
     }
 }
 
+/// Decodes a hex-encoded payload.
 fn payload(digits: &str) -> Result<Payload> {
     bytes(digits).map(Payload::new)
 }
@@ -241,7 +249,8 @@ fn bytes(digits: &str) -> Result<Vec<u8>> {
     const_hex::decode(digits).map_err(|error| Error::database(error.to_string(), Outcome::Aborted))
 }
 
-/// The answer to a save of an offset in JSON: the newest offset of the stream, and the one that is saved now.
+/// The JSON result of saving a consumer's position in a stream. `newest` is the offset of the stream's newest event,
+/// and `saved` is the consumer's offset after the statement, if it has one.
 #[derive(Deserialize)]
 #[expect(missing_docs, reason = "the type's documentation names them")]
 pub struct StoredOffset {

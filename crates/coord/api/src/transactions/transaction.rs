@@ -47,6 +47,7 @@ impl Transaction {
         }
     }
 
+    /// Returns the database's own transaction with its type erased, so that other components can write in it too.
     /// See [`EngineTransaction::held`].
     #[doc(hidden)]
     pub fn held(&mut self) -> Option<&mut (dyn Any + Send)> {

@@ -34,12 +34,13 @@ pub fn taken(queue: &Name) -> Channel {
     Channel::new(format!("{RESERVED}taken:{queue}"))
 }
 
-/// The channel that wakes when a job in a journal ends (CJ-15).
+/// The channel that wakes when this job ends, if its queue keeps a *journal*: a stream of its jobs' state changes
+/// (CJ-15).
 pub fn ended(job: i64) -> Channel {
     Channel::new(format!("{RESERVED}ended:{job}"))
 }
 
-/// The channel that wakes when schedules change or their leader gives up its lock.
+/// The channel that wakes when schedules change or their *leader*, the process that runs them, gives up its lock.
 pub fn schedules() -> Channel {
     Channel::new(format!("{RESERVED}schedules"))
 }

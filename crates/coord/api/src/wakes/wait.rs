@@ -12,10 +12,11 @@ use futures_util::{FutureExt, future::select, select_biased};
 
 use crate::{BoxFuture, NextTime, WakeReceiver, engine::full::FullEngine};
 
-/// A wait for a time of the store's clock ends at most this much later than planned, whatever that clock shows.
+/// A wait for a time of the store's clock ends at most this long after `NextTime::wait`, the engine's estimate of its
+/// length, even if that clock has not reached the time.
 const OVERDUE: Duration = Duration::from_secs(2);
 
-/// How long a loop that must stop still waits for the answers to its last calls (CJ-39).
+/// How long a worker, scheduler or store that shuts down still waits for its last database requests (CJ-39).
 pub(crate) const LAST_CALLS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Resolves when the store's clock reaches `time`. With `None`, it never resolves.

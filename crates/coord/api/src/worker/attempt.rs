@@ -1,12 +1,21 @@
 //! A claimed job as its handler sees it. The handler and the worker that supervises it (`run.rs`) share this state.
 //!
-//! - A *claim* is the worker's exclusive, temporary hold on the job. A *run* is one call of the handler.
+//! - A *claim* is the worker's exclusive, temporary hold on the job. It expires after the job's *visibility timeout*
+//!   unless it is renewed. Its *claim token* is a number with which another program, such as a script that the handler
+//!   starts, can save steps or acknowledge the job in SQL. The other tokens here are `CancellationToken`s.
+//! - A *run* is one call of the handler, and has one `Attempt`. To *acknowledge* a job is to record it as done.
 //! - A *step* is a named part of a job whose result is saved. A later run *replays* the job: it starts the handler from
 //!   the beginning, and saved steps return their results without running.
 //! - A job whose handler only waits is *suspended*, or *sleeps*: the worker drops the handler, and the job is claimed
 //!   again when one of its waits has ended.
 //! - A last attempt that follows a crash is *isolated*: it runs alone, in case this job has caused the crash.
 //! - A *dispatcher* is the part of a worker that claims jobs, and gives each handler one of its limited *slots*.
+//! - A *patch* is a named change of a workflow's code, which a job records when it passes that point. A worker with
+//!   older code cannot replay such a job, and hands it back to the queue.
+//!
+//! The worker polls the handler through `drive`, and waits for `interrupted` at the same time. `set_timeout`,
+//! `fall_asleep` and `abort` only record a reason to end the handler. `interrupted` reports that reason, and the
+//! worker acts on it.
 
 use std::{
     future::{pending, poll_fn},
@@ -47,7 +56,7 @@ use crate::{
     },
 };
 
-/// The timeout for a call that may be blocked by the handler's own open transaction.
+/// The timeout for a request to the store that may be blocked by the handler's own open transaction.
 const OWN_LOCK_WAIT: Duration = Duration::from_secs(10);
 
 /// The error message after `OWN_LOCK_WAIT` has passed.
@@ -69,7 +78,8 @@ pub struct Attempt {
     cancellation: OnceLock<CancellationToken>,
     /// True if a transaction of the handler, or of another program, acknowledges the job instead of the worker.
     pub(crate) in_transaction: AtomicBool,
-    /// True if a cancellation must stop the handler although another program acknowledges the job (CJ-23).
+    /// True if a cancellation must stop the handler although another program acknowledges the job (CJ-23). When the
+    /// claim ends, the worker then asks the store whether the job was cancelled or acknowledged.
     pub(super) stays_cancellable: AtomicBool,
     /// True once a transaction of the handler has saved a step, which locks the job until that transaction ends.
     pub(crate) has_saved_in: AtomicBool,
@@ -95,7 +105,8 @@ pub struct Attempt {
     changed: Notify,
     /// True once the timeout has interrupted the handler.
     pub(super) has_timed_out: AtomicBool,
-    /// Gets this run's failure instead of the worker's observer. It is dropped after the outcome is stored.
+    /// A listener for this run's failure. If it is set, it is told instead of the worker's own listener. It is dropped
+    /// after the outcome is stored.
     pub(super) observer: OnceLock<Arc<dyn FailureObserver>>,
     /// The timings and the failure that are reported to the metrics and the error hooks.
     pub(super) facts: OutcomeFacts,
@@ -103,7 +114,7 @@ pub struct Attempt {
     this: Weak<Self>,
     /// The job's queue, if a dispatcher has claimed it.
     served_queue: Option<Arc<ServedQueue>>,
-    /// The handler's slot. A job that gets an extra process has none.
+    /// The handler's slot. A job that is isolated in a process of its own has none.
     pub(super) slot: OnceLock<Weak<ExecutorSlot>>,
     /// The dispatcher's record of handlers that wait for other jobs' results, which it uses to warn of a deadlock. It
     /// is set once the job has a slot.
@@ -112,13 +123,15 @@ pub struct Attempt {
     pub(crate) previous_crash: OnceLock<Crash>,
     /// True if the isolation has succeeded, so that another such crash would be this job's fault.
     pub(crate) runs_alone: AtomicBool,
-    /// True while the attempt waits for its isolation, and the store does not count it.
+    /// True while the job waits to be isolated. Its stored count of attempts is lowered by one meanwhile, so that a
+    /// crash during the wait does not use up its last attempt.
     pub(super) is_deferred: AtomicBool,
-    /// The value of a typed handler, until its middleware has succeeded too.
+    /// The value that the handler has returned. It is kept until the middleware around the handler has succeeded.
     pub(super) result: Mutex<Option<EncodedResult>>,
     /// The handler's task after it was aborted, so that the worker can wait until it has really ended.
     pub(super) aborted_task: Mutex<Option<HandlerTask>>,
-    /// The number of steps, waits and the like that the handler has asked for.
+    /// The number of steps, waits and the like that the handler has asked for. A workflow compares two readings to
+    /// learn whether the handler went on after a step's error.
     pub(crate) calls: AtomicU64,
 }
 
@@ -187,7 +200,7 @@ impl Attempt {
     pub fn set_timeout(&self, timeout: Duration) {
         let timeout_at = Instant::now().checked_add(timeout);
         *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner) = timeout_at;
-        // The replay keeps its own copy of the deadline.
+        // The sequencer keeps its own copy of the deadline. `catch_up` only gives access to its state.
         self.sequencer.catch_up(|state| state.timeout_at = timeout_at);
         self.changed.notify_one();
     }
@@ -248,7 +261,8 @@ impl Attempt {
 
     /// Returns the [token](JobHandle::token) of the claim, with which another program saves steps in SQL (CP-02).
     pub fn token(&self) -> i64 {
-        // Whoever has the token may save any step, so each step must check the store for a saved value.
+        // The program that gets the token may save steps without this run knowing. `is_shared` makes each later step
+        // check the store for a saved value.
         self.replay().is_shared = true;
         self.handle.token()
     }
@@ -285,7 +299,8 @@ impl Attempt {
         self.unless_locked(self.handle.report(value)).await
     }
 
-    /// Runs a call that writes the job. Times out rather than deadlock with the handler's own transaction (CP-02).
+    /// Awaits a request that writes the job's row. If the handler's own open transaction may have locked that row, the
+    /// request times out instead of deadlocking (CP-02).
     pub(crate) async fn unless_locked<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         if !self.has_saved_in.load(Relaxed) && !self.in_transaction.load(Relaxed) {
             return call.await;
@@ -297,8 +312,8 @@ impl Attempt {
         }
     }
 
-    /// Repeats a call while the database fails, for at most the job's visibility timeout (CP-13). If the claim is lost
-    /// earlier, the worker drops the handler.
+    /// Repeats a request to the store after transient errors, for at most the job's visibility timeout (CP-13). If the
+    /// claim is lost earlier, the worker drops the handler.
     pub(crate) async fn retrying<T, F>(&self, call: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -309,13 +324,15 @@ impl Attempt {
 
         loop {
             let answer = call();
-            // The outer error is about the handler's own lock, which a retry would meet again.
+            // The extra `Ok` separates two errors. `?` returns the timeout of `unless_locked`, which a retry would meet
+            // again. The `match` sees the request's own result.
             let error = match self.unless_locked(async { Ok(answer.await) }).await? {
                 Err(error) if error.is_transient() && began.elapsed() < limit => error,
                 result => return result,
             };
 
-            // The failed call may have committed, so a repeated save may find its own value.
+            // The failed request may have committed. The flag tells a repeated save of a step that a value which it
+            // finds in the store may be its own.
             self.replay().has_retried = true;
             tracing::warn!(
                 target: log_targets::ATTEMPT,
@@ -342,12 +359,14 @@ impl Attempt {
         Ok(controls.of_queue(self.queue.as_str()))
     }
 
-    /// Returns the worker's record of whether its code can replay the jobs that newer code has run (CP-22).
+    /// Returns the worker's record of which patches its code has reached or missed (CP-22). A *probe* is the one run
+    /// that waits to find that out for the others.
     pub(crate) fn probes(&self) -> Option<Arc<Probes>> {
         self.served_queue.as_ref().map(|queue| Arc::clone(&queue.probes))
     }
 
-    /// Returns the number of this attempt, which a saved step may have reset (CP-11).
+    /// Returns the job's current count of attempts. `self.attempts` is the count when the job was claimed. A step that
+    /// this run has saved (`has_progressed`) may have reset it, so the count is then read from the store (CP-11).
     pub(crate) async fn counted_attempts(&self) -> i64 {
         if self.attempts == 1 || !self.replay().has_progressed {
             return self.attempts;
@@ -373,14 +392,16 @@ impl Attempt {
         Box::pin(self.retrying(write)).await
     }
 
-    /// After the claim has ended, returns whether the handler's own transaction may have ended it.
+    /// After the claim has ended, returns whether the cause may be an acknowledgement by the handler's transaction or
+    /// by another program, rather than a cancellation or an expiry.
     pub(super) async fn may_be_acknowledged(&self) -> Result<bool> {
         if !self.stays_cancellable.load(Relaxed) {
             return Ok(self.in_transaction.load(Relaxed));
         }
 
         let engine = &self.handle.engine;
-        // Acknowledging and cancelling both delete the job. A job that a sweep has marked as dead is still stored.
+        // Acknowledging and cancelling both delete the job. A job whose claim has expired is still stored, even if it
+        // has become dead.
         let is_gone = engine.get_job(self.handle.queue(), self.id).await?.is_none();
         Ok(is_gone && !engine.was_cancelled(self.handle.claim.clone()).await?)
     }
@@ -402,13 +423,15 @@ impl Attempt {
             Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs()),
         );
         let driving = poll_fn(|cx| driver.poll(handler.as_mut(), cx));
+        // `as_current` sets a task-local, so that a wait for another job's result can tell which job is waiting.
         match self.as_current(driving).await {
             Ok(result) => return result,
             Err(Suspension::Sleep {
                 steps,
                 drops_other_work,
             }) => self.fall_asleep(steps, drops_other_work),
-            // The run must not keep waiting in its slot, so it ends with an error (CP-22).
+            // This worker's code may lack a patch that the job has used. `depart` builds the error that returns the job
+            // to its queue, so that the run does not keep waiting in its slot (CP-22).
             Err(Suspension::Depart(departure)) => self.abort(Box::pin(self.depart(departure)).await),
         }
         pending().await
@@ -428,6 +451,7 @@ impl Attempt {
             );
         }
 
+        // A request names one step, and lists the other awaited steps separately.
         let mut call = self.step_call(&last, StepAction::Sleep(self.handle.claim.clone()));
         call.also_awaited = steps;
 

@@ -1,26 +1,46 @@
 //! The loop that claims jobs for all queues of a dispatcher (CQ-18).
 //!
-//! Each step waits for a free slot, a wake or a timer, and polls the queues whose state is unknown. The
-//! planner then divides the free slots among the most urgent queues. One call to the engine, the *exchange*,
-//! acknowledges the finished jobs and claims their replacements in the same commit.
+//! The *dispatcher* is the part of a worker that runs the handlers. It identifies a queue by its position in
+//! `Dispatcher::queues`. A *claim* takes ready jobs for this worker for a limited time, and an *acknowledgement* marks
+//! a claimed job as done. A *poll* only reads whether a queue has ready jobs. A *slot* is the capacity for one claimed
+//! job. With *prefetching*, a queue's jobs are claimed before a handler is free to run them.
 //!
-//! Invariants:
+//! Each step waits for a free slot or an *alarm*, and polls the queues whose state is unknown. The planner then divides
+//! the free slots among the most urgent queues, and gives each a *quota*. One call to the database engine, the
+//! *exchange*, acknowledges the finished jobs and claims their replacements in the same commit.
+//!
+//! # Alarms
+//!
+//! An alarm is a queue's timer, a *wake*, or the *safety interval*. A wake is a hint that a queue has changed. It can
+//! be lost, so idle queues are also polled at the safety interval. Alarms, polls and claims update each queue's
+//! `Readiness`:
+//!
+//! - `Woken`: the queue probably has a job.
+//! - `Drained`: it probably has none, and needs a poll before a claim.
+//! - `Ready(priority)`: it has ready jobs of at most that priority.
+//! - `Idle`: it is left alone until an alarm. All other queues are *candidates* for a claim.
+//!
+//! To keep all workers from answering each wake, some *stand by* and leave it to the one that is *on duty*. A worker on
+//! duty that cannot claim must *hand over*, which wakes the other workers again (`standby.rs`).
+//!
+//! # Suspects
+//!
+//! A job has a limited number of attempts, and a job that crashes its process also costs the jobs beside it an attempt.
+//! So a job whose last attempt follows a crash, a *suspect*, runs alone (CJ-21). *Permits* of a semaphore keep it apart
+//! from the last attempts of all dispatchers in this process: a last attempt holds one permit, and a suspect holds all.
+//!
+//! A claim takes jobs in order, and its `Admission` says where it stops: before the first last attempt
+//! (`NoLastAttempts`), before the first suspect (`NoSuspects`), after that suspect (`UpToSuspect`), or nowhere (`All`).
+//! The reply reports the job at which the claim has stopped as `risky`.
+//!
+//! # Invariants
+//!
 //! - The loop listens for wakes before its first claim, so it misses no enqueue between the two.
-//! - At most one exchange is in flight. A stop lets it finish. If its outcome is unknown, its claims go to `lost_claims.rs`.
+//! - At most one exchange is in flight. A stop lets it finish. If its outcome is unknown, `lost_claims.rs` releases the
+//!   jobs that it may have claimed.
 //! - Each claimed job occupies a slot before the dispatcher receives it.
-//! - A *suspect*, a job that may have crashed a worker, starts only after the dispatcher's other jobs have
-//!   ended. Nothing is claimed while it runs (CJ-21).
+//! - A suspect starts only after the dispatcher's other jobs have ended. Nothing is claimed while it runs.
 //! - When the loop ends for any reason, the dispatcher stops.
-//!
-//! Terms:
-//!
-//! - The *dispatcher* runs the handlers. It identifies a queue by its position in `Dispatcher::queues`.
-//! - A *slot* is the capacity for one claimed job. A *poll* reads whether a queue has ready jobs, and claims none.
-//! - A *wake* is a hint that a queue has changed. It can be lost, so queues are also polled at a *safety interval*.
-//! - *Permits* keep a suspect apart from the last attempts of all workers in this process: a last attempt holds one
-//!   permit, and a suspect holds all.
-//! - To keep all workers from answering each wake, some *stand by* and leave it to the one that is *on duty*. A worker
-//!   on duty that cannot claim must *hand over*, which wakes the other workers again (`standby.rs`).
 
 use std::{
     future::poll_fn,
@@ -63,7 +83,7 @@ const LONG_WAIT: Duration = Duration::from_mins(1);
 /// the queue's other workers too.
 const SUSPECT_WAIT: Duration = Duration::from_secs(5);
 
-/// Claims jobs and sends them to `jobs`, until the stop or a lasting error.
+/// Claims jobs and sends them to `jobs`, until the dispatcher stops or an error is not transient.
 pub(super) fn run(
     dispatcher: &Dispatcher,
     slots: Slots,
@@ -134,7 +154,7 @@ async fn prepare(dispatcher: &Dispatcher) -> Result<(Alarms, Standby)> {
     Ok((Alarms::new(dispatcher.engine.clone(), wakes), standby))
 }
 
-/// Pauses after a transient error, and returns any other.
+/// Pauses after a transient error. Returns any other error.
 async fn back_off(dispatcher: &Dispatcher, error: Error, backoff: &mut Backoff) -> Result<()> {
     if !error.is_transient() {
         return Err(error);
@@ -154,14 +174,15 @@ async fn back_off(dispatcher: &Dispatcher, error: Error, backoff: &mut Backoff) 
 /// What earlier claims and polls have shown about a queue.
 #[derive(Clone, Default)]
 struct QueueHistory {
-    /// The minimum priority of the last claim, if that got no job.
+    /// If the last claim got no job, the lowest priority that it would have accepted.
     empty_claim: Option<i64>,
     /// The pause before the next try. It grows while polls see ready jobs that claims do not get, for example because
     /// other transactions have locked them.
     contention: Backoff,
     /// The distant due time that last caused a check whether the clock was set back (CX-14).
     checked_time: Option<i64>,
-    /// True if only the safety interval has woken the queue, so a job in it has lost its wake (CW-05).
+    /// True if only the safety interval has made the queue a candidate. If a claim then gets a job, that job's wake was
+    /// lost, which the engine counts (CW-05).
     lacks_wake: bool,
 }
 
@@ -169,7 +190,7 @@ struct QueueHistory {
 struct Suspect {
     queue: usize,
     job: RiskyJob,
-    /// Lets the job start, if it is claimed already.
+    /// If the job is claimed already, it waits to start until this token is cancelled.
     start: CancellationToken,
 }
 
@@ -181,7 +202,7 @@ struct ClaimLoop<'d> {
     jobs: mpsc::UnboundedSender<Vec<ClaimedJob>>,
     alarms: Alarms,
     standby: Standby,
-    /// Tracks which queues may have jobs (the *candidates*), and divides the free slots among them.
+    /// Tracks each queue's readiness, and divides the free slots among the candidates.
     planner: ClaimPlanner,
     /// One entry for each queue.
     histories: Vec<QueueHistory>,
@@ -193,7 +214,8 @@ struct ClaimLoop<'d> {
 }
 
 impl ClaimLoop<'_> {
-    /// Waits until there may be something to claim, and claims it. Returns whether the database was reached.
+    /// Waits until there may be something to claim, and claims it. Returns `true` if a candidate had a free
+    /// slot, so that the step has used the database, and the back-off after errors can be reset.
     async fn step(&mut self) -> Result<bool> {
         let stopping = &self.dispatcher.stopping;
         stopping
@@ -220,6 +242,7 @@ impl ClaimLoop<'_> {
             self.slots.decline_acks();
             self.is_waiting = true;
             if self.planner.candidates().next().is_none() {
+                // No queue has a backlog, so the next claim starts with equal quotas again.
                 self.planner.rest();
             }
         } else if self.recheck_urgent_queues() {
@@ -239,9 +262,11 @@ impl ClaimLoop<'_> {
         Ok(has_free_slots)
     }
 
-    /// Returns `true` if a finished job outranks all ready ones. Its acknowledgement must then come before
-    /// the next poll and claim, because it may free a key or a concurrency slot that an equally urgent job
-    /// waits for.
+    /// Marks a queue for a poll if one of its finished jobs has a higher priority than all candidates. Returns `true`
+    /// if there is such a queue.
+    ///
+    /// An equally urgent job may be blocked by the finished one, because both have the same serial key or share a
+    /// concurrency limit. So the acknowledgement must come before the next poll and claim.
     fn recheck_urgent_queues(&mut self) -> bool {
         let highest = self.planner.candidates().map(|(_, priority)| priority).max();
         let mut has_any = false;
@@ -278,8 +303,9 @@ impl ClaimLoop<'_> {
             }
         }
 
-        // `Standby` decides whether a wake is answered now or deferred. It must first read the other workers'
-        // announcements of idle queues, so that those cancel only earlier wakes.
+        // `Standby` decides whether a wake is answered now or deferred. A worker that finds a queue idle announces
+        // that, which cancels the deferred wakes of other workers. The announcements are read before the new wakes are
+        // noted, so that they cancel only earlier wakes.
         let running = self.slots.running();
         self.standby.receive(cx);
         for queue in woken {
@@ -288,6 +314,8 @@ impl ClaimLoop<'_> {
             }
         }
 
+        // `take_due` returns the queues whose deferral is over. Its last argument ends the deferrals early.
+        //
         // A busy worker *yields*: it defers a wake for a moment, so that an idle worker can claim first. It stops
         // yielding if it is about to claim anyway, because the deferred queue may have a more urgent job (CQ-19). It
         // also stops if a job has finished, because that acknowledgement can share the claim's commit.
@@ -360,7 +388,7 @@ impl ClaimLoop<'_> {
                 Readiness::Idle
             }
             QueuePoll::Ready { priority, now } => {
-                // A more urgent job may become due in any second, and that causes no wake.
+                // Set the timer to the next second. A more urgent job may become due then, which causes no wake.
                 self.alarms
                     .set_at(queue, Some(NextTime::new(now.saturating_add(1), now)));
                 // If the last claim should have got this job and did not, the job is locked. The jobs behind it may
@@ -398,6 +426,8 @@ impl ClaimLoop<'_> {
             self.last_attempts_wait_until = None;
         }
 
+        // Without permits, leave last attempts in the queue, but only for a limited time. The other dispatcher's
+        // suspect may itself be waiting for one of those jobs.
         let has_waited = self
             .last_attempts_wait_until
             .is_some_and(|end| Instant::now() >= end);
@@ -426,6 +456,7 @@ impl ClaimLoop<'_> {
             ..
         } = self.dispatcher;
 
+        // A random number that is stored with the claims. It finds their jobs again if the reply is lost.
         let token = new_token();
         let mut exchange = Exchange {
             acks: self.slots.acks(),
@@ -433,7 +464,8 @@ impl ClaimLoop<'_> {
             worker: worker.clone(),
             token,
         };
-        // Subscribe before the claim, so that its jobs miss no cancellation (`taken`) or change of settings.
+        // Subscribe before the claim, so that its jobs miss no signal. `taken` fires when a claimed job may have been
+        // cancelled, and `configured` when the queue's settings have changed.
         let mut receivers = Vec::new();
         for quota in quotas {
             let queue = &queues[quota.queue];
@@ -450,8 +482,8 @@ impl ClaimLoop<'_> {
         }
 
         let asked = Instant::now();
-        // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on. If the reply is
-        // slow, the claims that the call may have made are renewed meanwhile.
+        // A stop does not interrupt the exchange. Otherwise jobs could be claimed that nobody works on. If the reply is
+        // slow, the claims that the exchange may have made are renewed meanwhile, so that they do not expire.
         let names = quotas.iter().map(|quota| &queues[quota.queue].name);
         let renewing = self.dispatcher.lost_claims.renew_while_overdue(names, token);
         let Either::Left((reply, _)) = select(engine.exchange(exchange), pin!(renewing)).await else {
@@ -466,6 +498,7 @@ impl ClaimLoop<'_> {
 
         self.slots.confirm_acks(&reply.acked);
         self.slots.begin_batch(asked.elapsed());
+        // If the claim has replaced finished jobs, adapt the size of later quotas to how well the first was filled.
         if !reply.acked.is_empty() && !quotas.is_empty() {
             self.planner.resize(quotas[0].count, reply.claims[0].jobs.len());
         }
@@ -476,6 +509,7 @@ impl ClaimLoop<'_> {
         let mut suspect = None;
         let mut jobs = Vec::new();
         for ((quota, reply), (taken, configured)) in quotas.iter().zip(reply.claims).zip(receivers) {
+            // A claim also marks jobs as dead, such as those without attempts left. The dispatcher reports them.
             self.dispatcher.deaths.add(reply.dead);
             for claimed in reply.jobs {
                 let is_last = claimed.job.attempts >= claimed.job.options.max_attempts;
@@ -496,11 +530,13 @@ impl ClaimLoop<'_> {
                 });
             }
 
+            // Keep the first suspect. If it is claimed, it is the last job of its claim, and waits for `start`.
             if let Some(job) = reply.risky.filter(|job| job.is_suspect && suspect.is_none()) {
                 let start = CancellationToken::new();
                 if let Some(claimed) = jobs.last_mut().filter(|_| job.is_claimed) {
                     claimed.assignment.alone = Some(start.clone());
-                    // A suspect that has yet to wait for all permits must not hold one of them.
+                    // A suspect that has yet to wait for all permits must not hold one of them. With `UpToSuspect`,
+                    // `isolate` has done that wait already.
                     claimed
                         .last_attempt
                         .take_if(|_| admission != Admission::UpToSuspect);
@@ -586,6 +622,7 @@ impl ClaimLoop<'_> {
                 .pause_for(isolation::reserve_all(suspect.job.longest_wait()))
                 .await
         };
+        // `permits` is `None` if the wait for them has timed out. The suspect then runs without them.
         let Some(mut permits) = stopping
             .run_until_cancelled(preparing)
             .await

@@ -124,7 +124,8 @@ impl ClaimPlanner {
         let mut planned = 0;
         for (queue, _) in urgent {
             let free = free_slots(queue).saturating_sub(planned);
-            // A later queue may be able to prefetch, but its jobs would take the slot this one waits for.
+            // Stop at the first queue without a free slot. A later queue may be allowed to claim jobs in advance
+            // (prefetch), but those jobs would then take the slot that this queue waits for.
             if free == 0 {
                 break;
             }

@@ -61,7 +61,7 @@ pub struct ConsumerStop {
 pub struct ReadyBatches {
     /// The number of the handler's calls.
     pub batches: u64,
-    /// True if the next call would get the last one's events again.
+    /// True if the handler has failed, and would get the same events again in its next call.
     pub is_stuck: bool,
 }
 
@@ -129,8 +129,8 @@ impl Consumer {
         Ok(ready)
     }
 
-    /// Stores the consumer's first offset if it has none, so that a trim keeps its events (CS-17). Then waits for the
-    /// consumer's lock.
+    /// Stores the consumer's first offset if it has none, so that trimming the stream keeps its events (CS-17). Then
+    /// waits for the consumer's lock.
     async fn stand_by(&self) -> Result<LockGuard> {
         ConsumerProgress::new(self).load().await?;
 
@@ -258,6 +258,7 @@ async fn wait_for_batch(
 
     loop {
         if let Some(batch) = progress.next_batch().await? {
+            // If the wait has ended without a wake, this counts a lost wake in the statistics.
             waiting.found();
             return Ok(batch);
         }
@@ -269,6 +270,7 @@ async fn wait_for_batch(
 async fn wait_for_move(progress: &mut ConsumerProgress<'_>, waiting: &mut WorkWaiter) -> Result<()> {
     loop {
         wait_for_wake(waiting).await?;
+        // `load` reads the stored offset, and returns whether it has changed.
         if progress.load().await? {
             return Ok(());
         }

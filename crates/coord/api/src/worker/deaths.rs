@@ -1,10 +1,12 @@
 //! Reports the jobs that a worker's claims have marked as dead (CJ-46).
 //!
-//! A claim returns them without their payloads. Those are read one at a time beside the claim loop, so a
-//! backlog of expired jobs does not delay other jobs.
+//! A worker *claims* ready jobs from a queue, and then holds each until a deadline. The same request marks jobs as
+//! *dead* (permanently failed) if they have expired, or if the deadline of their last attempt has passed, which counts
+//! as a crash. No handler runs for those jobs, so this module passes them to the worker's *observers*: its metrics and
+//! its error hooks.
 //!
-//! A *claim* takes ready jobs from a queue. It also marks jobs as dead if they have expired, or if the claim of their
-//! last attempt has. No handler runs for those jobs, so this module passes them to the metrics and the error hooks.
+//! The request returns the dead jobs without their payloads. The payloads are read one at a time, concurrently with
+//! the loop that claims jobs, so a backlog of expired jobs does not delay other jobs.
 
 use std::{
     collections::VecDeque,
@@ -20,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Attempt, FailureCause, JobFailure, outcomes::Observers, run::RunOutcome};
 use crate::{Claimed, Job, JobHandle, LocalName, Payload, engine::full::FullEngine, locks::lease::Lease};
 
-/// The token of a dead job's handle. No claim has it.
+/// The claim token in a dead job's handle. A token identifies one claim of a job, and a real one is never 0.
 const NO_CLAIM: i64 = 0;
 
 /// The dead jobs that a worker has yet to report. Dropping this reports them without their payloads.
@@ -116,15 +118,16 @@ impl Deaths {
             is_dead: true,
         };
 
-        // Observers take an `Attempt`, so build one without a real claim. Its lease has a timeout of 0 seconds, and the
-        // number of heartbeats (1) does not matter.
+        // Observers take an `Attempt` (one run of a job), so build one without a real claim. Its lease, which tracks
+        // the claim's deadline, has a timeout of 0 seconds, so the number of heartbeats (1) does not matter. The
+        // attempt needs no real stop signal, and no queue (`None`).
         let claimed = Claimed { job, token: NO_CLAIM };
         let handle = JobHandle::new(self.engine.clone(), claimed, self.worker.clone(), Instant::now());
         let ended = Lease::of_claim(handle.asked, 0, 1);
-        let job = Attempt::new(handle, ended, CancellationToken::new(), None);
-        job.facts.failure.get_or_init(|| failure);
+        let attempt = Attempt::new(handle, ended, CancellationToken::new(), None);
+        attempt.facts.failure.get_or_init(|| failure);
         self.observers
-            .report(&job, RunOutcome::Failed { panicked: false });
+            .report(&attempt, RunOutcome::Failed { panicked: false });
     }
 
     fn unreported(&self) -> MutexGuard<'_, VecDeque<Job>> {

@@ -7,6 +7,12 @@
 //!
 //! - `may wait for another worker until END: REASON`, from which operators and all workers read the end of the wait.
 //! - `refused from FIRST to LATEST`, from which the dashboard, `esker doctor` and the metrics see its length (CI-21).
+//!
+//! Times are Unix seconds. A worker *claims* a job to run it, and the time of that claim (`claimed_at`) serves as the
+//! current time. `run_at` is the time from which the job can be claimed.
+//!
+//! A last error can outlive its wait: another worker may run the job and put it to sleep, which moves `run_at` but
+//! keeps the error. So a `run_at` long after the recorded times shows that the error is left over from an earlier wait.
 
 use std::collections::BTreeMap;
 
@@ -24,20 +30,24 @@ const MIN_DELAY_S: i64 = 2;
 /// The longest time between two offers of the job.
 pub const MAX_DECLINE_DELAY_S: i64 = 60;
 
-/// The most declined jobs that an engine returns for one queue.
+/// The most declined jobs that an engine (SQLite or PostgreSQL) lists for one queue.
 pub const MAX_DECLINED: usize = 100;
 
-/// A job that is due this long after the end of its wait has run and slept since, so it may wait again.
+/// If `run_at` is more than this long after the recorded end of a wait, that record is left over, and the job may begin
+/// a new wait.
 const STALE_AFTER_S: i64 = 300;
 
-/// Returns the error that gives the job back, or `None` if the job has already waited for `limit_s` seconds.
+/// Returns the error that gives a claimed job back. `error` says why this worker cannot run the job.
+///
+/// Returns `None` if the job has already waited for `limit_s` seconds. `error` then fails the attempt as usual.
 pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
     let now = job.claimed_at?;
     let reason = first_line(error);
     let previous = first_line(job.last_error.as_deref().unwrap_or_default());
 
-    // If the last error is the bare reason, an earlier wait has ended in a failed attempt, and its retries do not wait
-    // again. A dead job that is revived (a redrive) does wait, because that resets the attempts.
+    // If the last error is this reason without `DECLINED_PREFIX`, the wait is over and an attempt has failed for the
+    // same reason. The retries do not wait again. A dead job that is revived (a redrive) does wait, because that resets
+    // the attempts.
     if job.attempts > 1 && previous == reason {
         return None;
     }
@@ -62,12 +72,14 @@ pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
     }
 
     let left = end - now;
-    // The delay is a quarter of the time waited so far, so offers become rarer as the wait goes on.
+    // `limit_s - left` is the time waited so far. The delay is a quarter of it, so offers become rarer as the wait goes
+    // on.
     let delay = (limit_s.saturating_sub(left) / 4).clamp(MIN_DELAY_S, MAX_DECLINE_DELAY_S);
     refusal(job, reason, end, delay.min(left))
 }
 
-/// Returns the error that offers a claimed job to the workers again after `delay` seconds, and shows its wait until `end`.
+/// Builds the two-line error that offers a claimed job to the workers again after `delay` seconds. `end` is the end of
+/// the wait. Returns `None` if the job is not claimed, or if a time is out of range.
 pub(crate) fn refusal(job: &Job, reason: &str, end: i64, delay: i64) -> Option<JobError> {
     let now = job.claimed_at?;
     // Keep the time of the first refusal if this one continues the same wait.
@@ -149,7 +161,8 @@ fn is_next_offer(run_at: i64, refused_at: i64) -> bool {
     run_at <= refused_at.saturating_add(2 * MAX_DECLINE_DELAY_S)
 }
 
-/// Returns the times of the first and the latest refusal. Workers of 0.1.3 store neither.
+/// Returns the times of the first and the latest refusal, from the error's second line. Workers of Esker 0.1.3 do not
+/// write that line.
 fn parse_refusals(last_error: &str) -> Option<(i64, i64)> {
     let times = last_error.strip_prefix(DECLINED_PREFIX)?.lines().nth(1)?;
     let (first, latest) = times.strip_prefix("refused from ")?.split_once(" to ")?;

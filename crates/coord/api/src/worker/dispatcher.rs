@@ -1,5 +1,7 @@
-//! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18). Every worker is one,
-//! in any language: it alone owns the slots, the isolation after crashes, and the queues' current settings.
+//! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18).
+//!
+//! A worker consists of one or more dispatchers, whatever the language of its handlers. The handlers run in
+//! *executors*: the dispatcher's own process, or other processes. The *engine* is the database backend.
 //!
 //! A *slot* is the capacity for one job, and a *claim* is a worker's temporary hold on a job. Three parts run
 //! concurrently: the claim loop (`claim_loop.rs`) claims jobs and sends them through a channel, `run_jobs` runs their
@@ -7,6 +9,8 @@
 //! have a *grace period* to finish.
 //!
 //! *Isolation* means that a *suspect*, a job that may have crashed a worker, has its last attempt alone (CJ-21).
+//! Another crash then cannot use up the last attempts of other jobs. A *prefetched* job is claimed before a slot is
+//! free for it, so that short jobs share commits.
 
 use std::{pin::pin, sync::Arc};
 
@@ -52,7 +56,7 @@ pub enum Placement {
     Inline,
     /// In a tokio task for each job.
     Tasks,
-    /// In the process that has started the worker. The worker ends with it.
+    /// In the process that has started this one as its child. The worker ends when that process does.
     ParentProcess,
     /// In supervised processes that run several jobs at a time.
     SharedProcesses,
@@ -61,7 +65,7 @@ pub enum Placement {
 }
 
 impl Placement {
-    /// Returns how much is lost if a handler kills its process.
+    /// Returns what dies if a handler kills its process: the whole worker, or only one supervised process.
     pub(super) fn crash_extent(self) -> Crash {
         match self {
             Self::Inline | Self::Tasks | Self::ParentProcess => Crash::Worker,
@@ -74,11 +78,13 @@ impl Placement {
 #[derive(Default)]
 pub struct Execution {
     pub(super) placement: Placement,
+    /// The slots, which the claim loop fills, and the executors that provide them.
     pub(super) slots: Slots,
     /// The state that all dispatchers of the same worker share.
     pub(super) group: Arc<DispatcherGroup>,
     /// Cancelling this ends the grace period early.
     pub(super) grace_expired: CancellationToken,
+    /// The metrics and error hooks that get each job's outcome.
     pub(super) observers: Observers,
 }
 
@@ -106,14 +112,15 @@ impl Execution {
 
 /// A job on its way from the claim loop to its handler.
 pub(super) struct ClaimedJob {
+    /// The job with its claim.
     pub(super) handle: JobHandle,
     /// For a job on its last attempt: a permit that keeps suspects from running in this process until the job ends.
     pub(super) last_attempt: Option<Permits>,
     pub(super) assignment: Assignment,
 }
 
-/// The ties between a claimed job and its dispatcher. The receivers were subscribed before the claim, so they miss no
-/// change after it.
+/// The queue and slot of a claimed job, and the signals that its dispatcher sends to it. The receivers were subscribed
+/// before the claim, so they miss no change after it.
 pub(super) struct Assignment {
     pub(super) queue: Arc<ServedQueue>,
     pub(super) slot: Slot,
@@ -121,9 +128,10 @@ pub(super) struct Assignment {
     pub(super) first_renewals: Arc<FirstRenewals>,
     /// Changes when the job may have been cancelled, so that its claim is checked at once.
     pub(super) taken: ChangeReceiver,
-    /// For a job that may be prefetched: changes with the queue's settings.
+    /// Changes when the queue's settings do, which may make a prefetch outdated. `None` if the queue allows none.
     pub(super) configured: Option<ChangeReceiver>,
-    /// For a suspect: cancelled when the dispatcher's other jobs have ended (CJ-21).
+    /// Set for a suspect, which waits for this token. It is cancelled when the dispatcher's other jobs have ended
+    /// (CJ-21).
     pub(super) alone: Option<CancellationToken>,
 }
 
@@ -132,19 +140,22 @@ pub(super) struct Dispatcher {
     pub(super) engine: Arc<dyn FullEngine>,
     pub(super) queues: Vec<Arc<ServedQueue>>,
     pub(super) options: WorkOptions,
+    /// The worker's name, which its claims carry.
     pub(super) worker: LocalName,
-    /// False if last attempts never run alone (CJ-21).
+    /// True if suspects run alone. That is needless if handlers cannot kill the worker's process (CJ-21).
     pub(super) isolates: bool,
     /// Cancelled at the stop: nothing more is claimed.
     pub(super) stopping: CancellationToken,
     /// Cancelled after the grace period: handlers are dropped.
     pub(super) grace_expired: CancellationToken,
+    /// The state of the periodic background work, such as the statistics that are not stored yet.
     pub(super) maintenance: Maintenance,
     /// The claims whose replies were lost, and whose jobs must be released.
     pub(super) lost_claims: LostClaims,
     /// The handlers that wait for other jobs' results, tracked to warn of a deadlock.
     pub(super) result_waits: Arc<ResultWaits>,
-    /// The jobs that claims have marked as dead, until they are reported.
+    /// The jobs that the store has marked as dead while claiming, for example because they had expired. No handler
+    /// runs for them, so they wait here to be reported to the observers.
     pub(super) deaths: Deaths,
     /// The metrics and error hooks that get each job's outcome.
     observers: Observers,
@@ -172,6 +183,7 @@ pub async fn dispatch(
 
     let (sender, claimed) = mpsc::unbounded_channel();
     let mut tally = JobTally::default();
+    // The result of the claim loop. Like `tally`, it lives outside of `work`, which may be dropped unfinished.
     let mut claiming = Ok(());
     {
         // Handlers are polled first, so that all jobs that have finished share the next claim's commit.
@@ -179,6 +191,7 @@ pub async fn dispatch(
             dispatcher.run_jobs(&handler, claimed, &mut tally),
             claim_loop::run(&dispatcher, execution.slots, sender).map(|ended| claiming = ended),
         );
+        // `background` finishes first only if `work` still hangs some time after the grace period.
         if let Either::Left(_) = select(dispatcher.background(), pin!(work)).await {
             tracing::warn!(
                 target: log_targets::DISPATCHER,
@@ -201,7 +214,7 @@ struct JobTally {
 }
 
 impl JobTally {
-    /// A job whose outcome the stop has not waited for counts as lost.
+    /// Returns the report. The jobs that were received but have not ended count as lost.
     fn into_report(mut self) -> WorkReport {
         for _ in self.ended.claimed..self.received {
             self.ended.count(RunOutcome::Lost);
@@ -224,7 +237,8 @@ impl Dispatcher {
         let engine = first.engine.clone();
         let isolates = first.isolates;
 
-        // All queues share one record of whether this worker's code can replay their workflows (CP-22).
+        // A workflow's saved steps may come from newer code than this worker has. All queues share `probes`, the
+        // record of what the worker has found out about such steps (CP-22).
         let probes = Arc::default();
         let mut served: Vec<Arc<ServedQueue>> = Vec::new();
         for (queue, prefetch) in queues {
@@ -260,7 +274,8 @@ impl Dispatcher {
         })
     }
 
-    /// Does the maintenance, and ends the grace period. It resolves when the stop must wait no longer (CJ-39).
+    /// Does the maintenance, and ends the grace period. Resolves `LAST_CALLS_TIMEOUT` after that end, which is the
+    /// time that the database has to store the last outcomes (CJ-39).
     fn background(&self) -> BoxFuture<'_, ()> {
         let stop = async {
             self.stopping.cancelled().await;
@@ -282,7 +297,7 @@ impl Dispatcher {
             );
             select(pin!(stop), pin!(endless)).await;
         };
-        // In a set of its own, the background work is polled only when it is woken, and not for each job.
+        // `FuturesUnordered` polls `all` only after a wake of its own, and not whenever a job wakes the task.
         FuturesUnordered::from_iter([all]).collect().boxed()
     }
 
@@ -309,7 +324,7 @@ impl Dispatcher {
             .boxed()
     }
 
-    /// Runs the claimed jobs, and reports those that the claims have marked as dead.
+    /// Runs the claimed jobs, and meanwhile reports the jobs in `deaths`.
     async fn run_jobs(
         &self,
         handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
@@ -359,6 +374,7 @@ impl Dispatcher {
         };
         let id = job.handle.job().id;
         let queue = job.handle.queue();
+        // The seconds for which the job was ready before it was claimed.
         let waited_s = maintenance::waited(job.handle.job());
 
         let outcome = run(job.handle, handler, context).await.unwrap_or_else(|error| {

@@ -1,7 +1,7 @@
 //! The error of a handler, which decides what happens to its job, and the report of a failed run.
 //!
 //! A *run* is one call of a job's handler. A *step* is a named part of a job whose result is saved, so that a later
-//! run, a *replay*, skips it.
+//! run, a *replay*, skips it. A *dead* job has failed permanently, and is not retried.
 
 use std::{
     error::Error as StdError,

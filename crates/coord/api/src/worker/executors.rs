@@ -208,6 +208,7 @@ impl SlotGuard {
         Self(Arc::new(slot))
     }
 
+    /// Returns the reference that the job keeps. Whoever runs the handler upgrades it to hold the slot.
     pub(super) fn downgrade(&self) -> Weak<ExecutorSlot> {
         Arc::downgrade(&self.0)
     }

@@ -1,14 +1,18 @@
 //! Keeps a job that may have caused a crash from using up the last attempts of others (CJ-21).
 //!
-//! Nobody knows which job has caused a crash, so each job that was running gets its last attempt alone:
+//! A crash costs each running job an attempt, and nobody knows which of them has caused it. So if such a job has only
+//! one attempt left, that *last attempt* runs alone:
 //!
-//! - If the whole worker has died, the job is a *suspect*, and the worker runs nothing beside it. The
-//!   claim loop waits for its own jobs, a [`DispatcherGroup`] for those of the worker's other dispatchers,
-//!   and the permits of this module for the last attempts of other workers in the process.
-//! - If only one of the worker's processes has died, the job gets a process of its own.
+//! - If the whole worker has died, the job is a *suspect*, and the worker runs nothing beside it.
+//! - If the worker runs its handlers in child processes and only one of them has died, the job gets an extra process.
 //!
-//! A *dispatcher* runs the jobs of some queues, and its *claim loop* claims them. The semaphores in this module act as
-//! read-write locks: an ordinary job takes one permit, and a suspect takes all.
+//! A worker has one or more *dispatchers*, each of which *claims* (takes) and runs the jobs of some queues. Before a
+//! suspect starts, its dispatcher waits for its own jobs, and for two semaphores of this module:
+//!
+//! - `DispatcherGroup::running` counts the jobs of all dispatchers of the worker.
+//! - `LAST_ATTEMPTS` counts the last attempts of all workers in the process, which a crash would end for good.
+//!
+//! Both act as read-write locks: an ordinary job takes one permit, and a suspect takes all.
 
 use std::{cell::Cell, pin::pin, sync::Once, time::Duration};
 
@@ -19,11 +23,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// The most processes that a worker runs for isolated jobs, in addition to its usual ones.
 const MAX_EXTRA_PROCESSES: usize = 2;
 
-/// The number of permits in such a semaphore. It only needs to exceed any possible number of concurrent jobs.
+/// The number of permits in each of the two semaphores. It only needs to exceed any possible number of concurrent jobs.
 const ALL: u32 = 1 << 28;
 
-/// A last attempt takes one permit, and a suspect takes all. They are taken before the claim, because a
-/// last attempt is lost with its process even if it has not started.
+/// A last attempt takes one permit, and a suspect takes all. The permits are taken before the claim, because a claim
+/// uses up the attempt even if the process dies before the job starts.
 static LAST_ATTEMPTS: Semaphore = Semaphore::const_new(ALL as usize);
 
 thread_local! {
@@ -31,7 +35,7 @@ thread_local! {
     static PROCESS: Cell<&'static Semaphore> = const { Cell::new(&LAST_ATTEMPTS) };
 }
 
-/// What the workers of one process share. A simulation runs many processes on one thread, so it gives each its own.
+/// A substitute for `LAST_ATTEMPTS`. A simulation test runs many processes on one thread, so each needs its own.
 pub struct SimulatedProcess(&'static Semaphore);
 
 impl Default for SimulatedProcess {
@@ -52,7 +56,8 @@ impl SimulatedProcess {
 /// Permits of the process's semaphore for last attempts.
 pub(super) type Permits = SemaphorePermit<'static>;
 
-/// Returns the permits for so many last attempts, unless a suspect runs or waits.
+/// Takes a permit for each of the jobs that are about to be claimed, because any of them may be a last attempt. Returns
+/// `None` while a suspect runs or waits.
 pub(super) fn try_reserve(jobs: usize) -> Option<Permits> {
     PROCESS.get().try_acquire_many(u32::try_from(jobs).ok()?).ok()
 }
@@ -62,7 +67,7 @@ pub(super) async fn reserve_all(longest: Duration) -> Option<Permits> {
     acquire_within(PROCESS.get(), ALL, longest).await
 }
 
-/// The dispatchers of one worker. A supervisor has one dispatcher for each kind of process.
+/// The state that the dispatchers of one worker share. `esker worker` has a dispatcher for each kind of child process.
 pub struct DispatcherGroup {
     /// A running job takes one permit, and a suspect takes all.
     running: Semaphore,
@@ -105,7 +110,8 @@ impl DispatcherGroup {
     }
 }
 
-/// The wait has a limit, because a running handler may itself wait for the job that wants the permits.
+/// Acquires permits, or returns `None` after `longest`. Without that limit, a running handler that waits for the job
+/// that wants the permits would cause a deadlock.
 async fn acquire_within(
     semaphore: &Semaphore,
     permits: u32,

@@ -1,15 +1,18 @@
 //! Gives back the jobs of a claim whose answer was lost (CQ-03).
 //!
-//! Such a claim may have committed, and its jobs would then wait for their visibility timeout and lose an attempt.
-//! Each call has its own token, so the worker can find exactly those jobs, and no other worker's. It releases
-//! them, which needs no slot and also works during a stop.
+//! A worker *claims* jobs with a call to the store, whose *answer* lists them. The worker then holds each job until its
+//! *visibility timeout* passes. The type `Claim` identifies the hold on one job.
 //!
-//! Finding nothing proves nothing, because the call may still be on its way. So the worker keeps looking for a while.
+//! If the call fails with an unknown outcome, it may have committed. Its jobs would then wait for their timeout and
+//! lose an attempt, although nobody runs them. Each call stores a random *token* with its jobs, so the worker can find
+//! exactly those jobs. It *releases* them: they are pending again, and the attempt does not count. Unlike running them,
+//! this needs no free capacity, and also works while the worker stops.
 //!
-//! A silent connection may take longer to fail than a claim lasts. So the worker renews the claims of an overdue call.
+//! An empty search is not final, because the call may still be on its way to the database. So `watch` repeats the
+//! search for up to `LATE_COMMIT_WINDOW`.
 //!
-//! A *claim* is a call to the store that gives a worker a temporary hold on some jobs, until their *visibility timeout*
-//! passes. Its *answer* is the store's reply, which lists those jobs.
+//! A silent connection may take longer to fail than the visibility timeout. So while an answer is overdue,
+//! `renew_while_overdue` extends the hold on any jobs that the call has claimed.
 
 use std::{
     pin::pin,
@@ -32,7 +35,7 @@ use crate::{
 /// How long after its failure a call is still expected to commit. Jobs that it claims later wait for their timeout.
 const LATE_COMMIT_WINDOW: Duration = Duration::from_mins(5);
 
-/// The time after which a call is overdue, and the time between two looks at its claims.
+/// The time after which a call is overdue, and the time between two renewals of its claims.
 const OVERDUE: Duration = Duration::from_secs(1);
 
 /// A claim from one queue that has failed with an unknown outcome.
@@ -41,8 +44,8 @@ pub(super) struct UnansweredClaim {
     pub(super) queue: Name,
     /// The random number that the call stores with each job that it claims.
     pub(super) token: i64,
-    /// True if the claim may have taken a *suspect*: a job that may have crashed a worker, and must run alone. Its
-    /// release must store that crash, so that the job stays a suspect (CJ-21).
+    /// True if the call was allowed to take a *suspect*: a job that may have crashed a worker, and must run alone. The
+    /// release then stores `Crash::Worker` with the call's jobs, so that a suspect stays one (CJ-21).
     pub(super) admits_suspect: bool,
     pub(super) failed_at: Instant,
 }
@@ -71,7 +74,7 @@ impl LostClaims {
         self.added.notify_one();
     }
 
-    /// Looks for the jobs of unanswered claims, with growing pauses. It never resolves.
+    /// Searches for the jobs of unanswered claims and releases them, with growing pauses. It never resolves.
     pub(super) async fn watch(&self) {
         loop {
             self.added.notified().await;
@@ -81,7 +84,8 @@ impl LostClaims {
                 // An error is ignored, because the next round retries, and the claim loop logs that the database fails.
                 let _repeated = self.release_all().await;
 
-                // The pauses for an old claim may be longer than the visibility timeout of a new one.
+                // A new entry ends the pause and resets the backoff, because the pause may have grown longer than the
+                // visibility timeout of the new claim.
                 let pause = sleep(backoff.pause());
                 if let Either::Left(_) = select(pin!(self.added.notified()), pin!(pause)).await {
                     backoff.reset();
@@ -90,7 +94,8 @@ impl LostClaims {
         }
     }
 
-    /// Renews the claims that a call has made while its answer is overdue. It never resolves.
+    /// Renews the claims that the call with this token has made. The caller runs this beside the call, and drops it
+    /// when the call returns. It never resolves.
     pub(super) async fn renew_while_overdue(&self, queues: impl Iterator<Item = &Name> + Clone, token: i64) {
         loop {
             sleep(OVERDUE).await;
@@ -107,6 +112,7 @@ impl LostClaims {
             .engine
             .find_claims(queue.clone(), self.worker.clone(), token)
             .await?;
+        // `find_claims` returns each job's id and stored crash. A renewal needs only the id.
         let renew = async |(id, _)| {
             let Some(job) = self.engine.get_job(queue.clone(), id).await? else {
                 return Ok(false);
@@ -126,7 +132,8 @@ impl LostClaims {
         Claim { id, worker, token }
     }
 
-    /// Looks for the last time, before the worker exits. It retries until the grace period has expired.
+    /// Releases the jobs of unanswered claims one last time, before the worker exits. Transient failures are retried
+    /// until the grace period of the shutdown has expired.
     pub(super) async fn finish(&self, grace_expired: &CancellationToken) {
         let mut backoff = Backoff::default();
         while let Err(error) = self.release_all().await
@@ -160,6 +167,8 @@ impl LostClaims {
 
         let release = |(id, crash): (i64, Option<Crash>)| {
             let claim = self.claim(id, *token);
+            // A release overwrites the job's stored crash, so pass the stored one again, unless the job may be a
+            // suspect.
             let crash = unanswered.admits_suspect.then_some(Crash::Worker).or(crash);
             self.engine
                 .end_claim(queue.clone(), claim, ClaimEnd::Release, crash)

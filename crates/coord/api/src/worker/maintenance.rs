@@ -5,7 +5,12 @@
 //! - It shortens the claims that seem to have begun in the future, because the clock was set back (CX-14).
 //! - It stores each queue's *activity*: the counts and waiting times that the dashboard's charts show.
 //!
-//! A *wake* is a hint from the store that something has changed. It may be lost.
+//! A *wake* is a hint from the store that something has changed. It may be lost. A *claim*, or *lease*, is a worker's
+//! exclusive right to run a job for a limited time. A queue's *journal* is a stream that records each change of its
+//! jobs' states. The *engine* is the store's database backend.
+//!
+//! Each queue counts in `unread_changes` the wakes since its settings were read. The worker's copy of the settings may
+//! be stale unless that count is 0.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,19 +37,19 @@ use crate::{
 /// The most queues whose retention one call of an engine applies.
 const QUEUES_PER_PRUNING: usize = 25;
 
-/// The most done jobs, dead jobs and changes in the journal that one call of an engine deletes, each.
+/// The most items of each kind (done jobs, dead jobs, journal entries) that one call of an engine deletes.
 pub const MAX_PRUNED: usize = 1000;
 
 /// The seconds from one complete application of the retention to the next.
 const PRUNE_INTERVAL_S: i64 = 60;
 
-/// How often a queue without a retention is pruned, because it may still have idempotency keys (CJ-33).
+/// How often even a queue without a retention is pruned, to delete its expired idempotency keys (CJ-33).
 const KEY_SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The pause after a failure.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// How often the settings are read although no wake has come, because it may be lost.
+/// How often the settings are read without a wake, in case one was lost.
 const SETTINGS_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The time for which activity is collected before it is stored.
@@ -76,7 +81,7 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    /// Counts a job. `waited_s` is the result of [`waited`].
+    /// Adds one run of a job to its queue's activity. `waited_s` is the result of [`waited`].
     pub(super) fn count(&self, queue: Name, outcome: RunOutcome, waited_s: i64) {
         let has_failed = matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. });
         let added = Activity::new((outcome == RunOutcome::Acked).into(), has_failed.into(), waited_s);
@@ -149,6 +154,7 @@ pub(super) async fn read_settings(
     for (queue, changes) in queues.iter().zip(changes) {
         let read = controls.of_queue(queue.name.as_str());
         let prefetch = queue.prefetch();
+        // `set_settings` returns `true` if the settings have changed.
         if queue.set_settings(read) {
             maintenance.request_pruning([queue.name.clone()]);
         }
@@ -163,7 +169,8 @@ pub(super) async fn read_settings(
     Ok(())
 }
 
-/// Lets a queue's handlers check their claims when jobs were taken from their workers (CJ-14).
+/// Listens to each queue's channel `taken`, which wakes when a running job is taken from its worker, as by a
+/// cancellation. It passes the wake on to the queue's running jobs, which then check their claims (CJ-14).
 ///
 /// A change of the queue's settings wakes the same channel, so each wake also marks the settings as stale.
 async fn watch_taken(
@@ -188,6 +195,7 @@ async fn watch_taken(
         }
     };
 
+    // `wakes` yields the index of the queue whose channel was woken.
     let mark_stale = |queue: usize| {
         queues[queue].unread_changes.fetch_add(1, SeqCst);
         queues[queue].taken.notify();
@@ -236,6 +244,7 @@ async fn prune(
             }
         }
 
+        // Only a retention needs a timer. Without one, or after a lasting error, wait for the next request.
         let pause = match prune_queues(&**engine, Vec::from_iter(due)).await {
             Ok(Some(next)) if has_retention => engine.sleep_until(next),
             Err(error) if error.is_transient() && has_retention => {
@@ -258,6 +267,7 @@ async fn prune_queues(engine: &dyn FullEngine, mut due: Vec<Name>) -> Result<Opt
     while !due.is_empty() {
         let batch: Vec<Name> = due.drain(..due.len().min(QUEUES_PER_PRUNING)).collect();
         for (time, queue) in engine.prune_queues(batch.clone()).await?.into_iter().zip(batch) {
+            // A wait of zero means that the call has reached `MAX_PRUNED`, so the queue may have more to delete.
             if time.wait.is_zero() {
                 due.push(queue);
             } else {

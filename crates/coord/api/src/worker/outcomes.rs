@@ -2,6 +2,10 @@
 //!
 //! An *outcome* is the way in which a claimed job has ended: done, retried, dead, released or lost. It is reported
 //! after the store has replied, so it describes what was stored, which may differ from what the handler returned.
+//!
+//! A *released* job was given back to its queue without counting the attempt. A job is *lost* if the worker's claim on
+//! it had ended before the result could be stored. An `Attempt` is one run of a job's handler. It collects its timings
+//! and its failure in its field `facts`, for the report.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -13,7 +17,8 @@ use esker_db_api::internal::Instant;
 use super::{Attempt, JobFailure, maintenance, run::RunOutcome};
 use crate::log_targets;
 
-/// Takes over stored failures: it logs them, and passes them to the app's error hooks.
+/// Receives the failures that the store has recorded. It replaces the default logging, so it must log them itself, as
+/// well as pass them to the app's error hooks.
 pub trait FailureObserver: Send + Sync {
     /// Is called once for each failure.
     fn on_stored(&self, job: &Attempt, failure: JobFailure);
@@ -30,7 +35,7 @@ pub trait JobMetrics: Send + Sync {
 pub struct Measurement<'a> {
     /// The job's queue.
     pub queue: &'a str,
-    /// The label in `esker_jobs_total`.
+    /// The outcome's label in the metric `esker_jobs_total`, such as `done`.
     pub result: &'static str,
     /// The time from the job's due time to the start of its handler, if that has started.
     pub wait: Option<Duration>,
@@ -38,7 +43,7 @@ pub struct Measurement<'a> {
     pub duration: Option<Duration>,
 }
 
-/// Those who hear of a worker's outcomes. By default, failures are only logged.
+/// The receivers of a worker's outcomes. By default, failures are only logged.
 #[derive(Clone, Default)]
 pub struct Observers {
     /// Gets the failures of the jobs that have no [observer of their own](crate::internal::Remote::observe).
@@ -68,6 +73,7 @@ impl Observers {
             metrics.record(&measurement);
         }
 
+        // The job's own observer overrides the worker's. Without either, the failure is only logged.
         if let Some(failure) = job.facts.failure.get() {
             match job.observer.get().or(self.failures.as_ref()) {
                 Some(observer) => observer.on_stored(job, failure.clone()),
@@ -98,6 +104,7 @@ impl<'a> HandlerTimer<'a> {
     /// Starts the timer, and records how long the job has waited: in its queue until the claim, and in this worker
     /// since the claim was requested.
     pub(super) fn start(job: &'a Attempt) -> Self {
+        // `waited` is in seconds of the store's clock. `asked` is when this process requested the claim.
         let until_claim = Duration::from_secs(maintenance::waited(job).try_into().unwrap_or(0));
         let wait = until_claim.saturating_add(job.handle.asked.elapsed());
         job.facts.wait.get_or_init(|| wait);

@@ -1,12 +1,16 @@
 //! Support for handlers that forward their jobs to another process (WORK-03).
 //!
-//! The real handler, in any language, runs in that process. A handler in Rust relays its requests, and uses `Remote` to
-//! reach the internals of the job's `Attempt`.
+//! The real handler, in any language, runs in that process. A handler in Rust relays the process's requests to the
+//! job's `Attempt`, and uses `Remote` to reach the attempt's private state from outside this crate.
 //!
-//! A *run* is one execution of the handler. A *step* is a part of it whose result is saved, so that a later run, a
-//! *replay*, skips it. Each step or wait in progress is a *call*. The attempt's *sequencer* gives the calls their
-//! results in a repeatable order. When the handler only waits, the job *falls asleep*: its run ends, and is replayed
-//! later.
+//! A *run* is one execution of the handler, and `Attempt` is its context. A *step* is a part of the handler whose
+//! result is saved, so that a later run, a *replay*, skips it. Each step or wait in progress is a *call*. When the
+//! handler does nothing but wait, the job *falls asleep*: its run ends, and is replayed later.
+//!
+//! The attempt's *sequencer* gives the calls their results in a repeatable order, and decides when the job falls
+//! asleep. It does both only while the handler is idle. It recognises the activity of a Rust handler by who holds the
+//! handler's waker, but it cannot see into another process. `set_busy`, `keep_awake` and `expect_hidden_work` tell it
+//! what that process is doing.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -19,7 +23,7 @@ use crate::workflows::{
     replay::{catch_up::OnChange, sequencer::Call},
 };
 
-/// Represents the other process to the sequencer, which cannot see that process's work by itself.
+/// Represents the other process during one run. The functions without `self` need only the attempt.
 pub struct Remote<'a> {
     attempt: &'a Attempt,
     /// A placeholder call that stays open while the process is busy.
@@ -27,16 +31,20 @@ pub struct Remote<'a> {
 }
 
 impl<'a> Remote<'a> {
-    /// The process is idle at first.
+    /// Prepares the attempt for a handler in another process. The process counts as idle at first.
     pub fn new(attempt: &'a Attempt) -> Self {
-        // The protocol has no nested steps, so a replay has no reason to skip a saved result.
+        // A replay skips the steps that are nested in a saved step, but the other process cannot nest steps. So tell
+        // the sequencer to expect that the replay asks for every saved result.
         attempt
             .sequencer
             .catch_up(|state| state.unreached.needs_all_results = true);
         Self { attempt, busy: None }
     }
 
-    /// While the process is busy, no step gets its answer, and the job does not fall asleep. Call this at the end of each poll.
+    /// Sets whether the process is busy. While it is, no call gets its result, and the job does not fall asleep.
+    ///
+    /// Call this at the end of each poll of the Rust handler, because the sequencer ignores a call that is no longer
+    /// polled.
     pub fn set_busy(&mut self, is_busy: bool, cx: &Context<'_>) {
         if is_busy {
             let call = self.busy.get_or_insert_with(|| self.attempt.sequencer.enter());
@@ -46,7 +54,8 @@ impl<'a> Remote<'a> {
         }
     }
 
-    /// A waker for the process's messages. Waiting with it does not keep the job awake.
+    /// Returns the waker with which to wait for the process's messages. The sequencer takes a clone of the waker in
+    /// `cx` for unfinished work, which delays the job's sleep. This waker wakes the same task without that effect.
     pub fn waker(&self, cx: &Context<'_>) -> Waker {
         self.attempt
             .sequencer
@@ -54,17 +63,21 @@ impl<'a> Remote<'a> {
             .unwrap_or_else(|| cx.waker().clone())
     }
 
-    /// The claim's token. Unlike [`Attempt::token`], it does not make each step look for a value that was saved in SQL.
+    /// Returns the number that identifies this worker's *claim*, its exclusive right to run the job. SQL functions that
+    /// acknowledge the job or save a step require this token.
+    ///
+    /// [`Attempt::token`] assumes that the caller will save steps in SQL, and makes each later step check the store for
+    /// such a value. This method has no such side effect.
     pub fn token(&self) -> i64 {
         self.attempt.handle.token()
     }
 
-    /// Sets the observer of the run.
+    /// Sets the observer that is told if the run fails, in place of the worker's own. Only the first call takes effect.
     pub fn observe(attempt: &Attempt, observer: Arc<dyn FailureObserver>) {
         attempt.observer.get_or_init(|| observer);
     }
 
-    /// Keeps the job from falling asleep while the process works beside its waits (WORK-15).
+    /// Sets whether the job must stay awake, because the handler carries on while a wait is still open (WORK-15).
     pub fn keep_awake(attempt: &Attempt, stays_awake: bool) {
         attempt.sequencer.keep_awake(stays_awake);
     }
@@ -81,7 +94,8 @@ impl<'a> Remote<'a> {
         attempt.detect_changes(if is_strict { OnChange::Fail } else { OnChange::Warn });
     }
 
-    /// Fails if the handler has returned, but the job needs newer code (CP-20).
+    /// Checks that the job may complete, after its handler has returned successfully. Fails if the handler has missed
+    /// steps that a newer version of its code has saved, so that the job must run again (CP-20).
     pub async fn admit_completion(attempt: &Attempt) -> Result<(), JobError> {
         attempt.admit_completion().await
     }
@@ -96,8 +110,10 @@ impl<'a> Remote<'a> {
         attempt.has_timed_out.load(Relaxed)
     }
 
-    /// Returns the slot that the process must hold until it has ended the run. A dispatched job without
-    /// one must get a new process for itself (CJ-21).
+    /// Returns the run's *slot*: the capacity for one job that the worker has reserved in one of its processes. The
+    /// caller must keep the slot until that process has ended the run.
+    ///
+    /// `None` means that the job must run alone in a new process, because its previous attempt has crashed (CJ-21).
     pub fn slot(attempt: &Attempt) -> Option<Arc<ExecutorSlot>> {
         attempt.slot.get()?.upgrade()
     }
@@ -107,25 +123,28 @@ impl<'a> Remote<'a> {
         JobError::new(text, FailureAction::Crash)
     }
 
-    /// Notes that the process saves a step in a transaction of its own (CP-02).
+    /// Notes that the process is about to save a step in a database transaction of its own (CP-02). That counts as one
+    /// of the handler's calls, and may lock the job until the transaction ends.
     pub fn note_save_in(attempt: &Attempt) {
         attempt.count_call();
         attempt.has_saved_in.store(true, Relaxed);
     }
 
-    /// Like [`Attempt::leave_ack_to_sql`], but a cancellation still reaches the handler (CJ-23).
+    /// Notes that the process will acknowledge the job itself, in SQL, so that the worker must not. Unlike with
+    /// [`Attempt::leave_ack_to_sql`], a cancellation of the job still reaches the handler (CJ-23).
     pub fn leave_ack_to_process(attempt: &Attempt) {
         attempt.stays_cancellable.store(true, Relaxed);
         attempt.leave_ack_to_sql();
     }
 
-    /// Attaches the name of the step that has failed, or whose value a signal may then correct (CP-10). If that name is
-    /// invalid, returns the error about the name instead.
+    /// Records in `error` which step it is about: one that has failed, or whose value could not be decoded. If the job
+    /// dies, that step can then be repaired (CP-10). If the name is invalid, returns an error about the name instead.
     pub fn about(error: JobError, step: &str) -> JobError {
         step_name(step).map_or_else(|invalid| invalid, |step| error.about(step))
     }
 
-    /// Reports progress, given as JSON. It is retried like a step, because an error would end the process's run.
+    /// Stores the job's progress, given as JSON, and returns `false` if the claim has ended. A failed write is retried
+    /// like that of a step, because an error would end the process's run.
     pub async fn report_progress(attempt: &Attempt, progress: &str) -> Result<bool, JobError> {
         let handle = &attempt.handle;
         let report = || {

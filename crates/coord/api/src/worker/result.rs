@@ -2,6 +2,9 @@
 //!
 //! A *parent* is a job that has spawned this one. A *journal* is an optional stream of a queue's changes. A done job is
 //! *kept* if its queue has `keep_done_s`, and its result is then saved as a *step*: a named value stored with the job.
+//!
+//! The *handler* is the application's function for a job, and an `Attempt` is one run of it. The attempt's *claim* is
+//! the worker's exclusive hold on the job. To *acknowledge* a job is to mark it as done.
 
 use std::sync::{PoisonError, atomic::Ordering::Relaxed};
 
@@ -30,6 +33,7 @@ pub async fn store_result(job: &Attempt, result: EncodedResult) -> Result<(), Jo
     if is_kept && !job.in_transaction.load(Relaxed) {
         // `lasting` makes an encoding error permanent, because a retry would fail too.
         let save = StepAction::Save(handle.claim.clone(), encode(&result).map_err(lasting)?);
+        // `act` sends the request to the store, with retries, and fails if the claim was lost.
         job.act(job.step_call(&Name::trusted(RESULT_STEP), save)).await?;
     }
 
@@ -63,6 +67,7 @@ impl Attempt {
     }
 }
 
+/// Asks the store whether the job has a parent. `retrying` repeats the request after transient errors.
 async fn has_parent(job: &Attempt) -> Result<bool, JobError> {
     let read = || job.handle.engine.job_details(job.queue.clone(), job.id);
     let details = job.retrying(read).await?;

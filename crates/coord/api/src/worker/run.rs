@@ -4,6 +4,10 @@
 //! deadline by this process's clock, so that the handler stops before another worker can claim the job. The *verdict*
 //! is the next state that the run asks for, and `Verdict::conclude` stores it. The *grace period* is the time that
 //! handlers get to finish after the worker is told to stop, or after their timeout.
+//!
+//! The *handler* is the application's function for the job, and gets an `Attempt`, the state of this run. The
+//! *dispatcher* is the worker's loop that claims jobs, and a *slot* is the worker's capacity for one running job. To
+//! *release* a job is to give it back to its queue without counting the attempt.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -35,7 +39,8 @@ pub(super) struct RunContext<'w> {
     pub(super) observers: &'w Observers,
     /// Cancelled when no handler may start any more.
     pub(super) stopping: &'w CancellationToken,
-    /// Cancelled when handlers are dropped and failed calls are not repeated.
+    /// Cancelled when the grace period of a stopping worker is over. Handlers are then dropped, and failed calls to the
+    /// store are not repeated.
     pub(super) grace_expired: &'w CancellationToken,
     /// The dispatcher that has claimed the job, and the job's slot and queue in it. `None` if the job was claimed
     /// directly, as in a test.
@@ -47,6 +52,7 @@ impl<'w> RunContext<'w> {
         self.dispatched.map(|(_, assignment)| assignment)
     }
 
+    /// Returns where the handler runs, such as in this future (`Inline`) or in a tokio task of its own (`Tasks`).
     pub(super) fn placement(self) -> Placement {
         self.dispatched
             .map_or(Placement::Inline, |(dispatcher, _)| dispatcher.placement)
@@ -79,8 +85,9 @@ pub(super) async fn run(
 ) -> Result<RunOutcome> {
     let assignment = context.assignment();
     let queue = assignment.map(|assignment| Arc::clone(&assignment.queue));
-    // The claim is renewed early when the job may have been cancelled (`taken`), which reveals a cancellation at once.
-    // Jobs that were claimed together share the timers of their first renewal.
+    // `handle.asked` is the time at which the claim was requested, and the visibility timeout is how long it lasts.
+    // `taken` signals that the job may have been cancelled. The claim is then renewed early, because the renewal of a
+    // cancelled job fails. Jobs that were claimed together share the timers of their first renewal.
     let lease = Lease::of_claim(
         handle.asked,
         handle.job().options.visibility_timeout_s,
@@ -106,13 +113,19 @@ async fn supervise(
 ) -> Result<RunOutcome> {
     let lease = &job.lease;
 
-    // The lease counts from the claim's request, so it may be over when a slow claim returns. The store's own deadline
-    // may be later, and a release then gives the attempt back.
+    // The lease counts from the claim's request, so it may be over when a slow claim returns. The claim may still be
+    // valid in the store, so release the job, which keeps this attempt from counting.
     if lease.has_ended() {
         return Box::pin(Verdict::release().conclude(&job, context)).await;
     }
 
-    // `verdict` is an `Err` if the claim is lost. It holds the database's error if that is the reason.
+    // The first of four events ends the handler's run:
+    // - The handler returns. `lease.during` gives `None` instead if the lease has ended first.
+    // - The renewals end, because the claim is lost or the database keeps failing.
+    // - The worker's grace period expires.
+    // - The job is interrupted: it has timed out, is suspended to sleep, or is aborted with an error.
+    //
+    // `verdict` is `Err(None)` if the claim is lost, and `Err(Some(_))` if database errors have prevented its renewal.
     let mut work = Box::pin(AssertUnwindSafe(call_handler(&job, handler, context)).catch_unwind());
     let mut grace_expired = pin!(context.grace_expired.cancelled().fuse());
     let mut renewing = pin!(keep(&job).fuse());
@@ -123,8 +136,9 @@ async fn supervise(
         why = pin!(job.interrupted().fuse()) => Ok(Verdict::after(why)),
     };
 
-    // `job.cancel()` is true if the handler has asked for its cancellation token. Such a handler may clean up: after a
-    // timeout for the grace period, with its claim still renewed, and after a lost claim until the lease ends.
+    // `job.cancel()` cancels the token with which a handler can notice that it must stop. It returns `true` if the
+    // handler has asked for that token, and only such a handler gets time to clean up. After a timeout it gets the
+    // grace period, with its claim still renewed. After a lost claim it gets the rest of the lease.
     let has_timed_out = job.has_timed_out.load(Relaxed);
     let may_clean_up = job.cancel() && (has_timed_out || matches!(verdict, Err(None)));
     if may_clean_up {
@@ -157,6 +171,7 @@ async fn supervise(
     // for it, so that it does not overlap with the job's next attempt.
     if let Some(task) = job.take_aborted_task() {
         let time_is_over = async {
+            // A handler that has had its time to clean up gets no second grace period.
             if !may_clean_up {
                 context
                     .grace_expired
@@ -177,7 +192,7 @@ async fn supervise(
                 );
             }
         }
-        // The task may have asked for the token in the meantime.
+        // Cancel again, because the task may have asked for its cancellation token only after the first call.
         job.cancel();
     }
 
@@ -212,6 +227,8 @@ async fn call_handler(
     #[cfg(feature = "opentelemetry")]
     crate::queues::telemetry::follow(&span, job.trace_context.as_deref());
 
+    // The permits, such as the slot, are held until the handler ends. `wait_for_start` returns `None` if the job must
+    // be released instead, for example because the worker is stopping.
     let _permits = match context.dispatched {
         Some((dispatcher, assignment)) => Some(
             dispatcher
@@ -225,10 +242,13 @@ async fn call_handler(
 
     let handler = pin!(async { handler(job).await }.instrument(span));
     match context.placement() {
-        // `drive` orders the job's steps, and suspends a job that only waits. A spawned task calls it itself.
+        // `drive` polls the handler, orders its workflow steps, and suspends the job if it only waits. With `Tasks`,
+        // `handler` spawns a task that calls `drive` itself.
         Placement::Tasks => handler.await?,
         _ => job.drive(handler).await?,
     }
+
+    // A typed handler's return value is kept in memory until its middleware has succeeded too.
     job.store_held_result().await
 }
 

@@ -7,6 +7,9 @@
 //! A finished job must be *acknowledged* in the store. To save a commit, the job sends its acknowledgement to the claim
 //! loop, which commits it together with the next claim. That combined call is the *exchange*. If the loop has nothing
 //! to claim, it *declines* the acknowledgement, and the job writes it itself.
+//!
+//! To *claim* jobs is to reserve them for this worker, several in one call to the store. Each job gets a `Claim`, which
+//! identifies its reservation. The acknowledgement counts only if that reservation is still valid.
 
 use std::{
     future::poll_fn,
@@ -44,8 +47,9 @@ pub(super) enum SlotMessage {
 /// An acknowledgement that waits for the next claim. If it is dropped, its job acknowledges itself.
 pub(super) struct PendingAck {
     queue: Name,
-    /// The queue's position in the dispatcher.
+    /// The queue's index among the dispatcher's queues.
     position: usize,
+    /// The job's priority.
     priority: i64,
     claim: Claim,
     /// The start of the job's `ClaimBatch`, which identifies that batch.
@@ -58,19 +62,20 @@ pub(super) struct PendingAck {
 
 /// The slot of a claimed job. Dropping it frees the slot.
 pub(super) struct Slot {
-    /// The position of the job's queue in the dispatcher.
+    /// The index of the job's queue among the dispatcher's queues.
     position: usize,
     /// The start of its [`ClaimBatch`].
     began: Instant,
     messages: mpsc::UnboundedSender<SlotMessage>,
-    /// True once the acknowledgement was offered to the dispatcher. A retry does not depend on the dispatcher's claims.
+    /// True once the acknowledgement was sent to the claim loop. A retry writes to the store directly instead.
     is_ack_sent: AtomicBool,
-    /// True once the dispatcher has acknowledged the job, and so has freed the slot.
+    /// True once the claim loop has acknowledged the job, and so has freed the slot.
     is_freed: AtomicBool,
 }
 
 impl Slot {
-    /// Acknowledges the job, if possible in the commit that claims the next one.
+    /// Acknowledges the job, if possible in the commit that claims the next one. Returns whether the job's
+    /// `Claim` was still valid.
     pub(super) async fn ack(&self, handle: &JobHandle) -> Result<bool> {
         if !self.is_ack_sent.swap(true, Relaxed) {
             let (reply, answer) = oneshot::channel();
@@ -129,7 +134,7 @@ pub(super) struct Slots {
     pub(super) executors: Arc<Executors>,
     sender: mpsc::UnboundedSender<SlotMessage>,
     messages: mpsc::UnboundedReceiver<SlotMessage>,
-    /// The claims that have not ended, which includes those of `acks`.
+    /// The number of occupied slots. It includes those of the finished jobs in `acks`.
     held: usize,
     /// The capacity of the executors, as of their last message.
     capacity: usize,
@@ -174,7 +179,10 @@ impl Slots {
         }
     }
 
-    /// If jobs take less time than a commit, waits for the rest of a small claim's jobs, so that one commit replaces them all.
+    /// Waits briefly for the other jobs of the latest batch to finish, so that one exchange acknowledges them all.
+    ///
+    /// This pays only if the batch is small, and a finished job has taken less time than the claim. The wait ends once
+    /// the batch has run for as long as its claim took, and for `MAX_GATHERING` at most.
     pub(super) async fn gather(&mut self) {
         let limit = self.latest.cost.min(MAX_GATHERING);
         let left = limit.saturating_sub(self.latest.began.elapsed());
@@ -200,13 +208,15 @@ impl Slots {
         self.held - self.acks.len()
     }
 
-    /// The number of jobs that the next claim may take from a queue with this prefetch.
+    /// The number of jobs that the next claim may take from a queue. `prefetch` is the number of extra jobs that
+    /// the queue lets a worker hold beyond its capacity.
     pub(super) fn free_slots(&self, prefetch: usize) -> usize {
         let most = self.capacity + prefetch;
         let free = most.saturating_sub(self.running());
 
         // A large worker claims for half of its slots at once, so that the other half keeps running during the
-        // exchange. That gains nothing if handlers take hardly any time: at most a third of the last claim's.
+        // exchange. That overlap gains nothing if handlers take hardly any time. So it is used only if the job that
+        // finished last took more than a third as long as the latest claim.
         let overlaps = self
             .acks
             .last()
@@ -223,6 +233,7 @@ impl Slots {
         self.acks.iter().map(|ack| (ack.position, ack.priority))
     }
 
+    /// The queue and the `Claim` of each finished job, for the next exchange.
     pub(super) fn acks(&self) -> Vec<(Name, Claim)> {
         self.acks
             .iter()
@@ -230,7 +241,8 @@ impl Slots {
             .collect()
     }
 
-    /// Tells each finished job whether its claim was valid, and frees its slot.
+    /// Tells each finished job whether its claim was valid, and frees its slot. `acked` has the results of the
+    /// exchange, in the order of `acks`.
     pub(super) fn confirm_acks(&mut self, acked: &[bool]) {
         for (ack, was_valid) in self.acks.drain(..).zip(acked) {
             // If the job no longer waits for the reply, its `Slot` sends `Ended` instead.
@@ -285,7 +297,7 @@ impl Slots {
         .await
     }
 
-    /// Waits until at most `held` claims are left.
+    /// Waits until at most `held` slots are occupied.
     pub(super) async fn drain_to(&mut self, held: usize) {
         poll_fn(|cx| {
             self.let_jobs_end(cx);

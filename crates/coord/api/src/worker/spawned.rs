@@ -2,6 +2,8 @@
 //!
 //! The worker *renews* its claim on a job while the handler runs. The job's `lease` tracks how long that claim is
 //! valid. A *slot* is the worker's capacity for one handler, and the task holds it until the handler has really ended.
+//!
+//! An `Attempt` is one run of a job. `JobError::release` gives the job back to its queue without counting the attempt.
 
 use std::{
     panic::resume_unwind,
@@ -27,7 +29,8 @@ impl Attempt {
             let _slot = slot;
             let mut handler = handler;
             // `during` returns `None` instead of polling the handler once the claim has ended. After the process was
-            // suspended, this task may run before the worker has noticed that. `drive` orders the job's steps.
+            // suspended, this task may run before the worker has noticed that.
+            // `drive` polls the handler, and orders the job's *steps*: the parts whose results are saved.
             let result = job.lease.during(pin!(job.drive(Pin::new(&mut handler)))).await;
             result.unwrap_or_else(|| Err(JobError::release()))
         };
@@ -37,6 +40,7 @@ impl Attempt {
             task: None,
         };
         let result = guard.task.insert(tokio::spawn(running.in_current_span())).await;
+        // The task has ended, so the guard has nothing to abort.
         guard.task = None;
 
         result.unwrap_or_else(|error| match error.try_into_panic() {

@@ -1,5 +1,9 @@
 //! Decides which of a queue's workers answers a wake: only one, and one with little load (CW-10 to CW-12).
 //!
+//! A *wake* is a hint that a queue has changed. To *look*, or *answer* the wake, is to poll the queue or to *claim*
+//! (take) a job from it. Wakes can be lost, so each worker also polls at a fixed *safety interval*. A *rival* is
+//! another worker of the queue. A worker is *full* if it can run no further job.
+//!
 //! Every worker of a queue gets each wake, and only one gets the job. A worker that keeps finding nothing
 //! therefore *stands by*: it waits for a short random time before it looks. A worker that has looked, and
 //! has left nothing to do, *announces* that on a second channel, and those that still wait drop the wake.
@@ -18,9 +22,6 @@
 //! 3. A job may arrive between a poll and its announcement, which then cancels the job's wake. So the
 //!    announcer is *on duty*: it drops no wake, and repeats one that it cannot answer. If it dies in that
 //!    moment, the wake is lost as in CW-05.
-//!
-//! A *wake* is a hint that a queue has changed. To *look*, or *answer* the wake, is to poll the queue or claim from it.
-//! Wakes can be lost, so each worker also polls at a fixed *safety interval*. A *rival* is another worker of the queue.
 
 use std::{
     future::ready,
@@ -127,6 +128,8 @@ impl QueueRole {
     }
 
     /// Notes a poll without a ready job, and returns whether to announce the queue.
+    ///
+    /// `is_due_soon` says that something in the queue becomes due within the safety interval.
     fn find_idle(&mut self, is_due_soon: bool, is_busy: bool) -> bool {
         let wake = take(&mut self.wake);
         let has_claimed = take(&mut self.has_claimed);
@@ -145,6 +148,7 @@ impl QueueRole {
             return false;
         }
 
+        // The duty ends once a poll finds nothing after the announcement was delivered (invariant 3).
         self.on_duty_since
             .take_if(|since| since.elapsed() > DELIVERY_TIME);
 
@@ -159,6 +163,7 @@ impl QueueRole {
         if is_busy && !has_stood_by {
             self.wake = PendingWake::Unannounced;
             self.deferral = Some(Deferral::Standby);
+            // With this count, the worker also stands by for later wakes, once it has heard a rival.
             self.misses = MISSES_BEFORE_STANDBY;
             return false;
         }
@@ -169,16 +174,16 @@ impl QueueRole {
     }
 }
 
-/// A worker's roles for all queues of its dispatcher. Queues are identified by their positions in `queues`.
+/// A worker's roles for all queues that it serves. Queues are identified by their positions in `queues`.
 pub(super) struct Standby {
     engine: Arc<dyn FullEngine>,
     queues: Vec<Name>,
     roles: Vec<QueueRole>,
     /// Yields the position of each queue that another worker announces.
     announcements: Wakes,
-    /// For each kind of deferral, the timer that ends it for all queues.
+    /// For each kind of deferral, the timer that ends it for all queues. The index is the `Deferral`.
     timers: [Option<BoxFuture<'static, ()>>; 2],
-    /// The duration of the latest poll.
+    /// The duration of the latest poll, which serves as the time of a round trip to the database.
     pub(super) round_trip: Duration,
 }
 
@@ -231,7 +236,9 @@ impl Standby {
         role.deferral.is_none()
     }
 
-    /// Returns the queues with this deferral, once their wait is over or is `cut_short`. Call this before the worker waits.
+    /// Returns the queues with this deferral once their wait is over, and ends the deferral. The first call starts the
+    /// timer, so call this before the worker sleeps. `cut_short` ends the wait at once, for a worker that is about to
+    /// go to the database anyway.
     pub(super) fn take_due(
         &mut self,
         cx: &mut Context<'_>,
@@ -273,7 +280,8 @@ impl Standby {
 
     /// Notes that a poll has found nothing to do before `next`.
     pub(super) fn note_idle(&mut self, queue: usize, next: Option<NextTime>, running: usize) {
-        // Another worker may have announced it during the poll. The loop receives again before it waits.
+        // Another worker may have announced the queue during the poll. A no-op waker suffices, because the worker calls
+        // `receive` with its real waker before it sleeps.
         self.receive(&mut Context::from_waker(Waker::noop()));
 
         let safety_interval = self.engine.safety_interval().unwrap_or(Duration::MAX);
@@ -310,7 +318,7 @@ fn draw_wait(deferral: Deferral, running: usize, round_trip: Duration) -> Durati
 
     let head_start = (round_trip * HEAD_START_ROUND_TRIPS).clamp(MIN_HEAD_START, MAX_HEAD_START);
     let spread = (round_trip * SPREAD_ROUND_TRIPS).clamp(MIN_SPREAD, MAX_SPREAD);
-    // The root makes short waits rare, so that the first to look can announce before many follow.
+    // The square root makes short waits rare, so that the first to look can announce before many follow.
     head_start + spread.mul_f64(BUSY_SPREADS * load + random(|rng| rng.f64().sqrt()))
 }
 

@@ -1,10 +1,15 @@
 //! Decides when and where a claimed job starts: in a free slot (CJ-18), or alone after a crash (CJ-21).
 //!
-//! A *slot* is the capacity for one handler. A *prefetched* job was claimed before a slot was free, and waits for one.
+//! A worker has one or more *dispatchers*, which together form its *group*. Each dispatcher *claims* jobs, which
+//! reserves them for a limited time, and runs their handlers. A *slot* is the capacity for one handler. A *prefetched*
+//! job was claimed before a slot was free, and waits for one. To *release* a job is to give it back to its queue.
 //!
-//! A last attempt that follows a crash is *isolated*, in case this job has caused the crash. If a whole worker has
-//! died, the job is a *suspect*, and waits until the worker's other jobs have ended. If only one of a worker's
-//! processes has died, the job gets a process of its own.
+//! A job that crashes its process also costs the other jobs there an attempt. So a last attempt that follows a crash is
+//! *isolated*, in case this job has caused the crash:
+//!
+//! - If a whole worker has died, the job is a *suspect*. It waits until the worker's other jobs have ended, and no
+//!   other job starts while it runs.
+//! - If only one of a worker's processes has died, the job gets a process of its own.
 
 use std::{future::pending, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -25,14 +30,15 @@ pub(super) struct StartPermits<'d> {
     slot: Option<SlotGuard>,
     /// The permission to start a process for this job alone.
     extra_process: Option<SemaphorePermit<'d>>,
-    /// The job's share of a semaphore for all dispatchers of the worker: one permit, or all of them for a suspect. It
+    /// The job's share of the group's semaphore: one permit, or all of them for a suspect, which thereby runs alone. It
     /// is `None` if the wait has timed out, and the job then starts anyway.
     group: Option<SemaphorePermit<'d>>,
 }
 
 impl Dispatcher {
     /// Waits until a job may start. Returns `None` if it must be released instead, because the worker
-    /// stops, or because it was cancelled or its queue's settings have changed while it waited.
+    /// stops, a request to the store has failed, or the job was cancelled or its queue's settings have changed while it
+    /// waited. `assignment` has the signals that the dispatcher sends to this job.
     pub(super) async fn wait_for_start(
         &self,
         job: &Attempt,
@@ -42,7 +48,8 @@ impl Dispatcher {
         let is_suspect = assignment.alone.is_some();
         let mut permits = StartPermits::default();
 
-        // Isolate a last attempt that follows a crash.
+        // Isolate a last attempt that follows a crash. Only a suspect has the token `alone`, which is cancelled when
+        // the dispatcher's other jobs have ended.
         if let Some(others_have_ended) = &assignment.alone {
             job.begin_isolation(Crash::Worker).await.ok()?;
             stopping
@@ -50,15 +57,18 @@ impl Dispatcher {
                 .await?;
         } else if self.follows_process_crash(job).await.ok()? {
             job.begin_isolation(Crash::Process).await.ok()?;
+            // An extra process is needed only if the usual processes run several jobs at a time.
             if self.placement == Placement::SharedProcesses {
                 let reserving = self.group.reserve_extra_process();
                 permits.extra_process = stopping.run_until_cancelled(reserving).await?;
             }
         }
+
+        // `begin_isolation` has set `previous_crash` in both cases above.
         let follows_crash = job.previous_crash.get().is_some();
         let mut has_waited = follows_crash;
 
-        // Wait for a slot.
+        // Wait for a slot. If none is free, `acquire` returns a receiver for the next one.
         if permits.extra_process.is_none() {
             let slot = match self.executors.acquire() {
                 Ok(slot) => slot,
@@ -72,12 +82,14 @@ impl Dispatcher {
                 }
             };
             let slot = permits.slot.insert(SlotGuard::new(slot));
+            // `result_waits` tracks the handlers that wait for other jobs' results, to warn if they fill all slots.
             job.slot.get_or_init(|| slot.downgrade());
             job.result_waits.get_or_init(|| self.result_waits.clone());
         }
 
         // An ordinary job waits while a suspect runs in any dispatcher of the worker. A suspect waits until nothing
-        // runs.
+        // runs. The wait ends after the duration of a claim (`timeout_s`), because a running handler may be waiting for
+        // this job.
         permits.group = self.group.try_enter().filter(|_| !is_suspect);
         let timeout_s = job.options.visibility_timeout_s;
         if permits.group.is_none() {
@@ -87,12 +99,14 @@ impl Dispatcher {
                 .enter(is_suspect, Duration::from_secs(timeout_s.unsigned_abs()));
             permits.group = stopping.run_until_cancelled(Box::pin(entering)).await?;
         }
+        // `runs_alone` records that the isolation has succeeded, so that another crash would be this job's fault.
         job.runs_alone
             .store(follows_crash && permits.group.is_some(), Relaxed);
 
         job.count_deferred_attempt().await.ok()?;
-        // `taken` changes when some job of the queue was cancelled. The heartbeat tells whether this claim is still
-        // valid.
+
+        // `taken` changes when some job of the queue was cancelled. A heartbeat renews the claim, and returns false if
+        // the claim has ended.
         let may_be_cancelled = has_waited && assignment.taken.has_changed();
         if may_be_cancelled && !job.handle.heartbeat(timeout_s).await.ok()? {
             return None;
@@ -100,8 +114,10 @@ impl Dispatcher {
         (!stopping.is_cancelled()).then_some(permits)
     }
 
-    /// Returns whether the job needs a process of its own. Only a last attempt pays for this read.
+    /// Returns whether the job needs a process of its own: this is its last attempt, the store has recorded a crash for
+    /// it, and its queue isolates such jobs.
     async fn follows_process_crash(&self, job: &Attempt) -> Result<bool> {
+        // `crash_extent` is `Process` if handlers run in separate processes, whose death the worker survives.
         let is_last_retry = job.attempts > 1 && job.attempts >= job.options.max_attempts;
         if !is_last_retry || self.placement.crash_extent() != Crash::Process {
             return Ok(false);
@@ -115,8 +131,8 @@ impl Dispatcher {
 }
 
 impl Attempt {
-    /// Marks the attempt as isolated, and lowers the stored count of attempts while the job waits. Another job's crash
-    /// during that wait then does not use up this job's last attempt.
+    /// Marks the attempt as isolated, and *defers* it: the stored count of attempts is lowered by one while the job
+    /// waits. Another job's crash during that wait then does not use up this job's last attempt.
     async fn begin_isolation(&self, crash: Crash) -> Result<()> {
         let plan = match crash {
             Crash::Process => "it gets a process of its own",
@@ -143,6 +159,7 @@ impl Attempt {
         Ok(())
     }
 
+    /// Writes the job's count of attempts to the store, and retries after transient errors.
     async fn set_attempts(&self, attempts: i64) -> Result<()> {
         let handle = &self.handle;
         let write = || {

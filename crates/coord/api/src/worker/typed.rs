@@ -4,6 +4,10 @@
 //! which the worker holds a *claim*: an expiring, exclusive right to the job. The *dispatcher* claims jobs, runs them
 //! in a limited number of *slots*, and stores their outcomes. `Worker` collects the handlers, erases their types, and
 //! runs the dispatcher alongside the stream consumers and the scheduler.
+//!
+//! A *workflow* is a handler made of *steps*, whose results are saved. Each run starts it from the top, and *replays*
+//! the saved steps instead of repeating their work. A job is *dead* once it has failed for good, and a *redrive* makes
+//! it pending again. To *release* a job is to give it back to its queue without counting the attempt.
 
 mod consumers;
 mod context;
@@ -47,6 +51,7 @@ use crate::{
 };
 
 type RunFuture = BoxFuture<'static, Result<(), JobError>>;
+/// A handler without its task's type: it decodes the job's payload itself.
 type Handler<S> = Arc<dyn Fn(JobContext<S>) -> RunFuture + Send + Sync>;
 type Middleware<S> = Arc<dyn Fn(JobContext<S>, Next) -> RunFuture + Send + Sync>;
 
@@ -84,12 +89,14 @@ type Middleware<S> = Arc<dyn Fn(JobContext<S>, Next) -> RunFuture + Send + Sync>
 /// the error that ends it, or that it was dropped, and waits out an outage of the database (CJ-48).
 #[must_use = "a worker does nothing until it is run"]
 pub struct Worker<S = ()> {
+    /// The store and the app's state, which every handler gets.
     shared: Arc<Shared<S>>,
     options: WorkOptions,
     /// The handlers, by the names of their queues.
     handlers: BTreeMap<String, Handler<S>>,
     consumers: Vec<ConsumerSetup>,
     middleware: Vec<Middleware<S>>,
+    /// The callbacks for failed jobs and consumers.
     hooks: ErrorHooks,
     schedules: Vec<TaskSchedule>,
     /// The latest mistake in a builder method. Those methods cannot fail, so the worker returns it when it starts.
@@ -99,6 +106,7 @@ pub struct Worker<S = ()> {
 /// A schedule that was registered with `Worker::schedule`, and that the worker stores when it starts.
 struct TaskSchedule {
     name: String,
+    /// When the schedule is due, in the syntax of `Store::schedule`.
     spec: String,
     queue: &'static str,
     options: QueueOptions,
@@ -137,8 +145,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
 
     /// Registers the handler of a task. The type of its first argument selects the queue.
     ///
-    /// The handler's value is the job's result. It goes to the job's parent and journal, and stays with
-    /// a done job if the queue keeps those.
+    /// The handler's value is the job's result. It goes to the parent job that has spawned this one, and to the queue's
+    /// journal of changes, if those exist. It stays with a done job if the queue keeps done jobs.
     pub fn task<T, R, F>(self, handler: impl Fn(T, JobContext<S>) -> F + Send + Sync + 'static) -> Self
     where
         T: Task + 'static,
@@ -154,7 +162,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
                 // The result is kept in memory, and stored only if the middleware succeeds too.
                 job.hold_result(&running.await?);
 
-                // A workflow must not complete if this code is too old to reach all of the job's saved steps (CP-20).
+                // This fails if newer code has saved steps of the job that this handler has not reached. Such a job
+                // must not complete here (CP-20).
                 job.admit_completion().await
             }
             .boxed()
@@ -249,7 +258,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
 
     /// Wraps each run of a handler. The first middleware is the outermost.
     ///
-    /// If a job falls asleep, times out or is cancelled, its middleware is dropped with its handler.
+    /// If a job is suspended in a wait, times out or is cancelled, its middleware is dropped with its handler.
     ///
     /// ```no_run
     /// # use esker_coord_api::Worker;
@@ -292,7 +301,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         self
     }
 
-    /// Enqueues `task` at each boundary of a [schedule](Store::schedule), once across all workers.
+    /// Enqueues `task` each time that a [schedule](Store::schedule) is due, once across all workers.
     ///
     /// The worker stores the schedule when it starts, and then runs all schedules of the store. A schedule
     /// that you remove from the code stays in effect until you call [`Store::unschedule`].
@@ -369,6 +378,9 @@ impl<S: Send + Sync + 'static> Worker<S> {
         let observers = failures.observers();
         let mut consumers = self.consumers(&failures)?;
         let mut report = WorkReport::default();
+
+        // Each round runs one job of each queue, and then the consumers. A queue or consumer that is not pushed back
+        // takes no part in later rounds. The loop ends after a round that has found no work.
         loop {
             let claimed_before = report.claimed;
             for queue in std::mem::take(&mut queues) {
@@ -402,7 +414,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         }
     }
 
-    /// Claims and runs one job of the queue. Returns `None` if no job is ready.
+    /// Claims and runs one job of the queue, and tells `observers` if it fails. Returns `None` if no job is ready.
     fn run_one<'a>(
         &'a self,
         queue: &'a Queue,
@@ -429,6 +441,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         let store = &self.shared.store;
         let mut queues = Vec::new();
         for name in self.handlers.keys() {
+            // Unlike `Store::queue`, this also accepts the name of an outbox's queue.
             queues.push(store.inspected_queue(name)?);
         }
         for schedule in &self.schedules {
@@ -482,8 +495,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
                 grace_expired: grace_expired.clone(),
             };
             let consuming = join_all(consumers.iter().map(|(consumer, handler)| {
-                let stop = stop.drop_guard_ref();
-                consumer.run(handler, &until).inspect(|_| drop(stop))
+                let guard = stop.drop_guard_ref();
+                consumer.run(handler, &until).inspect(|_| drop(guard))
             }));
             let dispatching = async {
                 if queues.is_empty() {
@@ -503,6 +516,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
             let (report, scheduled, consumed) = join3(dispatching, scheduling, consuming).await;
 
             failures.wait_for_hooks().await;
+
+            // Return the first error of the three parts, or else the dispatcher's report.
             consumed
                 .into_iter()
                 .collect::<Result<()>>()

@@ -7,6 +7,12 @@
 //! A *crash* is the death of the process in which a handler ran. Any job in that process may have caused it, so the
 //! crash is stored with the job, and a worker can later *isolate* the job: run it alone, so that another crash is known
 //! to be its own (CJ-21). `Attempt::previous_crash` is the crash because of which this run is isolated.
+//!
+//! An *attempt* is a run that counts against the job's `max_attempts`. A job is *dead* once it has failed for good. A
+//! *step* is a named piece of a handler's work, whose value is saved so that later runs do not repeat it.
+//!
+//! A worker's *dispatcher* runs many jobs, each in a *slot*, and its `Placement` says in which processes they run. The
+//! *grace period* is the time that a stopping worker gives its running handlers.
 
 use std::{any::Any, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -113,7 +119,9 @@ impl VerdictWriter<'_> {
         self.store(RunOutcome::Acked, ack).await
     }
 
+    /// Suspends the job. If the store refuses that, the run counts as lost.
     async fn sleep(&self, call: &StepCall) -> Result<RunOutcome> {
+        // `false` means that the run has not crashed.
         self.prepare(false).await;
 
         let engine = &self.job.handle.engine;
@@ -157,7 +165,8 @@ impl VerdictWriter<'_> {
             FailureAction::Crash => (retry(None), Some(self.context.placement().crash_extent())),
             FailureAction::Fail => (ClaimEnd::Fail(error.text.clone()), None),
             FailureAction::Snooze(delay) => (ClaimEnd::Snooze(delay.max(1)), None),
-            // These attempts do not count, so the job keeps its previous crash, and its next run is isolated too.
+            // The remaining actions do not count the attempt, so the job keeps its previous crash, and its next run is
+            // isolated too. `Replay` asks for another run at once, in which a handler with steps gets further.
             FailureAction::Release | FailureAction::Replay => {
                 (ClaimEnd::Release, job.previous_crash.get().copied())
             }
@@ -179,6 +188,8 @@ impl VerdictWriter<'_> {
             ClaimEnd::Release if action == FailureAction::Release => RunOutcome::Released,
             ClaimEnd::Release | ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. } => RunOutcome::Snoozed,
         };
+
+        // `error.step` names the step that has failed, or whose value could not be decoded.
         let is_dead = matches!(outcome, RunOutcome::Failed { .. });
         if is_dead && let Some(step) = &error.step {
             self.mark_unreadable(step).await;
@@ -220,11 +231,13 @@ impl VerdictWriter<'_> {
         Ok(is_last_retry && has_shared_process && can_isolate && job.queue_settings().await?.isolate)
     }
 
-    /// Makes the writes that an isolated run needs before its claim ends. It counts an attempt that was left uncounted
-    /// while the job waited to run alone, and notes whether its unfinished steps `has_crashed` (CP-16).
+    /// Makes the two writes that isolation needs before the claim ends.
+    ///
+    /// While a job waits to run alone, its attempt is not counted, so the first write restores the count. The second
+    /// notes for each step that has begun in isolation and not finished whether the run has ended in a crash (CP-16).
     async fn prepare(&self, has_crashed: bool) {
         let writing = async {
-            // If this fails, the job only gains an attempt.
+            // If this fails, the count stays too low, which only gives the job one more attempt.
             let _not_counted = self.job.count_deferred_attempt().await;
             note_end_of_run(self.job, has_crashed).await;
         };
@@ -235,7 +248,8 @@ impl VerdictWriter<'_> {
         select(pin!(writing), pin!(time_is_over)).await;
     }
 
-    /// Marks the step whose value the job could not decode, so that a signal can replace that value (CP-10).
+    /// Marks the step whose value the job could not decode, so that a signal (a value that is sent to the job
+    /// from outside) can replace that value (CP-10).
     async fn mark_unreadable(&self, step: &Name) {
         let handle = &self.job.handle;
         let mark = self

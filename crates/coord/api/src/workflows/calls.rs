@@ -4,14 +4,18 @@
 //! saved steps return their values at once: this is a *replay*. `Attempt` is one run. Its writes carry its *claim*, the
 //! worker's expiring right to the job, and the store refuses them once the claim is lost.
 //!
-//! - A *call* is one use of `step`, `sleep`, `spawn` or a similar method. The value that it returns is its *answer*.
-//! - An *order* is a number from a counter of the job. A step stores when it began, and when it was answered.
-//! - A *signal* is a step whose value another program has sent. A *note* is a step that Esker saves for itself.
+//! - A `Call` is one use of `step`, `sleep`, `spawn` or a similar method. The value that it returns is its *answer*. A
+//!   `StepCall` is something else: one request to the store about a step.
+//! - An *order* is a number from a counter of the job. A step stores one for its start, and one for its answer.
+//! - A *signal* is a value that was sent to the job from outside, and is stored as a step.
+//! - A *workflow* (`TypedRun`) is a handler that retries each step by itself, and saves every try under its own name.
 //! - `self.replay()` is the run's cache of the saved steps.
 //! - `self.sequencer` lets concurrent calls continue one at a time, by giving a *permit* to the lowest `Rank`.
 //!
 //! Each call registers with the sequencer, and looks its step up in the cache. It then waits for a permit, before it
-//! returns a saved value or starts new work. So concurrent calls continue in the same order in every run.
+//! returns a saved value or starts new work. So concurrent calls continue in the same order in every run. The ranks in
+//! this file are, lowest first: `Load` to read the saved steps, `Recorded` to return the answer with a given order,
+//! `Failure` to return an error, and `Start` to begin new work.
 
 pub(crate) mod changes;
 mod children;
@@ -72,7 +76,7 @@ impl Attempt {
         self.run_step(name, work).await
     }
 
-    /// Like [`step`](Self::step), but does not count as a call of the handler.
+    /// Like [`step`](Self::step), but without the special case for workflows, and without `count_call`.
     pub(super) async fn run_step<T, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, JobError>
     where
         T: Serialize + DeserializeOwned,
@@ -84,6 +88,7 @@ impl Attempt {
 
         let body = async {
             let value = match self.find(&call, &name).await? {
+                // A step without a value is a wait or a sleep that has not ended, and one with children is a spawn.
                 Some(step) if step.value.is_none() || step.children.is_some() => {
                     return Err(other_use(&name));
                 }
@@ -95,6 +100,7 @@ impl Attempt {
                     // This ends the run if the new step shows that the code no longer fits the job's saved steps.
                     self.admit_new_step(&call, &name).await?;
                     call.wait_for_permit(Rank::Start).await;
+                    // A worker that is shutting down starts no new work, and gives the job back to its queue.
                     if self.stopping.is_cancelled() {
                         return Err(JobError::release());
                     }
@@ -124,7 +130,8 @@ impl Attempt {
         };
         let reply = self.write(save).await;
 
-        // If a request to the store was repeated, an equal value may come from this very save.
+        // `Stored` means that this request has saved the value, and `Value` that the step already had one. After a
+        // repeated request, that value may come from the first try of this very save.
         let has_retried = self.replay().has_retried;
         match reply {
             Ok(StepReply::Stored(_)) => {
@@ -148,7 +155,8 @@ impl Attempt {
             }
             Ok(_) => return Err(other_use(name)),
             Err(error) => {
-                // The step may be saved, and a replay would then return it before all later answers.
+                // The write may have succeeded despite the error. A replay would then return the value at this order,
+                // so the error is returned at the same place among the answers.
                 call.wait_to_fail(Rank::Recorded(order)).await;
                 return Err(error.after_permit());
             }
@@ -165,7 +173,7 @@ impl Attempt {
         self.saved_as_stored(name).await
     }
 
-    /// Like [`saved`](Self::saved), but the failed attempt of a workflow's step counts as a value.
+    /// Like [`saved`](Self::saved), but reads exactly this name, even if it holds a failed try of a workflow's step.
     pub(super) async fn saved_as_stored<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -205,7 +213,7 @@ impl Attempt {
         name: &str,
         value: &T,
     ) -> Result<(), JobError> {
-        // A workflow saves each attempt of a step under its own name.
+        // A workflow saves each try of a step under its own name.
         let stored_name = TypedRun::of(self).and_then(|workflow| workflow.stored_name(name));
         let (call, name) = self.begin_call(stored_name.as_deref().unwrap_or(name))?;
         let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(lasting)?);
@@ -240,8 +248,8 @@ impl Attempt {
         self.calls.load(Relaxed)
     }
 
-    /// Saves a step that no call asks for, even if the worker is stopping. Without an `order`, it comes
-    /// after all others. The run must have read its steps.
+    /// Saves a *note*: a step that Esker keeps for itself, and that the handler never asks for. It is saved even if the
+    /// worker is stopping. Without an `order`, it comes after all other steps. The run must have read its steps.
     pub(super) async fn save_note(&self, name: &str, order: Option<i64>) -> Result<(), JobError> {
         let action = StepAction::Save(self.handle.claim.clone(), Payload::new("true"));
         let mut save = self.step_call(&step_name(name)?, action);
@@ -306,7 +314,7 @@ impl Attempt {
         Ok(steps.into_iter().find(|step| step.name == name.as_str()))
     }
 
-    /// Sends a call to the store, with retries. Fails if the claim was lost.
+    /// Sends a request to the store, with retries. Fails if the claim was lost.
     pub(crate) async fn act(&self, call: StepCall) -> Result<StepReply, JobError> {
         held(self.retrying(|| self.handle.engine.step(call.clone())).await?)
     }
@@ -335,16 +343,19 @@ impl Attempt {
         };
 
         self.note_write(&call);
+        // `unless_locked` times out rather than deadlock with a transaction of the handler that locks the job.
         held(self.unless_locked(effects.engine().step(call)).await?)
     }
 
-    /// Marks the step's cache entry as stale, and records that a save or a spawn may reset the job's attempts (CP-11).
+    /// Marks the step's cache entry as stale, and notes a save or a spawn as progress. Progress may reset the job's
+    /// count of attempts (CP-11).
     fn note_write(&self, call: &StepCall) {
         let mut replay = self.replay();
         replay.mark_unconfirmed(&call.name);
         replay.has_progressed |= matches!(call.action, StepAction::Save(..) | StepAction::Spawn(_));
     }
 
+    /// Builds a request about a step of this job.
     pub(crate) fn step_call(&self, name: &Name, action: StepAction) -> StepCall {
         StepCall::new(self.queue.clone(), self.id, name.clone(), action)
     }
@@ -396,7 +407,8 @@ impl Attempt {
     }
 }
 
-/// The name of a running call. It is free again if the call fails or is dropped, so that the handler can try once more.
+/// The step name that a running call has reserved. It is free again if the call fails or is dropped, so that the
+/// handler can try once more.
 pub(super) struct Reserved<'a> {
     attempt: &'a Attempt,
     name: Option<Name>,
@@ -453,6 +465,7 @@ pub(crate) fn lasting(error: Error) -> JobError {
     JobError::fail(error.report())
 }
 
+/// The error for a name that was saved by another kind of call, such as `spawn` instead of `step`.
 pub(super) fn other_use(name: &Name) -> JobError {
     JobError::fail(format!(
         "the name {:?} belongs to another kind of step",

@@ -1,19 +1,21 @@
 //! One run's cache of its job's saved steps (CP-08).
 //!
-//! A job that resumes runs its handler from the start. Each step that an earlier run saved returns its stored
-//! value instead of running again: this is *replay*. Steps are matched by name, and `sequencer.rs` delivers
-//! their answers in the recorded order.
+//! A *step* is a named value that is stored with a job. A *run* is one execution of the job's handler, which always
+//! starts from the top. Each step that an earlier run saved returns its stored value instead of running again: this is
+//! *replay*. Steps are matched by name, and `sequencer.rs` delivers their values in the recorded order.
+//!
+//! - A *call* is the handler's request for one step, and the value that it gets is an *answer*.
+//! - An *order* is a number from a counter of the job, which grows with each step begun and each answer returned.
+//! - A *note* is a step in which Esker records a fact about another step.
+//! - `spawn_in` is the call that enqueues child jobs within the handler's own transaction. That transaction may be
+//!   rolled back and retried, so this call alone may use a name twice.
 //!
 //! Invariants:
 //! - The first read fills the cache. A later read replaces only the step that was asked for.
-//! - The cache is not trusted for a step with an unconfirmed write. Once another program has the claim's
-//!   token, it is not trusted for a missing step either.
+//! - The cache is not trusted for a step with an *unconfirmed* write, whose outcome the run does not know. Once the run
+//!   is shared with another program (`is_shared`), it is not trusted for a missing step either.
 //! - A name is reserved by one call at a time, so no step gets the value of another.
-//! - Each new order number is higher than all that were loaded or handed out before.
-//!
-//! A *call* is the handler's request for one step, and the value that it gets is an *answer*. An *order* is a number
-//! from a counter of the job, which grows with each step begun and each answer returned. A *note* is a step in which
-//! Esker records a fact about another step.
+//! - Each new order is higher than all that were loaded or handed out before.
 
 mod call_waker;
 pub(crate) mod catch_up;
@@ -34,26 +36,30 @@ pub(crate) struct Replay {
     steps: Option<BTreeMap<String, Step>>,
     /// The names under which something may have been written that `steps` lacks.
     unconfirmed: BTreeSet<Name>,
-    /// True if another program has the claim's token, and may save any step.
+    /// True once the handler has asked for the token that authorises this run's writes. It may pass that token to
+    /// another program, which can then save any step in SQL without this cache knowing.
     pub(crate) is_shared: bool,
-    /// True if the run may have saved a step or spawned children.
+    /// True if the run may have saved a step or spawned children. That can reset the job's count of attempts (CP-11).
     pub(crate) has_progressed: bool,
-    /// True if a request to the store was repeated after an error, so that a save may have found its own value.
+    /// True if a request to the store was repeated after an error. The first try may have committed, so a save that
+    /// finds its step already stored may have stored it itself.
     pub(crate) has_retried: bool,
-    /// True if the run has warned of a changed workflow (CP-17).
+    /// True if the run has warned that the handler's code does not match the saved steps (CP-17).
     pub(super) has_warned: bool,
     /// The highest order that was loaded or handed out.
     last_order: i64,
-    /// The saved results whose calls the handler has dropped, as in a `select!`. Each stays here until a note is saved
-    /// that excuses later replays from asking for it (CP-17).
+    /// The answered steps whose calls the handler has dropped, as the losers of a `select!`. Each stays here until a
+    /// note is saved that excuses later replays from asking for it (CP-17).
     losers: BTreeSet<Name>,
     /// The names that calls of this run have reserved.
     used: BTreeMap<Name, ReservedBy>,
     /// For each series `name`, `name#2`, …, a number up to which all names are reserved. Without it, each search for a
     /// free name would start at 1.
     reserved_up_to: BTreeMap<String, u64>,
-    /// The step attempts that this run has begun while its job ran alone after a crash. Each has the note that may be
-    /// saved at the end of the run, to tell later runs whether the attempt has crashed too (CP-16).
+    /// The notes that may be saved at the end of the run, by the stored name of the step that each is about (CP-16).
+    ///
+    /// After a crash, a job is run alone, so that another crash can be blamed on its running step. Such a run saves a
+    /// note when a step's work begins. The closing note tells later runs whether that work has crashed too.
     pub(super) closing_notes: BTreeMap<String, AttemptNote>,
 }
 
@@ -64,7 +70,8 @@ enum ReservedBy {
     Step,
     /// `spawn_in`, whose transaction may have been rolled back since.
     Spawned,
-    /// `spawn_in`, which has found the children of an earlier run. This is the hash of those that it was given.
+    /// `spawn_in`, which has found that its step exists. The number is the hash of the children that the call was
+    /// given. A retry has the same hash, unlike a different call that reuses the name.
     Replayed(u64),
 }
 
@@ -109,7 +116,7 @@ impl Replay {
         self.unconfirmed.iter().cloned().collect()
     }
 
-    /// True if the store may know more about a step.
+    /// Returns `true` if the store may have a newer state of this step than the cache.
     pub(super) fn may_be_stale(&self, name: &Name) -> bool {
         let is_missing = || {
             self.steps
@@ -125,24 +132,26 @@ impl Replay {
         self.last_order
     }
 
-    /// The highest number that was loaded or handed out.
+    /// The highest order that was loaded or handed out.
     pub(super) fn last_order(&self) -> i64 {
         self.last_order
     }
 
-    /// Takes a saved result whose call the handler has dropped and not repeated.
+    /// Removes one step from `losers`, and returns it. The caller saves its note.
     pub(super) fn take_loser(&mut self) -> Option<Step> {
         let name = self.losers.pop_first()?;
         self.get(&name)
     }
 
-    /// True if the handler has begun no step since it got the answer with this number.
+    /// Returns `true` if the handler has begun no step since the answer with this order. An unconfirmed write may be
+    /// such a step, and so makes this `false`.
     pub(super) fn ends_with(&self, order: i64) -> bool {
         let mut steps = self.steps.iter().flat_map(BTreeMap::values);
         self.unconfirmed.is_empty() && steps.all(|step| step.begin_order <= Some(order))
     }
 
-    /// The timeouts of the calls with this name that the handler has not seen pass.
+    /// Returns the names of the unanswered timeouts of the calls with this name. A call with a time limit, such as
+    /// `join_within`, stores that limit as a step of its own.
     pub(super) fn open_timeouts(&self, name: &Name) -> Vec<Name> {
         let steps = self.steps.iter().flat_map(BTreeMap::values);
         let open = steps.filter(|step| step.is_timeout_of(name.as_str()) && step.answer_order.is_none());
@@ -156,11 +165,12 @@ impl Replay {
         }
 
         self.used.insert(name.clone(), ReservedBy::Step);
+        // The handler asks for the step again, so the step has not lost after all.
         self.losers.remove(name);
         Ok(())
     }
 
-    /// Reserves the first [numbered](numbered_name) name that is free.
+    /// Reserves the first of the [numbered](numbered_name) names `name`, `name#2`, … that is free.
     pub(super) fn reserve_next(&mut self, name: &str) -> Name {
         let number = self.reserved_up_to.entry(name.to_owned()).or_default();
         loop {
@@ -189,14 +199,16 @@ impl Replay {
         Ok(())
     }
 
-    /// Ends the reservation of a call that has returned no value, so that the next call can get the same name.
+    /// Ends the reservation of a call that has failed or was dropped, so that the next call can get the same name. If
+    /// the step has a saved answer, it becomes a loser.
     pub(super) fn free(&mut self, name: &Name) {
         self.used.remove(name);
         if self.get(name).is_some_and(|step| step.answer_order.is_some()) {
             self.losers.insert(name.clone());
         }
 
-        // The next search for a free numbered name must begin at or before this one.
+        // The next search for a free numbered name must begin at or before this name. Freeing `m` restarts the series
+        // `m`, and freeing `m#3` lowers its count to at most 2.
         self.reserved_up_to.remove(name.as_str());
         if let Some((base, number)) = name.as_str().rsplit_once('#')
             && let Ok(number) = number.parse::<u64>()
@@ -207,6 +219,7 @@ impl Replay {
     }
 }
 
+/// Returns the error for a name that two calls of one run use.
 fn clash(name: &Name) -> JobError {
     JobError::fail(format!(
         "two steps have the name {:?}; in a loop, number them",

@@ -1,6 +1,10 @@
 //! The stored form of patches, and of the warnings about a changed workflow (CP-17 to CP-21).
 //!
-//! Each is a step without an answer's number, so workers of earlier releases ignore it:
+//! A *workflow* is a job that saves named results, its *steps*. A *replay* is a later run, which gets the saved results
+//! instead of computing them again. A *patch* is a named change of a workflow's code. It applies only to jobs that had
+//! not yet passed that place in the code. To *retire* a patch is to remove the old code.
+//!
+//! Esker records patches and warnings in *notes*: steps that it saves for itself. For a patch named `vat`, they are:
 //!
 //! | stored name | value |
 //! |---|---|
@@ -9,9 +13,8 @@
 //! | `vat (patch missing)` | the warning of the first worker whose code lacked that patch |
 //! | `(changed)` | the warning of the first replay that did not match the saved steps |
 //!
-//! A *patch* is a named change of a workflow's code, which applies only to jobs that had not passed its place. A
-//! *replay* is a run that gets the steps that earlier runs have saved. The steps above are *notes*: Esker saves them
-//! for itself, and they have no `answer_order`. `Step::unasked_value` returns the value of such a step only.
+//! An ordinary step has an `answer_order`, which records when the workflow's code first got its value. A note has none,
+//! so workers of earlier releases ignore it. `Step::unasked_value` returns a step's value only if it has no such order.
 
 use crate::Step;
 

@@ -1,16 +1,29 @@
-//! The steps of a workflow, for all languages. Each step has its own attempts, and its errors are saved,
-//! so that every replay takes the same branch (WORK-13). [`super::step_attempts`] has the stored form.
+//! Retries the steps of a workflow, for handlers in all languages (WORK-13).
 //!
-//! A redrive must retry the step that has ended the job, but never one whose error the handler has dealt
-//! with, for example by paying in another way. So a run that is about to die marks steps as *fatal*, the
-//! redrive marks those as *redriven*, and a replay gives the redriven ones new attempts (CP-15).
+//! A *step* is a named piece of a job's work whose value is saved. Each *run* of the job starts its handler from the
+//! top, and *replays* the saved steps: it gets their values without repeating their work. Each step has its own
+//! *attempts*. Every attempt is saved under its own name, even if it fails, so that every replay gets the same errors.
+//! [`super::step_attempts`] has the stored form. The parameter `job: &Attempt` is the present run of the whole job, and
+//! not an attempt of a step.
 //!
-//! Each *run* of a job starts its handler from the top, and *replays* the steps that earlier runs have saved. A
-//! *redrive* makes a dead job pending again. The marks are *notes*: extra steps, which `Attempt::save_note` writes.
-//! `Attempt::saved_order` returns a step's position in the job's history, or `None` if the step does not exist.
+//! - A *call* is one request of the handler, such as for a step. The calls of a run are numbered.
+//! - The *order* of a saved step is its position in the job's history. `Attempt::saved_order` returns it, or `None` if
+//!   the step does not exist.
+//! - A *note* is an extra step that records a fact about an attempt. `Attempt::save_note` writes it at the given order,
+//!   or with `None` at the end of the history.
 //!
-//! Notes also detect a step that kills its process (CP-16). After a crash, a worker *isolates* the job: it runs the job
-//! alone, so that another crash is the job's own. `begin_alone` describes those notes.
+//! # Redrives (CP-15)
+//!
+//! A job that has failed for good is *dead*, and a *redrive* makes it pending again. A redrive must retry the step that
+//! has ended the job, but never one whose error the handler has dealt with, for example by paying in another way. So a
+//! run that is about to die saves the note `Fatal` for each step that should be retried. The redrive adds the note
+//! `Redriven` to those steps, and a replay gives new attempts to each step that has both notes.
+//!
+//! # Crashes (CP-16)
+//!
+//! After a crash, a worker *isolates* the job: it runs the job alone, so that another crash is the job's own. Notes
+//! then record during which attempt that crash happens, so that the step can fail instead of crashing again.
+//! `begin_alone` describes those notes.
 
 use std::{
     collections::BTreeMap,
@@ -31,12 +44,12 @@ use crate::{
 
 type Json = Box<RawValue>;
 
-/// The retries of one step. The defaults are those of its job.
+/// The retries of one step. A field that is `None` takes its value from the job's options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StepPolicy {
     /// The number of attempts.
     pub max_attempts: Option<i64>,
-    /// The delay after the first attempt. With 0, the step is retried at once.
+    /// The delay after the first attempt, in seconds. With 0, the step is retried at once.
     pub backoff_base_s: Option<i64>,
     /// True if the step fails once it has crashed while its job ran alone (CP-16).
     pub fails_on_crash: bool,
@@ -47,7 +60,7 @@ pub struct StepPolicy {
 pub struct StepAttempt {
     /// The attempt's number. It starts at 1, and again after a redrive.
     pub number: i64,
-    /// The step's number of attempts.
+    /// The most attempts that the step gets.
     pub max_attempts: i64,
     /// The name under which the attempt's value is saved.
     pub stored_name: String,
@@ -89,7 +102,8 @@ struct FinalFailure {
     last_attempt: String,
     /// The number of the step's call among the calls of the handler.
     call: u64,
-    /// The number of the handler's latest call when the run reached the failure.
+    /// The number of the handler's latest call at the moment when this run reached the failure. It is higher than
+    /// `call` if the handler has begun other steps meanwhile.
     latest_call: u64,
 }
 
@@ -106,8 +120,8 @@ impl FinalFailure {
 }
 
 impl WorkflowRun {
-    /// Returns a step's value, or the error of its last attempt. The outer error is not saved, so it must
-    /// end the run without reaching the handler.
+    /// Runs or replays the attempts of a step, and returns its value, or as the inner error that of its last attempt.
+    /// The outer error is not saved, so it must end the run without reaching the handler.
     pub async fn step<F>(
         &self,
         job: &Attempt,
@@ -126,6 +140,8 @@ impl WorkflowRun {
             )));
         }
 
+        // `attempts` counts all attempts, and gives each its stored name. Only those since the last redrive count
+        // towards `max_attempts`.
         let mut attempts = 0;
         let mut attempts_before_redrive = 0;
         loop {
@@ -141,7 +157,8 @@ impl WorkflowRun {
             // `run_step` awaits `running` only if the attempt has no saved value.
             let value: Json = job.run_step(&stored_name, || running).await?;
 
-            // A failed attempt with a delay is retried.
+            // A value that does not encode a failure is the step's result. A failure with `retry_in` is retried after
+            // that many seconds.
             let Some(failed) = FailedAttempt::decode(value.get().as_bytes()) else {
                 return Ok(Ok(value));
             };
@@ -174,6 +191,8 @@ impl WorkflowRun {
         loop {
             match job.saved_as_stored::<Json>(&attempt_name(name, number)).await? {
                 Some(value) if FailedAttempt::decode(value.get().as_bytes()).is_some() => {
+                    // Mark the sleep after this attempt as reached. The replay would otherwise wait for the handler to
+                    // ask for that saved step.
                     job.sequencer.reach(&backoff_name(name, number));
                     number += 1;
                 }
@@ -182,8 +201,8 @@ impl WorkflowRun {
         }
     }
 
-    /// Takes the error that has ended the handler, and returns the one to store. If the job dies, this
-    /// marks the steps that a redrive retries: the one that the error is about, and the unhandled ones.
+    /// Takes the error that has ended the handler, and returns the one to store. If the job dies, this saves `Fatal`
+    /// for the steps that a redrive should retry: the one that the error is about, and the unhandled ones.
     pub async fn conclude(&self, job: &Attempt, error: JobError) -> JobError {
         let failures = take(&mut *self.failures());
         let (Ok(error) | Err(error)) = failures.prepare_redrive(job, error).await;
@@ -199,6 +218,8 @@ impl Failures {
     /// Saves the notes that a redrive needs, if `error` makes the job dead. Returns the error to store, or as `Err`
     /// that of a failed save.
     async fn prepare_redrive(mut self, job: &Attempt, mut error: JobError) -> Result<JobError, JobError> {
+        // The job dies if the error is permanent, or if the job has no attempt left. The second case matters only with
+        // an unhandled failure, and may cost a read of the job's attempts.
         let has_unhandled = self.received.values().any(|failure| !failure.is_handled(job));
         let is_fatal = match error.action {
             FailureAction::Fail => true,
@@ -211,7 +232,8 @@ impl Failures {
             return Ok(error);
         }
 
-        // Saving a note may reset the job's attempts, so a retry would no longer end it.
+        // Saving a note, like any step, may reset the job's count of attempts. An error that asks for a retry would
+        // then get one, so make it permanent.
         error.action = FailureAction::Fail;
 
         // The culprit is the failed step whose error the handler has returned.
@@ -225,7 +247,8 @@ impl Failures {
             job.save_note(&AttemptNote::Fatal.name(&culprit.last_attempt), None)
                 .await?;
 
-            // The job then does not die: it runs again, and the culprit gets new attempts.
+            // If an earlier redrive covers the culprit, the job does not die. It runs again at once, and the culprit
+            // gets new attempts.
             if let Some(redrive) = self.redrive_that_covers(job, &culprit) {
                 job.save_note(&AttemptNote::Redriven.name(&culprit.last_attempt), Some(redrive))
                     .await?;
@@ -244,8 +267,10 @@ impl Failures {
 
     /// Returns the order of an earlier redrive that also applies to this failure.
     ///
-    /// Of parallel failures, only one ends the handler, and a clean-up step makes the others look handled.
-    /// The replay after the redrive shows that they were not, so that redrive counts for them too.
+    /// For example, the steps A and B fail in parallel. The handler runs a clean-up step, and returns the error of A.
+    /// The clean-up makes B look handled, so only A is redriven. In the replay, A succeeds and the handler returns the
+    /// error of B, which shows that B was not handled. The redrive therefore counts for B too, because B had failed
+    /// before it, and in parallel with A.
     fn redrive_that_covers(&self, job: &Attempt, failure: &FinalFailure) -> Option<i64> {
         let failed_at = job.saved_order(&failure.last_attempt)?;
         self.redriven
@@ -256,7 +281,7 @@ impl Failures {
     }
 }
 
-/// If a redrive has followed this attempt's fatal error, returns its place in the order of the job's steps.
+/// Returns the order of the redrive that has followed this attempt's fatal error, or `None` if there was none.
 fn redrive_order(job: &Attempt, attempt: &str) -> Option<i64> {
     job.saved_order(&AttemptNote::Fatal.name(attempt))?;
     job.saved_order(&AttemptNote::Redriven.name(attempt))
@@ -317,7 +342,8 @@ where
     }
 }
 
-/// Returns the number of runs that have saved this numbered note about an attempt.
+/// Returns the number of runs that have saved a numbered note about an attempt, such as `Alone(1)`, `Alone(2)` and so
+/// on.
 fn count_notes(job: &Attempt, attempt: &str, note: fn(u32) -> AttemptNote) -> u32 {
     let mut runs = 0;
     while job.saved_order(&note(runs + 1).name(attempt)).is_some() {
@@ -330,13 +356,15 @@ fn count_notes(job: &Attempt, attempt: &str, note: fn(u32) -> AttemptNote) -> u3
 fn has_crashed_alone(job: &Attempt, attempt: &str) -> bool {
     let has_note = |note: AttemptNote| job.saved_order(&note.name(attempt)).is_some();
     let runs = count_notes(job, attempt, AttemptNote::Alone);
+    // If the latest `Alone` is this run's own, its `Survived` is missing only because the run has not ended yet.
     let began_in_this_run = job.replay().closing_notes.contains_key(attempt);
 
     has_note(AttemptNote::Crashed)
         || (runs > 0 && !began_in_this_run && !has_note(AttemptNote::Survived(runs)))
 }
 
-/// Saves the opening note of an attempt that begins in an isolated job, and chooses its closing note.
+/// Saves the opening note of an attempt that begins in an isolated job, and chooses its closing note. The run keeps
+/// that one in `closing_notes`, and `note_end_of_run` saves it.
 ///
 /// - If the job is alone in its worker, any crash is its own. A dead worker can write nothing, so the run saves `Alone`
 ///   first, and `Survived` if it ends normally. `Alone` without `Survived` shows a crash.
@@ -354,7 +382,8 @@ async fn begin_alone(job: &Attempt, attempt: &str) -> Result<(), JobError> {
         .closing_notes
         .insert(attempt.to_owned(), closing_note);
 
-    // This is the job's last attempt. Saving the note gives it new ones, so that it outlives the crash.
+    // An isolated run is the job's last attempt. From here on, each saved step resets the job's count of attempts. The
+    // note is such a step, so the job gets another run after a crash.
     job.count_attempts_per_step().await?;
     job.save_note(&opening_note.name(attempt), None).await
 }

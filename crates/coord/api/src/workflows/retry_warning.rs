@@ -1,9 +1,9 @@
 //! The warning before a redrive retries a step whose failure the workflow has already reacted to (CI-16).
 //!
-//! A *redrive* makes a dead job pending again, and retries the step whose error ended it. If the workflow had already
-//! compensated for that error, such as with a refund, the redrive does not undo the compensation. So the command line
-//! and the dashboard name the steps that finished after the failure. A step's `begin_order` is its position in the
-//! job's history.
+//! A workflow is a job that runs in named *steps*, whose results are saved. A *redrive* makes a dead (failed) job
+//! pending again, and retries the step whose error ended it. If the workflow had already compensated for that error,
+//! such as with a refund, the redrive does not undo the compensation. So the command line and the dashboard name the
+//! steps that finished after the failure. A step's `begin_order` is its position in the job's history.
 
 use std::fmt;
 
@@ -24,14 +24,15 @@ pub struct RetryWarning {
 }
 
 impl RetryWarning {
-    /// Returns the warning for a dead job with these steps. `from` is the step of a `redrive_from`.
+    /// Returns the warning for a dead job with these steps, if it needs one. `from` is the step from which the job is
+    /// to run again, if the operator has chosen one.
     pub fn of_steps(steps: &[StepHistory], from: Option<&str>) -> Option<Self> {
         let retried = steps
             .iter()
             .filter(|step| step.is_retried_by_redrive() || from == Some(step.name.as_str()));
 
-        // If a step fails again after a redrive, its compensation is only replayed. So the first error
-        // that the handler has received counts.
+        // A failure `is_final` if the step had no attempt left, so that the workflow got the error. Each redrive can
+        // add such a failure, but the compensation ran only after the first. So the first one counts.
         let failures = retried.filter_map(|step| {
             let failure = step.failures.iter().find(|failure| failure.is_final)?;
             Some((failure.step.begin_order, &step.name))
@@ -75,9 +76,12 @@ impl fmt::Display for RetryWarning {
     }
 }
 
-/// Returns `true` for a result or a spawn. Sleeps, waits and signals change nothing outside the job.
+/// Returns `true` for a step that has run the application's code or spawned child jobs. Sleeps and waits, which have a
+/// deadline, and signals (values sent to the job) change nothing outside the job.
 fn is_work(step: &Step) -> bool {
     let is_result = step.value.is_some() && step.deadline.is_none() && !step.is_signal();
+    // Two kinds of saved values are only bookkeeping: the job's own result, and a patch, which records whether the
+    // job follows a change of the workflow's code.
     step.children.is_some() || is_result && step.name != RESULT_STEP && decode_patch(step).is_none()
 }
 
@@ -98,6 +102,7 @@ impl RetryWarnings {
         let scan = queue.engine.scan_jobs(queue.name.clone(), list).await?;
 
         let mut jobs = Vec::new();
+        // `after(list, 0)` returns all ids that the scan has found, in ascending order.
         for id in scan.after(list, 0).into_iter().take(MAX_CHECKED_JOBS) {
             if let Some(warning) = RetryWarning::of_job(queue, id, None).await? {
                 jobs.push((id, warning));

@@ -2,6 +2,9 @@
 //!
 //! A signal is stored as a *step*, one of the job's named values, so it may arrive before the handler asks for it. A
 //! job that has failed permanently is *dead*, until a *redrive* makes it pending again.
+//!
+//! There are two ways to deliver one. `signal` delivers a single value for each name, and refuses a second. `send`
+//! delivers any number of values under one name, and the handler receives them in order.
 
 use serde::Serialize;
 
@@ -11,8 +14,9 @@ use crate::{Effects, Name, Payload, Queue, Result, StepAction, StepCall, StepRep
 impl Queue {
     /// Sends a value to the job that [waits](crate::Attempt::wait) for it, now or later (CP-04).
     ///
-    /// Returns `false` if it comes too late: the job has ended, an earlier signal has this name, or the wait has timed out. If the job
-    /// died because it could not read the value under this name, the signal corrects that value (CP-10).
+    /// Returns `false` if it comes too late: the job has ended, an earlier signal has this name, or the wait has timed
+    /// out. If the job died because it could not read the value under this name, the signal corrects that value
+    /// (CP-10).
     pub async fn signal<T: Serialize + ?Sized>(&self, job: i64, name: &str, value: &T) -> Result<bool> {
         let call = self.signal_call(job, name, value, StepAction::Signal)?;
         Ok(self.engine.step(call).await? != StepReply::Refused)

@@ -9,9 +9,12 @@
 //! | `pay (back-off 1)` | the sleep after the first attempt |
 //! | `pay (attempt 2) (fatal)` | `true`: a [`AttemptNote`] about that attempt |
 //!
-//! A *step* is a named value that is stored with a job. Each run starts the handler from the top, and *replays* the
-//! saved steps. A *redrive* makes a dead job pending again. A *note* is a step in which Esker records a fact about
-//! another step.
+//! A *workflow* is a job whose handler saves its progress in *steps*: named values that are stored with the job. Each
+//! *run* starts the handler from the top, and *replays* the saved steps instead of repeating their work. A step's
+//! *order* is its position in the job's history. In this file, an *attempt* is one try of a step's work, not a run of
+//! the job.
+//!
+//! A *redrive* makes a dead job pending again. A *note* is a step in which Esker records a fact about another step.
 
 use std::collections::HashMap;
 
@@ -41,31 +44,37 @@ pub(crate) fn backoff_name(step: &str, number: i64) -> String {
     format!("{step} (back-off {number})")
 }
 
-/// A fact about an attempt. It is stored as a step that no call of the handler asks for.
+/// A fact about an attempt. It is stored as a step that the handler never asks for.
 ///
-/// Four notes detect an attempt that kills its process (CP-16). After a crash, a job is run alone, so that another
-/// crash is its own. A dead worker cannot write, so `Alone` without its `Survived` shows a crash. If the job only has a
-/// child process of its own, the worker outlives it, and `OwnProcess` is followed by `Crashed`.
+/// Four notes detect an attempt that kills its process (CP-16). After a crash, a job is run in isolation, so that
+/// another crash must be its own:
+///
+/// - If the job runs alone in its worker, a crash kills the worker, which then cannot write. So `Alone` is written
+///   before the work, and an unfinished attempt without the matching `Survived` has crashed.
+/// - If the job runs in a child process of its own, the worker outlives it. `OwnProcess` is written before the work,
+///   and `Crashed` if the child dies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttemptNote {
     /// The attempt's error has ended the job.
     Fatal,
-    /// The job was redriven after that. The engines write this note as part of the redrive.
+    /// The job was redriven after that fatal error. The storage engines write this note as part of the redrive.
     Redriven,
     /// The attempt's work has begun in a job that ran alone in its worker, for the n-th time.
     Alone(u32),
-    /// That run has ended without a crash, although the work had not finished.
+    /// The run that wrote `Alone` with this number has ended without a crash, although the work had not finished.
     Survived(u32),
     /// The attempt's work has begun in a process of its own, beside other processes, for the n-th time.
     OwnProcess(u32),
     /// The worker has seen that process die before the work had finished.
     Crashed,
-    /// The handler has dropped the call before it got the saved value, as in a race (CP-17).
+    /// The handler has dropped the step's future before it got the saved value, as with the loser of a race. A replay
+    /// therefore need not ask for this step (CP-17).
     Lost,
-    /// A replay has not asked for this saved step, perhaps because the branch that leads to it was slow. Until the job
-    /// has a step with a higher order (position in its history) than this, replays wait for that branch.
+    /// A replay has not asked for this saved step, perhaps only because the concurrent part of the handler that leads
+    /// to it was slow. Replays wait for that part, until the job has a step with a higher order than this number.
     Awaited(i64),
-    /// The step records a patch, a named code change. The code has retired it, so a replay need not ask for it (CP-21).
+    /// The step records a *patch*: a named change of the workflow's code. The code has retired that patch, so a replay
+    /// need not ask for the step (CP-21).
     Retired,
 }
 
@@ -87,6 +96,8 @@ impl AttemptNote {
 
     /// If a stored step is a note, returns it with the name of its attempt.
     pub(crate) fn decode(step: &Step) -> Option<(Self, &str)> {
+        // A note has the value `true`, and the handler has never received it. That tells it from an app's step with a
+        // similar name.
         if step.unasked_value()?.as_bytes() != b"true" {
             return None;
         }
@@ -125,7 +136,7 @@ pub(crate) struct FailedAttempt {
 }
 
 impl FailedAttempt {
-    /// Returns `None` if the value is a result.
+    /// Parses an attempt's saved value. Returns `None` if it is the result of a successful attempt.
     pub(crate) fn decode(value: &[u8]) -> Option<Self> {
         // Serde would also read a struct from an array.
         let object = Some(value).filter(|json| json.starts_with(b"{"))?;
@@ -155,7 +166,8 @@ impl ErrorRecord {
     /// The class of the error of a step that has crashed its process (CP-16).
     pub(crate) const OUTCOME_UNKNOWN: &str = "OutcomeUnknown";
 
-    /// The protocol allows any JSON value as an error. One of another shape becomes the message.
+    /// Parses a saved error. Workers in other languages may save any JSON value, and one of another shape becomes the
+    /// message.
     pub(crate) fn decode(error: &RawValue) -> Self {
         let json = error.get();
         serde_json::from_str(json).unwrap_or_else(|_| Self {
@@ -180,7 +192,7 @@ pub struct StepHistory {
     pub name: String,
     /// The attempts that have failed, in order.
     pub failures: Vec<AttemptFailure>,
-    /// The stored step that has not failed: a result, a wait, a signal or a spawn.
+    /// The stored step that has not failed: a result, a wait, a signal from outside, or the start of child jobs.
     pub outcome: Option<Step>,
 }
 
@@ -215,7 +227,8 @@ impl AttemptFailure {
 }
 
 impl StepHistory {
-    /// Groups the stored steps of a job. Each group takes the place of its first attempt.
+    /// Groups the stored steps of a job, in the order of their first attempts. Notes and Esker's warnings about replays
+    /// get no group.
     pub fn group(steps: Vec<Step>) -> Vec<Self> {
         let names: Vec<String> = steps.iter().map(|step| step.name.clone()).collect();
         let mut ungrouped: HashMap<String, Step> =
@@ -257,7 +270,7 @@ impl StepHistory {
             .is_some_and(|failure| failure.is_final && !failure.was_redriven)
     }
 
-    /// True if its error has ended the job, and no attempt has succeeded since.
+    /// True if a redrive retries this step: its error has ended the job, and no attempt has succeeded since.
     pub fn is_retried_by_redrive(&self) -> bool {
         let last_final = self.failures.iter().rfind(|failure| failure.is_final);
         self.outcome.is_none() && last_final.is_some_and(|failure| failure.is_fatal)
@@ -287,6 +300,7 @@ impl StepHistory {
 
         let mut number = 1;
         while let Some(step) = ungrouped.remove(&attempt_name(name, number)) {
+            // A signal's value comes from outside, so it is no failure even if it looks like one.
             let value = step.value.as_ref().filter(|_| !step.is_signal());
             let Some(failure) = value.and_then(|value| FailedAttempt::decode(value.as_bytes())) else {
                 history.outcome = Some(step);

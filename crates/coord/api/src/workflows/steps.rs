@@ -11,7 +11,11 @@
 //! - A *note*, which Esker saves for itself, and which the handler never asks for.
 //!
 //! A `Claim` is a worker's expiring right to run a job. A handler's writes carry it, so a worker that has lost the job
-//! cannot change its steps.
+//! cannot change its steps. A job that has failed for good is *dead*, and keeps its steps. A *redrive* makes it pending
+//! again.
+//!
+//! A replay must return the answers of concurrent steps in their original sequence. So each job has a counter, whose
+//! values are called *orders*. A step stores the order at which the handler began it, and the order of its answer.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -34,20 +38,19 @@ pub struct Step {
     pub value: Option<Payload>,
     /// When its wait ends, if it was awaited.
     pub deadline: Option<i64>,
-    /// The children that have ended, and the number of those that have not, if the step has spawned any.
+    /// For a spawn: the counts of the children that have ended, and the number of those that have not.
     pub children: Option<(Joined, u64)>,
     /// When it got its value, if that is known.
     pub answered_at: Option<i64>,
     /// True if the job has died because it could not decode the value. A signal then corrects it (CP-10).
     pub is_unreadable: bool,
-    /// When the handler began it, by a counter of the job that grows with each step begun and each answer returned. A signal
-    /// that the handler has not asked for has none.
+    /// The order at which the handler began the step. `None` for a signal that the handler has not asked for yet.
     #[doc(hidden)]
     pub begin_order: Option<i64>,
-    /// When the handler first got the value, by the same counter (CP-07).
+    /// The order at which the handler first got the value (CP-07).
     #[doc(hidden)]
     pub answer_order: Option<i64>,
-    /// Its number among the job's signals.
+    /// For a signal: its number in the sequence in which the job's signals arrived. This is a separate counter.
     #[doc(hidden)]
     pub signal_order: Option<i64>,
     /// Set if it waits only for its deadline.
@@ -55,7 +58,8 @@ pub struct Step {
     pub timer: Option<Timer>,
 }
 
-/// The name of the first timeout of the calls with this name. Later ones are numbered.
+/// Returns the name of the step that stores the time limit of a `receive` or a join on the step `name`. If the handler
+/// repeats that operation, the names of the later timeouts have a number appended.
 pub(crate) fn timeout_of(name: &str) -> String {
     format!("{name} (timeout)")
 }
@@ -122,7 +126,7 @@ impl Child {
         }
     }
 
-    /// A child as a database has it.
+    /// Builds a child from the columns of its row. `ended` is `done`, `dead`, `cancelled`, or `None` while it lives.
     #[doc(hidden)]
     pub fn stored(id: i64, queue: Option<String>, ended: Option<&str>, result: Option<Vec<u8>>) -> Self {
         let ended = ended.map(|ended| match ended {
@@ -140,7 +144,9 @@ impl Child {
 }
 
 impl Step {
-    /// The place of its value among the answers of a replay. Steps of earlier releases have no numbers, and come first.
+    /// Returns the order at which a replay returns the step's value, or `None` if the handler has not had it yet.
+    ///
+    /// A value that an earlier release of Esker has saved has no orders. It gets 0, and so comes first.
     pub(crate) fn recorded_as(&self) -> Option<i64> {
         let is_old = self.value.is_some() && self.begin_order.is_none() && self.signal_order.is_none();
         self.answer_order.or(is_old.then_some(0))
@@ -151,13 +157,13 @@ impl Step {
         self.begin_order.is_none() && self.signal_order.is_some()
     }
 
-    /// Returns its value, unless that is a signal or an answer. Notes have such values.
+    /// Returns its value if that is not a signal, and the handler has never had it. This is how notes are read.
     pub(crate) fn unasked_value(&self) -> Option<&Payload> {
         let is_unasked = self.answer_order.is_none() && self.signal_order.is_none();
         self.value.as_ref().filter(|_| is_unasked)
     }
 
-    /// True if it is a timeout of the calls with this name.
+    /// True if it stores the time limit of a `receive` or a join on the step `name`.
     pub(crate) fn is_timeout_of(&self, name: &str) -> bool {
         self.timer == Some(Timer::Timeout) && self.name.starts_with(&timeout_of(name))
     }
@@ -173,7 +179,7 @@ impl Step {
         self.signal_order.is_some() || has_value && self.deadline.is_some() && self.children.is_none()
     }
 
-    /// True if its join has counted a child as dead that was redriven since.
+    /// True if a dead child was redriven after the join was saved, so that fewer children are dead than the join says.
     #[doc(hidden)]
     pub fn has_revived_children(&self) -> bool {
         let saved = self
@@ -230,31 +236,40 @@ impl Joined {
 
 /// An operation on a step, for [`Engine::step`](crate::Engine::step). One that carries an invalid claim is
 /// [`Refused`](StepReply::Refused).
+///
+/// The replies below are variants of `StepReply`. A signal can be stored in two ways: `Signal` is for a name that gets
+/// one value (`Queue::signal`), and `Send` is for a name that gets a series of values (`Queue::send`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StepAction {
-    /// Gives the step's value, or `Open`, or `Missing`.
+    /// Reads the step. Replies `Value`, `Open` or `Missing`.
     Read,
-    /// Stores a value, and gives `Stored`. If the step exists, it acts as `Read`.
+    /// Creates the step with a value, and replies `Stored`. If the step exists, this acts as `Read`.
     Save(Claim, Payload),
-    /// As `Save`, for a step that gets children. `Stored` has the job's serial key.
+    /// Like `Save`, but creates a spawn, which has no value yet. The reply has the job's *serial key*, the key that
+    /// makes it run in order with other jobs.
     Spawn(Claim),
-    /// Makes new jobs the children of the step that this transaction has spawned. Gives `Stored`.
+    /// Makes the new jobs with these ids the children of the step. It follows `Spawn` in the same transaction, and
+    /// replies `Stored`.
     Adopt(Vec<i64>),
-    /// Stores a value, and wakes the job if it sleeps on the step. `Refused` if the job has ended, or if the step has a value or
-    /// children or has passed its deadline.
+    /// Stores a signal in the step, and wakes the job if it sleeps on that step. Replies `Refused` if the job has
+    /// ended, or if the step has a value or children or has passed its deadline.
     Signal(Payload),
-    /// Gives the step a deadline in so many seconds unless it has one, and then its value or `Open`. It first stores the value that is
-    /// due: an empty one after the deadline, or the [`Joined`] of children that have all ended.
+    /// Begins or checks a wait, without blocking. Replies `Value` or `Open`.
+    ///
+    /// A step without a deadline gets one, this many seconds from now. Then a value that is due is stored: an empty one
+    /// after the deadline or, for a spawn, the [`Joined`] once all children have ended.
     Wait(Claim, i64),
-    /// Snoozes the job until the step's deadline, or until it has a value or all its children have ended. Gives `Stored`.
+    /// Returns the job to its queue, where it *sleeps* until the step reaches its deadline, has a value, or has no live
+    /// child left. Replies `Stored`.
     Sleep(Claim),
-    /// As `Signal`, under the first of the names `name`, `name#2`, … that takes it. `Refused` only if the job is neither live nor dead.
+    /// Stores a signal in the first of the steps `name`, `name#2`, … that can take one. A dead job keeps it for its
+    /// redrive, so the reply is `Refused` only if the job is done or cancelled.
     Send(Payload),
-    /// Forgets that the handler has had the step's value. If the step has children, it forgets the value too, and a timeout
-    /// starts anew. Gives `Stored`.
+    /// Clears the step's `answer_order`, so that the handler gets a new answer from it. A spawn also loses its join,
+    /// and a timeout loses its value and its deadline. Replies `Stored`.
     Reopen(Claim),
-    /// Lets a signal replace the step's value, also in a dead job. Gives `Stored`.
+    /// Sets `Step::is_unreadable`, so that a `Signal` may replace the value, even in a dead job. Replies `Stored`.
     MarkUnreadable(Claim),
 }
 
@@ -270,17 +285,17 @@ pub struct StepCall {
     pub name: Name,
     /// The operation to perform.
     pub action: StepAction,
-    /// The number for [`Step::begin_order`], unless the step has one. By default, one more than any that the job has.
+    /// The order that becomes [`Step::begin_order`], unless the step has one. `None` means the job's next order.
     #[doc(hidden)]
     pub order: Option<i64>,
-    /// True if the handler gets the value of this `Save` or `Wait`. The step then has `order` as its [`Step::answer_order`], unless it
-    /// has one, and is no longer unreadable.
+    /// True if the value of this `Save` or `Wait` goes to the handler. A step with a value then gets `order` as its
+    /// [`Step::answer_order`], unless it has one, and its `is_unreadable` is cleared.
     #[doc(hidden)]
     pub is_answer: bool,
-    /// The purpose of a new `Wait`.
+    /// The `Step::timer` of a step that a `Wait` creates.
     #[doc(hidden)]
     pub timer: Option<Timer>,
-    /// The other steps that end a `Sleep`.
+    /// For a `Sleep`: the steps besides `name` that wake the job.
     #[doc(hidden)]
     pub also_awaited: Vec<Name>,
 }
@@ -300,7 +315,7 @@ impl StepCall {
         }
     }
 
-    /// All steps that end a `Sleep`, one in each line.
+    /// Returns the names of all steps that wake the job from a `Sleep`, one per line.
     #[doc(hidden)]
     pub fn sleeps_on(&self) -> String {
         let names: Vec<_> = self
@@ -361,7 +376,7 @@ impl StepCall {
     }
 }
 
-/// The answer to a [`StepCall`].
+/// An engine's reply to a [`StepCall`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StepReply {
@@ -378,7 +393,8 @@ pub enum StepReply {
 }
 
 impl StepReply {
-    /// Reads the form in which a database answers: the variant in lower case, and after a colon its bytes in hexadecimal digits.
+    /// Parses the reply of an engine's SQL: the variant in lower case, and after a colon any bytes in hexadecimal, as
+    /// in `open` or `value:3432`. `None` means `Missing`.
     pub fn parse(text: Option<&str>) -> Result<Self> {
         let text = text.unwrap_or("missing");
         let (word, bytes) = text

@@ -1,11 +1,18 @@
 //! One run of a workflow in Rust: typed values, panics, and errors that end the run (WORK-13).
 //!
-//! The job's [`Attempt`] points to this run. So a helper function that takes a plain `Attempt` runs the same kind of
-//! step as the workflow's own handler.
+//! A *workflow* is a job whose handler is made of *steps*: named pieces of work whose results are saved. A step that
+//! fails is retried, and each of its *attempts* is saved under its own *stored name*. The parameter `job: &Attempt` is
+//! not an attempt of a step, but the current run of the whole job.
 //!
 //! A *run* is one execution of the handler. It starts from the top, and *replays* the steps that earlier runs have
 //! saved, including their errors. The handler must therefore see only errors that are saved. Any other error, such as a
 //! lost connection to the store, *interrupts* the run: the step never returns, and `TypedRun::run` drops the handler.
+//!
+//! A handler may run steps concurrently, as with `join!`. The job's *sequencer* lets them continue one at a time, in an
+//! order that every replay repeats. Each step registers with the sequencer as a *call*.
+//!
+//! The job's [`Attempt`] points to this run. So a helper function that takes a plain `Attempt` runs the same kind of
+//! step as the workflow's own handler.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +41,7 @@ use crate::{Attempt, JobError, Name, Payload, StepError, log_targets, worker::er
 pub(crate) struct TypedRun {
     /// Retries the steps, and saves their values and errors.
     steps: WorkflowRun,
-    /// The stored name of the latest attempt of each step that has worked in this run.
+    /// The stored name of each step's latest attempt, by the step's name. It has only the attempts begun in this run.
     stored_names: Mutex<BTreeMap<String, String>>,
     /// An error that ends the run. The handler must not see it, because a replay would not.
     interruption: Mutex<Option<JobError>>,
@@ -60,14 +67,16 @@ impl TypedRun {
         job: &Attempt,
         handler: impl Future<Output = Result<R, JobError>>,
     ) -> Result<R, JobError> {
-        // In a workflow, each saved step resets the job's attempts (CP-11). The code that enqueues a task does not know
-        // that it is a workflow, so the worker sets that option. A first attempt has nothing to reset.
+        // `job.attempts` counts runs of the whole job. In a workflow, each saved step resets that count (CP-11). The
+        // code that enqueues a job does not know that it is a workflow, so the worker sets that option. A count of 1
+        // needs no reset.
         if job.attempts > 1 {
             job.count_attempts_per_step().await?;
         }
 
         let error = {
             let mut handler = pin!(handler);
+            // An interrupted step stays pending forever, so check for its error after each poll of the handler.
             let running = poll_fn(|cx| {
                 let polled = handler.as_mut().poll(cx);
                 lock(&self.interruption)
@@ -79,10 +88,14 @@ impl TypedRun {
                 Err(error) => error,
             }
         };
+
+        // The handler has been dropped. If the error ends the job for good, `conclude` notes which steps to retry in
+        // case the job is started again.
         Err(Box::pin(self.steps.conclude(job, error)).await)
     }
 
-    /// Returns a step's value, or the error of its last attempt.
+    /// Runs or replays a step, and returns its value or the error of its last attempt. `work` is called once for each
+    /// new attempt, as often as `policy` allows.
     pub(crate) async fn step<T, F>(
         &self,
         job: &Attempt,
@@ -123,7 +136,8 @@ impl TypedRun {
         self.interrupt(job, error).await
     }
 
-    /// Like [`step`](Self::step), for work that can be called only once. Each further attempt needs a replay.
+    /// Like [`step`](Self::step), for work that can be called only once. A second attempt in the same run interrupts
+    /// the run with `JobError::replay`. The handler then starts from the top, and so supplies a new closure.
     pub(super) async fn step_once<T, F>(
         &self,
         job: &Attempt,
@@ -142,7 +156,7 @@ impl TypedRun {
         self.step(job, name, StepPolicy::default(), attempt).await
     }
 
-    /// Returns the value of the attempt that has succeeded, if one has.
+    /// Returns a step's saved value, if one of its attempts has succeeded.
     pub(super) async fn saved<T: DeserializeOwned>(job: &Attempt, name: &str) -> Result<Option<T>, JobError> {
         let value = WorkflowRun::saved(job, name).await?;
         value.map(|value| decode_step(job, name, &value)).transpose()
@@ -161,19 +175,26 @@ impl TypedRun {
     }
 }
 
-/// Waits until no step's work is running. The handler gets no other answer meanwhile, so a replay sees the same order.
+/// Waits until no step's work is running. This precedes each error, which may drop the concurrent steps before their
+/// results are saved. No other step returns to the handler meanwhile, so a replay sees the results in the same order.
 async fn wait_for_running_steps(job: &Attempt) {
     let call = job.sequencer.enter();
 
-    // The sequencer lets concurrent calls continue by rank. The order 0 goes before all numbered answers.
+    // The sequencer lets the call with the lowest rank continue first. `Recorded(n)` is the rank of a step that returns
+    // the result with the number `n`, and 0 goes before all of those.
     call.run(call.wait_to_fail(Rank::Recorded(0))).await;
 }
 
+/// Decodes a step's saved JSON value.
 fn decode_step<T: DeserializeOwned>(job: &Attempt, name: &str, value: &RawValue) -> Result<T, JobError> {
     job.decode(&Name::trusted(name), &Payload::new(value.get().to_owned()))
 }
 
-/// Runs one attempt of a step, unless its closure has panicked already. An error ends the run, and nothing is saved.
+/// Runs the attempt of a step that has the number `attempt`. `work` is the result of calling the step's closure: its
+/// future, or its panic.
+///
+/// Returns the outcome to save, which is a value or a failure. A panic is a failure that can be retried. `Err`
+/// interrupts the run, and nothing is saved.
 async fn outcome_of<T: Serialize>(
     step: &str,
     attempt: i64,
@@ -202,6 +223,7 @@ async fn outcome_of<T: Serialize>(
     let message = error.text().unwrap_or_default();
     tracing::warn!(target: log_targets::WORKER_WORKFLOW, step, attempt, error = message, "a step has failed");
     Ok(StepOutcome::Failed {
+        // The saved record has a class name for the exceptions of Python and Node. Rust always uses `Error`.
         error: ErrorRecord::encode("Error", message),
         delay,
         is_permanent: error.action == FailureAction::Fail,

@@ -1,4 +1,7 @@
 //! `esker connect`: lets a program use the store through the worker protocol, on standard input and output.
+//!
+//! The store has the queues, streams and locks. The program starts this command as a child process, writes one request
+//! on each line, and reads the answers.
 
 use esker_coord::Clock;
 

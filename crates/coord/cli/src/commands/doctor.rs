@@ -125,7 +125,8 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Returns the state of the store and, by queue, a job that waits for a worker whose code can run it.
+/// Returns the state of the store and, for each queue that has one, a job that the workers keep giving back because
+/// their code cannot run it.
 async fn inspect_with_waits(
     store: &Store,
 ) -> esker_coord::Result<(Inspection, BTreeMap<String, WorkerWait>)> {

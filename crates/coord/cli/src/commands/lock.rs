@@ -48,6 +48,7 @@ enum Command {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: LockArgs) -> anyhow::Result<Exit> {
+    // `Announce` creates a missing store, and tells the user. The other two modes need an existing store.
     let access = match args.command {
         Command::Run(_) => Access::Announce,
         Command::List => Access::Read,

@@ -81,7 +81,7 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
         .into());
     }
 
-    // Opening a store migrates it.
+    // Opening a store migrates it. `Announce` creates a missing store, and says so.
     let has_events = args.events || before.of("events") > 0;
     match &context.relay {
         Some(relay) if has_events => relay.migrate(location.clone()).await?,
@@ -91,6 +91,7 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
         _ => store::open(&context, Access::Announce, None).await?.close().await,
     }
 
+    // Build the indexes that the upgrade has left for later, and grant the tables to the roles.
     #[cfg(feature = "postgres")]
     if let Location::Postgres(url) = location {
         esker_db_postgres::internal::Migrator::open(url)

@@ -1,7 +1,12 @@
 //! `esker queue`: enqueues, shows and works on jobs, and controls their queues.
 //!
-//! A job that has failed permanently is *dead*, and a *redrive* makes it pending again. `Store::inspected_queue` opens
-//! a queue by the name that `queue list` shows, which may be that of an outbox.
+//! A job that has failed permanently is *dead*, and a *redrive* makes it pending again. An *outbox* is a queue of
+//! deliveries to external systems. `Store::inspected_queue` opens a queue by the name that `queue list` shows, which
+//! may be that of an outbox.
+//!
+//! A job may be a workflow, which saves its *steps* and can wait for a *signal*, a named value from outside. `queue
+//! signal` delivers one value under a name, and comes too late if the name has one already. `queue send` may be
+//! repeated, and the job receives those values in order.
 
 mod jobs;
 mod repair;
@@ -208,7 +213,7 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
             settings::change(store, &args.queue, SettingsChange::new().paused(false), context).await?;
         }
         Command::Jobs { page, state } => jobs::list(store, page, state, json).await?,
-        // The flag says whether the signal may be repeated.
+        // The third argument says whether the signal may be repeated.
         Command::Signal(args) => repair::signal(store, args, false, json).await?,
         Command::Send(args) => repair::signal(store, args, true, json).await?,
         Command::RunNow(args) => {
@@ -318,7 +323,8 @@ impl ChangedJobs {
         ids.join(", ")
     }
 
-    /// Prints the number of changed jobs, and fails if some were missing.
+    /// Prints the number of changed jobs, and fails if some were missing. The error names `required_state`, the state
+    /// in which a job must be for this change.
     async fn report(
         self,
         store: &Store,
@@ -338,8 +344,10 @@ impl ChangedJobs {
     }
 }
 
+/// Prints each queue with its job counts and its settings.
 async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
     let queues = inspect_without_streams(store).await?.queues;
+    // The controls hold the queues' stored settings, such as a pause or a rate limit.
     let controls = store.controls().await?;
 
     if json {

@@ -85,6 +85,7 @@ struct AddArgs {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: ScheduleArgs) -> anyhow::Result<Exit> {
+    // Only `add` may create the store. `Announce` says so if it does, because the path may be mistyped.
     let access = match args.command {
         Command::Add(_) => Access::Announce,
         Command::List => Access::Read,
@@ -167,7 +168,8 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     let paused = store.controls().await?.paused_schedules;
 
     if json {
-        // `owners` has each schedule's further options, which the inspection lacks.
+        // The inspection lacks each schedule's further options, which `owners` returns. `declared_by` lists the
+        // applications whose code declares the schedule.
         let mut options = engine(store).owners().await?.schedules;
         let mut all = json!(found.schedules);
         for (index, schedule) in found.schedules.iter().enumerate() {
@@ -181,6 +183,7 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     }
 
     let mut rows = table::new(["schedule", "spec", "queue", "next (UTC)"]);
+    // Align the columns `spec` and `queue` to the left.
     table::left(&mut rows, [1, 2]);
     for schedule in &found.schedules {
         rows.add_row([

@@ -153,12 +153,14 @@ const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Exit> {
+    // The stream with the relay's settings must not lose events.
     match &args.command {
         Command::Trim(trim) => delete::protect_settings(&trim.stream, "trimmed")?,
         Command::Delete(delete) => delete::protect_settings(&delete.stream, "deleted")?,
         _ => {}
     }
 
+    // `Announce` creates a missing store, and tells the user so.
     let access = match args.command {
         Command::Publish(_) => Access::Announce,
         Command::List(_) | Command::Read(_) | Command::Tail(_) | Command::Offsets(_) => Access::Read,
@@ -171,6 +173,7 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
     };
 
     let is_endless = matches!(args.command, Command::Tail(_));
+    // `trim` and `delete` work in *slices*, a series of short transactions, and handle Ctrl-C themselves.
     let work = async |store: &Store| match args.command {
         Command::Trim(args) => delete::trim(store, &args, &context).await,
         Command::Delete(args) => delete::stream(store, &args.stream, &context).await,
@@ -324,6 +327,7 @@ async fn saved_offset(store: &Store, stream: &Stream, consumer: &str) -> anyhow:
 
 /// The state of a stream. The error is [`UnknownName`] if nothing was ever published to it, or if it was deleted.
 async fn find(store: &Store, name: &str) -> anyhow::Result<StreamInspection> {
+    // The engine lists streams from this name on, inclusive, whereas `Store::inspect_streams` starts after it.
     let mut streams = engine(store).inspect_streams(name.to_owned(), 1).await?;
     if streams.first().is_none_or(|stream| stream.name != name) {
         // Only the error needs the other names.

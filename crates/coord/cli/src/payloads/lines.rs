@@ -1,7 +1,7 @@
 //! Splits the input of `--lines` into payloads, without line endings and byte order marks (CI-14).
 //!
-//! The decoder for files of events does not fit here. It waits for four bytes, which delays a short first line. It also guesses
-//! encodings and replaces invalid text, which would corrupt payloads.
+//! Esker's decoder for files of Nostr events is not reused. It waits for four bytes, which delays a short first line.
+//! It also guesses encodings and replaces invalid text, which would corrupt payloads.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 

@@ -40,7 +40,7 @@ impl StopSignals {
     }
 }
 
-/// SIGHUP, which never arrives.
+/// A stand-in for the listener of SIGHUP, which Windows does not have.
 pub struct Hangups;
 
 impl Hangups {

@@ -1,7 +1,8 @@
 //! The engine's internal calls for the dashboard and the commands.
 //!
-//! An *outline* is an inspection without the streams. The *owners* of a setting or a schedule are the apps that have
-//! declared it. A *declined* job is one that a worker could not run and has left to other workers.
+//! An *inspection* is a summary of the whole store, and an *outline* is one without the streams. The *owners* of a
+//! setting or a schedule are the apps that have declared it.
+//! A *declined* job is one that a worker could not run and has left to other workers.
 //!
 //! `self.view` runs a closure on the store's state, with the current time in unix seconds.
 
@@ -27,6 +28,7 @@ impl AdminEngine for MemoryEngine {
         self.view(|state, _| {
             let mut all = Owners::default();
             for (queue, owners) in &state.jobs.owners {
+                // A queue's gate is the limiter of its claims, and holds its settings.
                 all.queues.insert(
                     queue.to_string(),
                     (state.jobs.gate(queue).settings, owners.clone()),
@@ -75,6 +77,7 @@ impl AdminEngine for MemoryEngine {
         Box::pin(async { Ok(None) })
     }
 
+    /// Returns the calls that split a bulk operation into short transactions.
     fn slices(&self) -> Option<&dyn SliceEngine> {
         Some(self)
     }

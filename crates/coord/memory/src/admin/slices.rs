@@ -2,8 +2,11 @@
 //!
 //! A *slice* is the part of a bulk operation that one write handles, so that other writes can run in between. The
 //! caller selects the jobs or events, reads their sizes to cut them into slices, and then changes one slice at a
-//! time. A *redrive* makes dead jobs pending again, and a *purge* deletes them. A *sweep* marks expired and exhausted
-//! jobs as dead, and deletes dead jobs past their retention.
+//! time.
+//!
+//! A *dead* job has failed permanently. A *redrive* makes dead jobs pending again, and a *purge* deletes them. A
+//! *sweep* marks jobs as dead if they have expired or have no attempts left, and deletes dead jobs past their
+//! retention. To *trim* a stream is to delete its oldest events.
 //!
 //! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
 //! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
@@ -29,6 +32,7 @@ fn qualifies(job: &Job, action: BulkAction, now: i64) -> bool {
 }
 
 impl SliceEngine for MemoryEngine {
+    /// Returns the ids of the jobs that qualify, and the time of the selection.
     fn select_jobs(&self, queue: Name, action: BulkAction) -> BoxFuture<'_, Result<(Vec<i64>, i64)>> {
         self.view(|state, now| {
             let jobs = state.jobs.all();
@@ -50,6 +54,8 @@ impl SliceEngine for MemoryEngine {
             let mut counts = SliceCounts::default();
             match slice.action {
                 BulkAction::Redrive => {
+                    // All slices use the time of the selection as the start time, which keeps the jobs in order. The
+                    // default `StepReset` names no workflow step to restart from.
                     counts.changed = jobs.redrive(queue, slice.selected_at, &StepReset::default(), is_wanted);
                     // A job stays dead if a live job has its unique key.
                     let stored = slice.ids.iter().filter_map(|id| jobs.get(queue, *id));
@@ -64,6 +70,8 @@ impl SliceEngine for MemoryEngine {
                 BulkAction::Sweep => {
                     counts.changed = jobs.sweep(queue, now, is_wanted);
                     if counts.changed > 0 {
+                        // `taken` tells workers that they may have lost a running job. `queue` tells them to look for
+                        // jobs to run.
                         wakes.extend([channels::taken(queue), channels::queue(queue)]);
                     }
                 }
@@ -72,6 +80,8 @@ impl SliceEngine for MemoryEngine {
         })
     }
 
+    /// Returns the sizes of the first `limit` events after the offset `after`, up to and including the offset
+    /// `horizon`.
     fn event_sizes(
         &self,
         stream: Name,
@@ -97,6 +107,8 @@ impl SliceEngine for MemoryEngine {
         self.trim_to(stream, *offsets.end())
     }
 
+    /// Like `trim_slice`, but keeps the events after `consumed`, the lowest offset that the stream's consumers have
+    /// saved. Returns the number of deleted events, and `consumed`.
     fn trim_consumed_slice(
         &self,
         stream: Name,

@@ -72,6 +72,8 @@ impl Locks {
         let ahead = row.join_line(request.waiter, now);
         let is_free = row.live_holder(now).is_none();
         let last_fence = row.fence;
+        // `has_turn` holds for the first waiter. It also holds for one that asks to overtake, if the fence shows that
+        // nobody has taken the lock since that waiter saw it reserved.
         if is_free && !request.has_turn(ahead, last_fence) {
             return LockReply::Reserved { last_fence, ahead };
         }
@@ -117,6 +119,7 @@ impl LockEngine for MemoryEngine {
         })
     }
 
+    /// Nothing is flushed in memory, so this is an ordinary release.
     fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
         self.release_lock(name, fence)
     }

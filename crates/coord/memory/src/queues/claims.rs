@@ -1,17 +1,21 @@
-//! Which jobs a claim gets under the queue's settings, and from when (CQ-02).
+//! Claims in the in-memory engine: which jobs a worker gets under the queue's settings, and from when (CQ-02).
 //!
-//! To *claim* is to take ready jobs for one worker until a deadline. A queue's *gate* is its settings together with
-//! the state of its rate limit and its turns. A job with a serial key or a tenant also needs a *slot*: only as many
-//! of those jobs as their limit allows may start.
+//! To *claim* is to take ready jobs for one worker until a deadline, which includes its last second. A job is *dead*
+//! once it has expired or used all attempts. Jobs with the same *serial key*, or of the same *tenant* (a customer),
+//! share a concurrency limit. Such a job can start only when it has a *slot*: one of the places under that limit.
 //!
-//! In a fair queue, keys and tenants take *turns*. Once a job has a slot, the next claim moves it behind the ready
-//! jobs, and stores its own number in the job's `fair_round`. That field is 0 until then.
+//! In a *fair* queue, keys and tenants take turns, so that one backlog cannot delay all others. Once a job has a slot,
+//! the next claim gives it its *turn*: it sets the job's start time (`run_at`) to now, which is behind the ready jobs.
+//! The job's `fair_round` is the number of that claim, and 0 until then.
+//!
+//! A queue's *gate* holds its settings, the state of its rate limit, and `round`, which numbers its claims.
 //!
 //! A *suspect* is a job on its last attempt whose previous attempt ended in a crash of the worker. If the queue has
 //! the setting `isolate`, a suspect runs alone, so that a further crash can be blamed on it (CJ-21).
 //!
-//! `Row::is_held` is set while an open transaction holds a job. `Row::sleeps_on` is `None` until the job has snoozed
-//! or saved a step.
+//! A `Row` is a job with the engine's private state. `is_held` is set while an open transaction has locked the job.
+//! `sleeps_on` is `Some` once the job has postponed itself (*snoozed*) or saved a partial result (a *step*). Such a job
+//! has begun, even if its `attempts` are 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +29,7 @@ use esker_coord_api::{
 use super::{Jobs, Row};
 
 impl Jobs {
-    /// Claims the jobs of a request.
+    /// Claims the jobs of a request. `token` tells this claim from earlier claims of the same jobs.
     pub(crate) fn claim(
         &mut self,
         request: &ClaimRequest,
@@ -34,11 +38,12 @@ impl Jobs {
         now: i64,
     ) -> ClaimReply {
         let queue = &request.queue;
+        // A worker that runs suspects alone spares them first, or the next step would mark them as dead.
         if request.admission.isolates() && self.gate(queue).settings.isolate {
             self.spare_last_attempts(queue, now);
         }
-        // Bring the queue up to date: mark expired and exhausted jobs as dead (`false`: this is not a sweep), and
-        // wake the parents that waited for them.
+        // Bring the queue up to date: mark expired and exhausted jobs as dead, and wake the parent jobs that waited for
+        // them. `false` leaves an expired job alone while its claim is valid.
         let dead = self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM, |_| true);
         self.settle_steps(now);
         self.rewind(queue, now);
@@ -71,12 +76,14 @@ impl Jobs {
             let (priority, run_at, id) = claim_sort_key(&row.job);
             (priority, run_at, row.fair_round, id)
         });
+        // `Budget` limits both the number of jobs and the total size of their payloads.
         let ready = Budget::new(room)
             .take(claimable.iter().map(|row| (&row.job, row.crash)), |(job, _)| {
                 job.payload.as_bytes().len()
             })
             .collect::<Vec<_>>();
-        // The request may stop at a suspect or a last attempt, which `risky` then describes.
+        // The request may stop at a suspect or a last attempt, which `risky` then describes. `count` is the number of
+        // jobs to claim.
         let (count, risky) = request.select(ready.into_iter(), gate.settings.isolate);
 
         let claim = |row: &mut Row| {
@@ -137,15 +144,15 @@ impl Jobs {
         token: i64,
         now: i64,
     ) -> Vec<(i64, Option<Crash>)> {
-        let is_held = |row: &&Row| {
+        let has_claim = |row: &&Row| {
             let job = &row.job;
             job.queue == *queue
                 && job.worker.as_ref() == Some(worker)
                 && row.token == token
                 && !is_claim_expired(job, now)
         };
-        let held = self.rows.values().filter(is_held);
-        held.map(|row| (row.job.id, row.crash)).collect()
+        let claimed = self.rows.values().filter(has_claim);
+        claimed.map(|row| (row.job.id, row.crash)).collect()
     }
 
     /// Returns when a claim next has work, and the highest priority of the claimable jobs.
@@ -174,6 +181,7 @@ impl Jobs {
         let Some(gate) = self.gates.get_mut(queue).filter(|gate| is_ahead(gate, now)) else {
             return;
         };
+        // These fields are the time at which the rate allows the next claim. They are unrelated to the slots of jobs.
         (gate.slot_second, gate.slot_part) = (0, 0);
 
         for row in self
@@ -192,6 +200,7 @@ impl Jobs {
         self.gates.get(queue).copied().unwrap_or_default()
     }
 
+    /// Changes a queue's settings and the record of which apps have declared them. Returns the new settings.
     pub(crate) fn edit_settings(&mut self, queue: &Name, edit: &SettingsEdit) -> QueueSettings {
         self.queues.insert(queue.clone());
         let gate = self.gates.entry(queue.clone()).or_default();
@@ -211,7 +220,8 @@ impl Jobs {
         })
     }
 
-    /// The time of the next claimable job.
+    /// The earliest time, not before `now`, at which a claim may get a job. `None` without such a job, or if the queue
+    /// is paused.
     pub(crate) fn next_ready(&self, queue: &Name, now: i64) -> Option<i64> {
         // The clock was set back. A claim must run at once, to call `rewind`.
         if is_ahead(&self.gate(queue), now) {
@@ -227,7 +237,8 @@ impl Jobs {
                 JobState::Dead => return None,
             };
             let time = time.max(now);
-            // The claim that moves a job with a serial key or a tenant to dead finds the next one.
+            // A job with a slot counts even if it will be dead by then: the claim that marks it as dead frees the slot,
+            // and can take the next job.
             (is_claimable(job, time) || row.needs_slot()).then_some(time)
         };
 
@@ -250,6 +261,7 @@ impl Jobs {
                 .claim_expires_at
                 .map_or(now, |deadline| deadline.saturating_add(1).max(now));
             let is_last = job.state == JobState::Processing && job.attempts >= job.options.max_attempts;
+            // A job on its last attempt dies when its claim expires. Any other dies only if it has an expiry time.
             if is_last {
                 Some(free)
             } else {
@@ -289,8 +301,8 @@ impl Jobs {
             }
         }
 
-        // Jobs that run or have a turn get slots first, and then the others by start time. The lowest limit of a job
-        // and those before it applies.
+        // Jobs that run or have a turn keep their slots, and the others follow by start time. Each job carries its own
+        // limit, and waits if its position exceeds the lowest limit among itself and the jobs before it.
         let mut waiting = BTreeSet::new();
         for mut rows in tenants.into_values() {
             rows.sort_by_key(|row| (has_no_turn(row), row.job.run_at, row.job.id));
@@ -321,6 +333,7 @@ impl Jobs {
             }
         }
 
+        // Jobs that have begun keep their slots. The free slots go to the earliest other jobs, and the rest wait.
         let waiting = keys.into_iter().flat_map(|((_, limit), (started, mut open))| {
             open.sort_by_key(|job| (job.run_at, job.id));
             let free = usize::try_from(*limit)

@@ -1,12 +1,18 @@
-//! The engine's internal calls for queues and their claims.
+//! The in-memory engine's implementation of `QueueEngine`, the internal calls for job queues. The trait documents each
+//! call. Most only pass their arguments to `state.jobs`, which has the jobs of all queues.
 //!
-//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
-//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
-//! `self.write_holding` first waits until no transaction holds the new jobs' keys.
+//! A *claim* is a worker's exclusive, temporary hold on a job. Its *token* tells it from other claims of that job. A
+//! *unique key* or an *idempotency key* makes a repeated enqueue return the existing job.
 //!
-//! A *claim* is a worker's exclusive, temporary hold on a job. An *exchange* acknowledges a worker's finished jobs
-//! and claims new ones in one call. `channels::queue` wakes the workers that wait for jobs, and `channels::taken`
-//! makes workers check whether they have lost a claimed job.
+//! Each call runs a closure atomically on the store's state, with the current time in unix seconds:
+//!
+//! - `self.view` only reads.
+//! - `self.write` changes the state. The closure's third argument collects the channels whose listeners are woken
+//!   afterwards. `channels::queue` wakes the workers that wait for jobs, and `channels::taken` makes workers check
+//!   whether they have lost a claimed job.
+//! - `self.write_holding` first waits until no open transaction has locked the new jobs' `keys`, and afterwards wakes
+//!   the given channel.
+//! - `self.with_claim` runs the closure only if the claim is still valid, and returns whether it was.
 
 use esker_coord_api::{
     BoxFuture, Claim, Enqueued, LocalName, Name, QueueSettings, Result, channels,
@@ -46,6 +52,7 @@ impl QueueEngine for MemoryEngine {
 
     fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>> {
         self.view(|state, now| match kind {
+            // `holder` finds the live job that has the unique key.
             KeyKind::Unique => state.jobs.holder(&queue, &key).map(|row| row.job.id),
             KeyKind::Idempotency => state.jobs.idempotency_keys.find(&queue, &key, now),
         })
@@ -62,11 +69,13 @@ impl QueueEngine for MemoryEngine {
         self.view(|state, now| queues.iter().map(|queue| state.jobs.poll(queue, now)).collect())
     }
 
+    /// The most jobs that a worker with several queues should claim from one of them at a time. This engine sets no
+    /// limit.
     fn longest_turn(&self) -> usize {
-        // This engine sets no limit on the jobs that a claim should take from one queue at a time.
         usize::MAX
     }
 
+    /// Acknowledges a worker's finished jobs, and claims new ones in the same step.
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
         self.write(|state, now, wakes| {
             let acked = exchange
@@ -82,6 +91,8 @@ impl QueueEngine for MemoryEngine {
         })
     }
 
+    /// Returns the ids of the jobs that the worker holds under this token, each with the crash that ended its previous
+    /// attempt, if any.
     fn find_claims(
         &self,
         queue: Name,
@@ -91,6 +102,7 @@ impl QueueEngine for MemoryEngine {
         self.view(|state, now| state.jobs.find_claims(&queue, &worker, token, now))
     }
 
+    /// Ends a claim without acknowledging the job, and stores with the job whether a crash ended the attempt.
     fn end_claim(
         &self,
         queue: Name,
@@ -105,6 +117,7 @@ impl QueueEngine for MemoryEngine {
 
     fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
         self.write(|state, now, _| {
+            // `held` returns the job only if the claim is still valid.
             if let Some(job) = state.jobs.held(&queue, &claim, now) {
                 job.attempts = attempts;
             }
@@ -119,12 +132,14 @@ impl QueueEngine for MemoryEngine {
         self.view(|state, _| state.jobs.was_cancelled(&claim))
     }
 
+    /// Passes a job's result to its parent job and to the queue's journal (its log of changes), if those exist.
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
         self.write(|state, now, wakes| {
             add_report(state, &queue, &claim, &result, now, wakes);
         })
     }
 
+    /// Shortens the claims that seem to begin in the future because the clock was set back.
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         self.write(|state, now, _| state.jobs.cut_leases(&queue, now))
     }

@@ -1,9 +1,11 @@
 //! The changes of jobs that go into their queues' journals (CJ-15).
 //!
-//! No operation writes to a journal itself. The engine takes a snapshot of the journaled jobs before each operation,
-//! and afterwards derives the changes from the difference.
+//! A *journal* is a stream that records every state change of a queue's jobs. No operation writes to a journal itself.
+//! The in-memory engine takes a snapshot of the journaled jobs before each operation, and afterwards derives the
+//! changes from the difference.
 //!
-//! A *journal* is a stream that records every state change of a queue's jobs.
+//! `Jobs` holds all jobs, each in a `Row`. A *claim* is a worker's temporary hold on a running job. A done or cancelled
+//! job leaves `rows`. A *dead* job, which has failed for good, stays there until it is purged.
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -16,7 +18,8 @@ use super::{Jobs, Row};
 pub(crate) struct JournaledState {
     queue: Name,
     state: JobState,
-    /// The token of the job's claim. A new token reveals that the job was claimed again.
+    /// The number that identifies the job's latest claim. It reveals that a job was claimed again, even though its
+    /// state is `Processing` in both snapshots.
     token: i64,
     attempts: i64,
     error: Option<String>,
@@ -32,7 +35,7 @@ impl Jobs {
         }
     }
 
-    /// The job of a valid claim, if it is in a journal.
+    /// The claimed job, if its changes are journaled. The caller must have checked that the claim is still valid.
     pub(crate) fn in_journal(&self, claim: &Claim) -> Option<&Job> {
         let row = self.rows.get(&claim.id).filter(|row| row.in_journal)?;
         Some(&row.job)
@@ -44,11 +47,12 @@ impl Jobs {
         rows.map(|(id, row)| (*id, row.journaled_state())).collect()
     }
 
-    /// The changes since a [snapshot](Self::journal_snapshot), each with its queue.
+    /// The changes since a [snapshot](Self::journal_snapshot), each with its queue. It empties `self.cancelled` and
+    /// `self.replaced`, so call it once for each operation.
     pub(crate) fn changes_since(&mut self, before: &BTreeMap<i64, JournaledState>) -> Vec<(Name, JobChange)> {
         let after = self.journal_snapshot();
-        // Operations list the jobs that they cancel or replace, because the snapshots cannot tell those from done
-        // jobs.
+        // Operations list the jobs that they cancel, because the snapshots cannot tell those from done jobs. A job is
+        // *replaced* by a new job with the same unique key. It is then in both lists.
         let cancelled = take(&mut self.cancelled);
         let replaced = take(&mut self.replaced);
 
@@ -84,7 +88,8 @@ impl Jobs {
             add(*id, journaled, ChangedTo::Cancelled);
         }
 
-        // The jobs that are new, or have a new state or claim. A step that gives the attempts back is no change.
+        // The jobs that are new, or have a new state or claim. A change of `attempts` alone gets no entry: saving a
+        // step's result can reset that count while the job keeps running.
         for (id, new) in &after {
             let is_unchanged = before
                 .get(id)

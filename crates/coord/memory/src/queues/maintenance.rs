@@ -1,8 +1,13 @@
 //! The methods of `Jobs` for operators (details, lists, search, activity) and for retention.
 //!
-//! `self.rows` has the live and dead jobs. `self.done` has the done jobs that their queues keep, each with the time
-//! of its end. A *step* is a named part of a job whose result is saved, so that later attempts skip it. A job with a
-//! serial key or a tenant needs one of their limited *slots* to start.
+//! `Jobs` has all jobs of the in-memory engine. `self.rows` has the *live* jobs, which wait or run, and the *dead*
+//! ones, which have failed permanently or expired. `self.done` has the done jobs that their queues keep, each with the
+//! time of its end. Times are Unix seconds.
+//!
+//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. A step can sleep, or start
+//! a child job. A *serial key* and a *tenant* (a customer) each limit how many of their jobs run at once, so such a job
+//! needs one of their *slots* to start. A *unique key* deduplicates jobs. `Row::former_unique` has that key once the
+//! job has given it up.
 
 use std::cmp::Reverse;
 
@@ -40,6 +45,7 @@ impl Jobs {
             return false;
         }
 
+        // `names` lists the steps that the job sleeps on. `wake` then sets its `run_at` to now.
         let names = self.sleeps_on(id, now).cloned().unwrap_or_default();
         self.steps.end_sleeps(id, &names, now);
         self.wake(id, now);
@@ -60,6 +66,7 @@ impl Jobs {
     /// Deletes old done jobs, dead jobs and idempotency keys, at most `MAX_PRUNED` of each. Returns the greatest of
     /// the three counts, which tells the caller whether more may be left.
     pub(crate) fn prune(&mut self, queue: &Name, now: i64) -> usize {
+        // `keep_done_s` and `keep_dead_s` in the queue's settings are the seconds for which it keeps such jobs.
         let settings = self.gate(queue).settings;
         let is_over = |ended: i64, kept: i64| ended.saturating_add(kept) <= now;
         let is_old_done = |_: &i64, (row, done_at): &mut (Row, i64)| {
@@ -83,7 +90,8 @@ impl Jobs {
         done.max(dead).max(keys)
     }
 
-    /// Adds counts of runs to the current minute, and forgets the minutes that are too old.
+    /// Adds counts of job runs to the current minute, and forgets the minutes that are too old. The keys of
+    /// `self.activity` are a queue and a minute.
     pub(crate) fn add_activity(&mut self, queue: Name, activity: Activity, now: i64) {
         let minute = now.div_euclid(60);
         self.activity.retain(|key, _| minute - key.1 < ACTIVITY_MINUTES);
@@ -102,6 +110,7 @@ impl Jobs {
         found
     }
 
+    /// Returns all that an operator sees about one job, or `None` if the queue does not have it.
     pub(crate) fn details(&self, queue: &Name, id: i64, now: i64) -> Option<JobDetails> {
         let row = self.stored(id).filter(|row| row.job.queue == *queue)?;
 
@@ -115,12 +124,15 @@ impl Jobs {
             .map(|(key, _)| key);
         (facts.serial_key, facts.serial_limit) = row.serial.clone().unzip();
         facts.options = Some(row.extras.clone());
+        // A journal is a stream that records the state changes of a queue's jobs.
         facts.in_journal = row.in_journal && facts.done_at.is_none();
         facts.sleeps_on.clone_from(&row.sleeps_on);
         facts.progress.clone_from(&row.progress);
+        // `crash` is set if the job's previous run ended in a crash.
         facts.crash = row.crash.filter(|_| row.job.state != JobState::Dead);
 
-        // If the job lacks a slot, name up to ten jobs that have one.
+        // If the job lacks a slot, name up to ten jobs that have one. `behind_key` has the ids of the jobs that wait
+        // for a slot of their serial key, and `behind_tenant` of those that wait for a slot of their tenant.
         let behind_key = self.behind_serial_key(queue);
         let behind_tenant = self.behind_tenant(queue, &behind_key);
         let holders = |is_holder: &dyn Fn(&Row) -> bool| {
@@ -138,6 +150,7 @@ impl Jobs {
             |other: &Row| other.extras.tenant == row.extras.tenant && !behind_tenant.contains(&other.job.id);
         facts.tenant_holders = behind_tenant.contains(&id).then(|| holders(&of_tenant));
 
+        // The parent is the job whose step has started this one.
         facts.parent = self.steps.parent(id).and_then(|(job, step)| {
             let mut parent = Parent::default();
             parent.queue = self.queue_of(*job)?.to_string();
@@ -148,7 +161,7 @@ impl Jobs {
         Some(JobDetails::new(row.job.clone(), facts))
     }
 
-    /// The first jobs of one of a queue's lists.
+    /// Returns the ids of the first jobs in a list: the queue's jobs in one phase, such as scheduled, or its done jobs.
     pub(crate) fn scan(&self, queue: &Name, list: JobList, now: i64) -> JobScan {
         // The only list without a phase is that of the done jobs, which has the newest first.
         let JobList::In(phase) = list else {
@@ -164,7 +177,10 @@ impl Jobs {
         JobScan::of(list, jobs.map(|job| (job.id, job.run_at)), now)
     }
 
-    /// The scheduled jobs that workers have refused, and that are soon offered again (CI-21).
+    /// Returns the scheduled jobs that workers have declined (CI-21).
+    ///
+    /// A worker declines a job that does not fit its code: it gives the job back with a short delay, and with an error
+    /// that starts with `DECLINED_PREFIX`. If a job is due later than the longest such delay, that error is stale.
     pub(crate) fn declined(&self, queue: &Name, now: i64) -> Vec<DeclinedJob> {
         let declined = |id| {
             let job = &self.rows[&id].job;

@@ -1,10 +1,10 @@
-//! The engine's internal calls for streams.
+//! The in-memory implementation of `StreamEngine`: the state of consumers, and the inspection and deletion of streams.
 //!
 //! A consumer saves the *offset* (position) of the last event that it has processed.
 //!
 //! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
 //! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
-//! `self.write_holding` first waits until no transaction holds the stream.
+//! `self.write_holding` first waits until no transaction holds the stream, and afterwards wakes the given channel.
 
 use esker_coord_api::{
     BoxFuture, ConsumerFailure, LocalName, Name, Result, StreamInspection, channels,

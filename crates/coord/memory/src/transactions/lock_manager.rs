@@ -1,4 +1,5 @@
-//! The consumers, streams and unique keys that transactions hold, and the work that waits for them (CS-04, CS-06, CJ-12).
+//! Locks the consumers, streams and unique keys that transactions use, and queues the work that waits for them
+//! (CS-04, CS-06, CJ-12).
 //!
 //! This stands in for a database's row locks. Waiting work is a callback, which runs on the thread that frees its last
 //! resource. So a commit continues even if its future is dropped.
@@ -26,7 +27,7 @@ pub(crate) enum Resource {
 /// A transaction or a single write that can hold resources.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Holder {
-    /// The number of the `MemoryEngine` that it belongs to.
+    /// The number of the `MemoryEngine` that it belongs to. Several such *handles* can share one store.
     pub(crate) handle: u64,
     number: u64,
 }
@@ -48,6 +49,7 @@ pub(crate) struct LockManager(Mutex<LockTable>);
 
 #[derive(Default)]
 struct LockTable {
+    /// The number of the newest holder.
     last_holder: u64,
     held: BTreeMap<Resource, Holder>,
     /// The requests that are not granted yet, oldest first.
@@ -139,7 +141,7 @@ impl LockManager {
 }
 
 impl LockTable {
-    /// Takes the first request whose resources are free, and notes its holder.
+    /// Removes the oldest request whose resources are free, and grants them to its holder.
     fn next(&mut self) -> Option<ResourceRequest> {
         let is_free =
             |request: &ResourceRequest| self.others(request.by, &request.resources).next().is_none();

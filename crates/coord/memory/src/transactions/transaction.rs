@@ -1,11 +1,18 @@
-//! Transactions: recorded changes that the commit applies in one step.
+//! Transactions of the in-memory store of queues and streams.
 //!
-//! Recorded changes always succeed, whatever others do meanwhile. Therefore a transaction blocks nobody, except those who
-//! need a part of the store that it holds: the next offset of a stream (CS-04) or the offset of a consumer (CS-06).
+//! A transaction records each change as a closure, and its commit applies them all at once. A read replays the recorded
+//! changes on a clone of the committed state.
 //!
-//! A read replays the recorded changes on a clone of the committed state. A transaction also holds the keys and steps
-//! that it uses, and keeps workers from claiming the jobs that it depends on. A *step* is a named part of a job whose
-//! result is saved, so that later attempts skip it.
+//! A recorded change cannot fail, so whatever it depends on must stay as it is until the commit. Two kinds of locks
+//! ensure that, and both last until the transaction ends:
+//!
+//! - The transaction *holds* a `Resource` of the `LockManager`, and others who need that resource wait. A resource is
+//!   the next offset of a stream (CS-04), the saved offset of a consumer (CS-06), or a key that deduplicates jobs.
+//! - It sets a flag on a job (`Jobs::hold`, `Jobs::set_held`), so that no worker can claim that job. Nobody waits.
+//!
+//! A *claim* is a worker's temporary, exclusive right to run a job, and an *acknowledgement* completes a claimed job. A
+//! *step* is a named part of a job whose result is saved, so that later attempts skip it. To *wake* a channel is to
+//! tell its listeners that something has changed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,19 +39,21 @@ use crate::{
 /// A change, applied to the state as it is at that moment.
 type Change = Box<dyn Fn(&mut State) + Send>;
 
+/// An open transaction. Dropping it rolls it back.
 pub(crate) struct MemoryTransaction {
+    /// The store, with its committed state.
     shared: Arc<Shared>,
-    /// Holds the resources that the transaction has asked for, until its end.
+    /// The transaction's identity in the lock manager.
     holder: Holder,
     /// `true` if the transaction was rolled back because of a deadlock.
     rolled_back: bool,
     committed: bool,
     changes: Vec<Change>,
-    /// The number of its events in each stream.
+    /// The number of events that the transaction has published to each stream.
     published: BTreeMap<Name, i64>,
     /// The channels whose listeners the commit wakes.
     wakes: Vec<Channel>,
-    /// The jobs that it has acknowledged.
+    /// The jobs that the transaction has acknowledged. No worker can claim them, and the commit completes them.
     acked: Vec<i64>,
     /// The jobs that no worker can claim until the transaction ends: those whose unique key it has used, and those
     /// whose steps it has saved.
@@ -52,6 +61,7 @@ pub(crate) struct MemoryTransaction {
 }
 
 impl MemoryTransaction {
+    /// Begins a transaction. Several engines can share one store, and `handle` is the number of the calling engine.
     pub(crate) fn new(shared: Arc<Shared>, handle: u64) -> Self {
         Self {
             holder: shared.lock_manager.holder(handle),
@@ -93,7 +103,8 @@ impl MemoryTransaction {
         Ok(view(&mut state))
     }
 
-    /// Waits until no other holds this part of the store, then holds it until the end.
+    /// Waits until nobody else holds the resource, and then holds it until the transaction ends. If waiting would
+    /// deadlock, this rolls the transaction back and fails with `Error::Conflict`.
     async fn hold(&mut self, resource: Resource) -> Result<()> {
         self.check()?;
 
@@ -101,8 +112,8 @@ impl MemoryTransaction {
         let waiting = AbandonOnDrop(&self.shared.lock_manager, self.holder);
         self.shared
             .lock_manager
-            .with(self.holder, vec![resource], move |free| {
-                let _gone = answer.send(free);
+            .with(self.holder, vec![resource], move |granted| {
+                let _gone = answer.send(granted);
                 AfterWork::Keep
             });
         let held = held.await.unwrap_or(Err(Error::Closed));
@@ -141,7 +152,8 @@ impl MemoryTransaction {
         Ok(*published - count + 1..=*published)
     }
 
-    /// Records a job unless its unique key is taken, and returns the id of the job that has the key afterwards.
+    /// Records a new job and returns its id. If the job is a duplicate by its idempotency key or its unique key, this
+    /// returns the id of the existing job instead. The caller must hold both keys.
     fn enqueue_one(&mut self, queue: &Name, job: FullJob) -> Result<i64> {
         let now = self.shared.clock.now();
         if job.extras.idempotency_key.is_some()
@@ -150,6 +162,8 @@ impl MemoryTransaction {
             return Ok(first);
         }
 
+        // The placement says what happens at the commit. With `New`, the job is stored, and may replace the job that
+        // has its unique key. With `Taken`, the job that has the key stays, and the new one is dropped.
         let mut state = self.shared.state();
         let placement = match job.keys.unique() {
             None => Placement::New(None),
@@ -195,7 +209,8 @@ impl MemoryTransaction {
     }
 }
 
-/// The idempotency keys of new jobs in a fixed order (CJ-34), and their unique keys (CJ-12).
+/// Returns the resources to hold while these jobs are enqueued: their idempotency keys (CJ-34), and then their unique
+/// keys (CJ-12). The idempotency keys are sorted, so that two batches take them in the same order.
 pub(crate) fn keys(queue: &Name, jobs: &[FullJob]) -> Vec<Resource> {
     let key = |job: &FullJob| Some(Resource::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
     let sorted: BTreeSet<_> = jobs
@@ -208,7 +223,7 @@ pub(crate) fn keys(queue: &Name, jobs: &[FullJob]) -> Vec<Resource> {
     idempotency_keys.chain(jobs.iter().filter_map(key)).collect()
 }
 
-/// Forgets a wait when it ends, in whatever way.
+/// Withdraws a holder's waiting request from the lock manager, in case the future that awaits it is dropped.
 struct AbandonOnDrop<'h>(&'h LockManager, Holder);
 
 impl Drop for AbandonOnDrop<'_> {
@@ -234,6 +249,7 @@ impl EngineEffects for MemoryTransaction {
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         let now = self.shared.clock.now();
+        // An acknowledgement succeeds if the claim is valid, and the transaction has not acknowledged the job before.
         let ack = |claim: &Claim| {
             let jobs = &mut self.shared.state().jobs;
             let is_new = !self.acked.contains(&claim.id) && jobs.ack_in_transaction(&queue, claim, now);
@@ -242,6 +258,7 @@ impl EngineEffects for MemoryTransaction {
         };
         let acked: Vec<bool> = claims.iter().map(ack).collect();
 
+        // The queue is woken only if a concurrency limit makes other jobs wait for the end of one of these.
         let ids = self.acked.clone();
         let wake = ids.iter().any(|id| self.shared.state().jobs.is_awaited(*id));
         let recorded = self.record(wake.then(|| channels::queue(&queue)), move |state| {
@@ -255,7 +272,7 @@ impl EngineEffects for MemoryTransaction {
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             self.hold(Resource::Stream(stream.clone())).await?;
-            // Nobody else publishes to the stream before the end.
+            // Nobody else can publish to the stream until this transaction ends, so its events will follow `last`.
             let last = self.shared.state().streams.last(&stream);
             let numbers = self.append(stream, events)?;
             Ok(numbers.map(|number| last + number).collect())
@@ -333,8 +350,8 @@ impl EngineEffects for MemoryTransaction {
                 .view(|state| state.jobs.step(&call, now))?
                 .ok_or_else(|| call.unknown())?;
 
-            // The call has run on a clone. The commit repeats it without checking the claim, so the job is held until
-            // then, and no other worker can take it over.
+            // `call`, an operation on one step, has only run on a clone. The commit repeats it without checking the
+            // claim, so the job is locked until then, and no other worker can take it over.
             if reply != StepReply::Refused {
                 if call.claim().is_some() {
                     self.shared.state().jobs.set_held(call.job, true);
@@ -362,13 +379,14 @@ impl EngineTransaction for MemoryTransaction {
         let by = self.holder;
         let streams = mem::take(&mut self.published).into_keys().map(Resource::Stream);
 
-        // If another transaction holds one of the streams, the commit happens when that one ends, even if this future
-        // is dropped (CX-10).
-        shared.lock_manager.with(by, streams.collect(), move |free| {
-            if free.is_ok() {
+        // The commit needs every stream that it publishes to. If another transaction holds one, the callback runs when
+        // that transaction ends, even if this future is dropped (CX-10).
+        shared.lock_manager.with(by, streams.collect(), move |granted| {
+            if granted.is_ok() {
                 let mut state = self.shared.state();
                 let now = self.shared.clock.now();
                 let mut further_wakes = Vec::new();
+                // `change` also updates the workflows and journals of the affected jobs, which may wake more channels.
                 state.change(now, &mut further_wakes, |state| self.apply(state));
                 self.release_jobs(&mut state);
                 drop(state);
@@ -377,7 +395,7 @@ impl EngineTransaction for MemoryTransaction {
                 self.shared.wake(&self.wakes);
                 self.committed = true;
             }
-            let _gone = answer.send(free);
+            let _gone = answer.send(granted);
             AfterWork::Release
         });
         Box::pin(async move { committed.await.unwrap_or(Err(Error::Closed)) })
@@ -391,7 +409,7 @@ impl EngineTransaction for MemoryTransaction {
 
 impl Drop for MemoryTransaction {
     fn drop(&mut self) {
-        // A commit releases by itself.
+        // A successful commit has released the jobs, and releases the resources through `AfterWork::Release`.
         if !self.committed {
             let mut state = self.shared.state();
             self.acked.iter().for_each(|id| state.jobs.set_held(*id, false));

@@ -38,6 +38,7 @@ impl WorkerEngine for MemoryEngine {
 /// Deletes some of what a queue no longer keeps, and returns when to do so again.
 fn prune(state: &mut State, queue: &Name, now: i64) -> NextTime {
     let journal = Name::journal(queue);
+    // The gate has the queue's settings. `kept` is the journal's retention in seconds, and `None` keeps all entries.
     let kept = state.jobs.gate(queue).settings.keep_journal_s;
     let is_old = |event: &&StreamEvent| kept.is_some_and(|kept| event.created_at.saturating_add(kept) <= now);
     let old: Vec<_> = state
@@ -49,6 +50,6 @@ fn prune(state: &mut State, queue: &Name, now: i64) -> NextTime {
         .collect();
 
     state.streams.trim_to(&journal, old.last().copied().unwrap_or(0));
-    // The largest count of one kind shows whether the limit `MAX_PRUNED` has left work undone.
+    // `MAX_PRUNED` limits each kind of deletion separately, so the largest count shows whether work is left.
     next_pruning(state.jobs.prune(queue, now).max(old.len()), now)
 }

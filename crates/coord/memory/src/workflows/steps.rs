@@ -1,16 +1,19 @@
-//! The steps of jobs, and their children (CP-*).
+//! The steps of jobs and their children, in the in-memory engine (CP-*).
 //!
-//! The SQL engines update a parent's step when a child ends. This engine derives all of that from the jobs instead,
-//! in [`Jobs::settle_steps`].
+//! A *step* is a named part of a job whose result is saved. A later attempt *replays* the job's handler: it runs the
+//! handler from the start, and each saved step returns its value at once. A step without a value is *open*. The job may
+//! sleep on it until a deadline, until a *signal* from outside stores a value, or until the *children* (jobs that the
+//! step has spawned) have ended. Waiting for children is a *join*.
 //!
-//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. A step without a value is
-//! *open*: the job may sleep on it until a deadline, until a *signal* from outside stores a value, or until the
-//! *children* (jobs that the step has spawned) have ended. Waiting for children is a *join*. A *redrive* makes a dead
-//! job pending again.
+//! A *redrive* makes a dead job pending again. It may *reopen* steps, so that the handler gets their values anew. A
+//! step is *unreadable* if the job has died because it could not decode the value. A signal may then replace the value.
 //!
-//! A counter per job records the order of events, for replays. A step's `begin_order` is when the handler began it,
-//! and its `answer_order` is when the handler first got its value. `signal_order` numbers the job's signals. A signal
-//! that the handler has not asked for yet has only a `signal_order`.
+//! A replay must see events in their original order, so a counter per job numbers them. A step's `begin_order` is when
+//! the handler began it, and its `answer_order` is when the handler first got its value. `signal_order` numbers the
+//! job's signals separately. A signal that the handler has not asked for yet has only a `signal_order`.
+//!
+//! The SQL engines update a parent's step when a child ends. This engine derives that from the jobs instead, in
+//! [`Jobs::settle_steps`].
 
 use std::collections::BTreeMap;
 
@@ -24,14 +27,15 @@ use crate::{queues::Jobs, transactions::lock_manager::Resource};
 /// The steps and children of all jobs.
 #[derive(Clone, Default)]
 pub(crate) struct Steps {
-    /// The steps by job and name. A stored `Step::children` only tells whether the step has any, and lacks their counts.
+    /// The steps by job id and name. A stored `Step::children` is `Some` for a step that has spawned children, but its
+    /// counts are zero. `with_children` fills them in.
     rows: BTreeMap<(i64, String), Step>,
-    /// By the child's id: the parent's id and step name, and the child without its queue.
+    /// By the child's id: the parent's id and step name, and the child. Its `queue` is filled in when it is read.
     children: BTreeMap<i64, ((i64, String), Child)>,
 }
 
 impl Steps {
-    /// Returns a step with the current counts of its children.
+    /// Returns a step with the current counts of its children: those that have ended, by outcome, and the live ones.
     fn with_children(&self, key: &(i64, String)) -> Option<Step> {
         let mut step = self.rows.get(key)?.clone();
         let count = |end| {
@@ -56,7 +60,7 @@ impl Steps {
             .map(|(_, step)| step)
     }
 
-    /// True if a handler has written a step of a job.
+    /// True if a handler has written a step of the job. A signal that the handler has not asked for does not count.
     pub(crate) fn has_begun(&self, job: i64) -> bool {
         self.of(job)
             .any(|step| step.begin_order.is_some() || step.signal_order.is_none())
@@ -100,8 +104,10 @@ impl Steps {
         }
     }
 
-    /// Records a redrive as an extra step beside each step that notes a fatal error, unless that record exists. The
-    /// failed step thereby gets new attempts (CP-15).
+    /// Gives new attempts to the steps whose errors have made the job dead (CP-15).
+    ///
+    /// Facts about a step's attempts are stored as extra steps, called *notes*. For each note of a fatal error, this
+    /// adds a note of the redrive, unless that exists. `redrive_note` returns the name of the new note.
     pub(crate) fn note_redrive(&mut self, job: i64, now: i64) {
         let order = self.next_order(job);
         let names: Vec<String> = self.of(job).filter_map(redrive_note).collect();
@@ -123,7 +129,7 @@ impl Steps {
         orders.max().unwrap_or(0) + 1
     }
 
-    /// Moves the deadlines of the sleeps among these steps up to now.
+    /// Ends the sleeps among a job's steps early, by moving their deadlines to `now`. `names` has one step per line.
     pub(crate) fn end_sleeps(&mut self, job: i64, names: &str, now: i64) {
         for (key, step) in &mut self.rows {
             if key.0 == job && is_among(names, &key.1) && step.timer == Some(Timer::Sleep) {
@@ -153,6 +159,7 @@ fn wait(step: &mut Step, seconds: i64, now: i64) {
     }
 
     let deadline = *step.deadline.get_or_insert(now.saturating_add(seconds));
+    // `children` has the counts of the ended children, and the number of live ones.
     (step.value, step.answered_at) = match step.children {
         Some((joined, 0)) => (Payload::json(&joined).ok(), Some(now)),
         None if deadline <= now => (Some(Payload::default()), Some(deadline)),
@@ -160,7 +167,8 @@ fn wait(step: &mut Step, seconds: i64, now: i64) {
     };
 }
 
-/// Forgets that the handler has had a step's value. A join or a timeout also loses the value.
+/// Forgets that the handler has had a step's value. A join or a timeout also loses the value, and so waits again. Any
+/// other step keeps its value, and counts as not begun.
 fn reopen(step: &mut Step) {
     step.answer_order = None;
     step.is_unreadable = false;
@@ -177,15 +185,19 @@ fn reopen(step: &mut Step) {
     }
 }
 
-/// Returns what a call must lock in a transaction: its step, unless it only reads.
+/// Returns what a `StepCall` must lock in a transaction: its step, unless it only reads.
 pub(crate) fn resources(call: &StepCall) -> Vec<Resource> {
-    // The step is locked like a unique key. No real key has a control character, so the two cannot collide.
+    // The step is locked like a job's unique key. No such key has a control character, so the two cannot collide.
     let resource = Resource::Key(call.queue.clone(), format!("{}\n{}", call.job, call.name));
     Vec::from_iter((call.action != StepAction::Read).then_some(resource))
 }
 
 impl Jobs {
-    /// [`Engine::step`](esker_coord_api::Engine::step). `None` if the action is unknown.
+    /// Implements [`Engine::step`](esker_coord_api::Engine::step): carries out one action on one step of a job. Returns
+    /// `None` if the action is unknown.
+    ///
+    /// A handler's actions carry its *claim*, the worker's temporary hold on the job. They are refused unless that
+    /// claim is still valid (`held`).
     pub(crate) fn step(&mut self, call: &StepCall, now: i64) -> Option<StepReply> {
         if call
             .claim()
@@ -196,14 +208,17 @@ impl Jobs {
         self.step_unchecked(call, now)
     }
 
-    /// Like [`step`](Self::step), but does not check the claim. A commit uses this for the calls that it has recorded.
+    /// Like [`step`](Self::step), but does not check the claim. A transaction uses this at its commit, to apply the
+    /// actions that it has recorded.
     pub(crate) fn step_unchecked(&mut self, call: &StepCall, now: i64) -> Option<StepReply> {
         let key = (call.job, call.name.to_string());
+        // `has_steps` is false if the job is not in this queue.
         let found = self
             .steps
             .with_children(&key)
             .filter(|_| self.has_steps(&call.queue, call.job));
         let mut step = found.clone().unwrap_or_else(|| new_step(&key.1, now));
+        // The caller may choose the counter's value. By default, the action gets the next one.
         let order = call.order.or_else(|| Some(self.steps.next_order(call.job)));
         // The reply for a step that exists.
         let read = |step: &Step| step.value.clone().map_or(StepReply::Open, StepReply::Value);
@@ -221,12 +236,13 @@ impl Jobs {
                 step.begin_order = order;
                 // `is_answer` says that the handler gets the value from this call.
                 step.answer_order = order.filter(|_| call.is_answer);
+                // If the job counts its attempts per step, a new step resets that count (CP-11).
                 self.note_progress(call.job);
             }
             (StepAction::Spawn(_), None) => {
                 step.children = Some(Default::default());
                 step.begin_order = order;
-                // The reply to a spawn carries the parent's serial key.
+                // The reply carries the parent's serial key, which makes jobs with the same key run in order.
                 reply = StepReply::Stored(self.serial_key(call.job));
                 self.note_progress(call.job);
             }
@@ -238,6 +254,7 @@ impl Jobs {
             (StepAction::Signal(value) | StepAction::Send(value), _) => {
                 return Some(self.signal(call, value, now));
             }
+            // Begins or checks a wait, without blocking.
             (StepAction::Wait(_, seconds), _) => {
                 if found.is_none() {
                     step.begin_order = order;
@@ -251,7 +268,7 @@ impl Jobs {
                 }
                 reply = read(&step);
             }
-            // The job sleeps until the earliest deadline of the steps that it waits for.
+            // `snooze` returns the job to its queue, until the earliest deadline of the steps that it waits for.
             (StepAction::Sleep(_), _) => {
                 let names = call.sleeps_on();
                 let deadlines = self
@@ -272,13 +289,17 @@ impl Jobs {
         Some(reply)
     }
 
-    /// Stores the value of a `Signal` or a `Send`, in the first step that accepts it.
+    /// Stores a signal's value in the first step that accepts it.
+    ///
+    /// The action `Signal` is for a name that gets one value. `Send` is for a name that gets a series of values, each
+    /// in a step of its own.
     fn signal(&mut self, call: &StepCall, value: &Payload, now: i64) -> StepReply {
         let Some(job) = self.get(&call.queue, call.job) else {
             return StepReply::Refused;
         };
 
-        // Only a `Signal` corrects an unreadable value, and only a `Send` reaches an open step of a dead job.
+        // A `Signal` may replace an unreadable value, or fill an open step unless the job is dead. A `Send` may only
+        // fill an open step, but also in a dead job, which keeps the value for its redrive.
         let is_send = matches!(call.action, StepAction::Send(_));
         let accepts = |step: &Step| {
             let is_open = step.value.is_none()
@@ -300,6 +321,7 @@ impl Jobs {
             return StepReply::Refused;
         };
 
+        // A signal that replaces an unreadable value keeps that value's place in the order.
         if step.value.is_none() {
             let last = self.steps.of(call.job).filter_map(|step| step.signal_order).max();
             step.signal_order = Some(last.unwrap_or(0) + 1);
@@ -311,7 +333,8 @@ impl Jobs {
         StepReply::Stored(None)
     }
 
-    /// [`WorkflowEngine::children`](esker_coord_api::internal::WorkflowEngine::children).
+    /// Implements [`WorkflowEngine::children`](esker_coord_api::internal::WorkflowEngine::children): returns a page of
+    /// a step's children with ids above `after`. `Budget` ends the page at `limit` children, or at a size in bytes.
     pub(crate) fn children(
         &self,
         queue: &Name,
@@ -337,6 +360,7 @@ impl Jobs {
         Budget::new(limit).take(children, bytes).collect()
     }
 
+    /// Returns a page of a job's steps whose names sort after `after`. Only its size in bytes limits the page.
     pub(crate) fn steps_after(&self, queue: &Name, job: i64, after: &str) -> Vec<Step> {
         let keys = self
             .steps
@@ -349,7 +373,8 @@ impl Jobs {
             .collect()
     }
 
-    /// Notes the ends of children, forgets the steps of jobs that are gone, and wakes the jobs whose steps have an answer.
+    /// Brings the steps up to date after a change of the jobs. It deletes the steps of jobs that are gone, records
+    /// which children have ended, and wakes each job that sleeps on a step with a value or a finished join.
     pub(crate) fn settle_steps(&mut self, now: i64) {
         let mut steps = std::mem::take(&mut self.steps);
         steps.rows.retain(|(job, _), _| self.queue_of(*job).is_some());
@@ -357,7 +382,8 @@ impl Jobs {
             .children
             .retain(|_, (step, _)| steps.rows.contains_key(step));
 
-        // A child that is gone was done, unless it was cancelled or had died.
+        // `state` knows only live and dead jobs, and `self.cancelled` lists those that were just cancelled. Any other
+        // child keeps the outcome that is recorded for it, or else is done.
         for (child, (_, Child { ended: end, .. })) in &mut steps.children {
             *end = match self.state(*child) {
                 Some(state) => (state == JobState::Dead).then_some(ChangedTo::Dead),

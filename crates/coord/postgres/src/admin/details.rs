@@ -1,7 +1,12 @@
-//! What the dashboard and `esker queue show` read (CI-04, CI-06). Only a thorough search costs more as the store grows.
+//! The queries with which the dashboard and `esker queue show` inspect jobs (CI-04, CI-06). Each reads a bounded number
+//! of jobs, except a thorough `search`.
 //!
 //! A queue's jobs are shown in *lists*, one for each state. A *scan* reads the start of a list, up to `MAX_SCANNED`
-//! jobs. One further job is read to learn whether the list was *cut* there.
+//! jobs. One further job is read to learn whether the list was *cut* there, which means that it may be longer.
+//!
+//! A *live* job is ready, scheduled or running. A *dead* job has failed for good, and a *done* job has succeeded. Each
+//! of the three has its own table. A job's *unique key* prevents duplicates, and its *serial key* limits how many jobs
+//! with that key run at once.
 //!
 //! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
 //! `None`, for which the SQL function `clock` reads the server's time. `OFFSET 0` keeps the planner from merging a
@@ -26,8 +31,10 @@ use crate::{
     text::{escape, unescape},
 };
 
-/// Selects a job's further facts as JSON, and then the columns of `job::read`. The job may be live, dead or done. A
-/// done job reads as `dead`, because `JobState` has no variant for it. Its facts tell the two apart.
+/// Selects job `$2` of queue `$1` at time `$3`, whether it is live, dead or done. The first column is the JSON of
+/// `JobFacts`, which has what a `Job` lacks. The other columns are those that `job::read` expects.
+///
+/// A done job reads as `dead`, because `JobState` has no variant for it. `JobFacts::done_at` tells the two apart.
 const DETAILS: &str = concat!(
     "SELECT {schema}.job_facts($3, $2)::text, found.* FROM (SELECT ",
     live_columns!(),
@@ -57,6 +64,7 @@ pub(crate) async fn details(database: &Database, queue: &Name, id: i64) -> Resul
 const SCAN: &str = "SELECT c.now_s, s.* FROM (SELECT {schema}.clock($1) AS now_s) c, \
     LATERAL (SELECT coalesce(array_agg(id), '{}'), coalesce(array_agg(run_at), '{}') FROM {schema}.scan_jobs(c.now_s, $2, $3, $4)) s";
 
+/// Returns the ids at the start of one list.
 pub(crate) async fn scan(database: &Database, queue: &Name, list: JobList) -> Result<JobScan, Error> {
     let most = i64::try_from(MAX_SCANNED + 1).expect("the limit is small");
     let parameters = [
@@ -75,7 +83,9 @@ pub(crate) async fn scan(database: &Database, queue: &Name, list: JobList) -> Re
 /// Counts each list `$3` of each queue `$2` as [`JobScan::of`] does, so that no ids are sent. A row has the time, the
 /// count, the start of the oldest ready job, and whether the list was cut.
 ///
-/// `scan_jobs` mixes the ready and scheduled jobs that wait for a key, so `is_listed` tells them apart.
+/// `is_listed` is true for the jobs that count. It leaves out the extra job beyond the limit `$4`. It also compares
+/// `run_at` with the time, because `scan_jobs` does not separate ready from scheduled jobs if they wait for a
+/// serial key or for their tenant's limit.
 const COUNT: &str = "SELECT c.now_s, counted.* FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c, \
     unnest($2) WITH ORDINALITY q (name, place), unnest($3) WITH ORDINALITY l (name, place), \
     LATERAL (SELECT count(*) FILTER (WHERE is_listed), \
@@ -85,6 +95,7 @@ const COUNT: &str = "SELECT c.now_s, counted.* FROM (SELECT {schema}.clock($1) A
             FROM {schema}.scan_jobs(c.now_s, q.name, l.name, $4 + 1) WITH ORDINALITY s) entries) counted \
     ORDER BY q.place, l.place";
 
+/// Returns one count for each list of each queue, ordered by `queues` and then by `JobList::ALL`.
 pub(crate) async fn count(database: &Database, queues: &[Name]) -> Result<Vec<JobCount>, Error> {
     let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
     let lists = JobList::ALL.map(JobList::as_str).to_vec();
@@ -111,6 +122,8 @@ pub(crate) async fn count(database: &Database, queues: &[Name]) -> Result<Vec<Jo
     Ok(counts.collect())
 }
 
+/// Scans `$3` scheduled jobs of each queue `$2`. Selects up to `$6` of them that are due within `$4` seconds, and whose
+/// last error begins with `$5`.
 const DECLINED: &str = "SELECT q.name, found.*, c.now_s FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c, \
     unnest($2) WITH ORDINALITY q (name, place), \
     LATERAL (SELECT j.id, j.run_at, j.last_error FROM {schema}.scan_jobs(c.now_s, q.name, 'scheduled', $3) s, \
@@ -151,13 +164,14 @@ pub(crate) async fn declined(database: &Database, queues: &[Name]) -> Result<Vec
 /// it covers only the newest jobs of each table.
 pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {
     let mut found = FoundJobs::default();
+    // If `text` is a job's id, that job comes first. The searches below leave it out (`$4`).
     let id = text.parse::<i64>().ok();
     let queue: Option<String> = one(&database
         .read("SELECT {schema}.queue_of($1)", &[(&id, Type::INT8)])
         .await?)?;
     found.jobs.extend(queue.zip(id));
 
-    // Only a live job has a column for the unique key that it has given up.
+    // A job can give up its unique key before it ends. Only the table of live jobs has a column for that former key.
     for (table, former) in [
         ("jobs", "former_key"),
         ("dead_jobs", "NULL"),

@@ -1,7 +1,8 @@
 //! The engine's internal calls for the dashboard and the commands.
 //!
-//! An *outline* is an inspection without the streams. The *owners* of a setting or a schedule are the apps that have
-//! declared it. A *declined* job is one that a worker could not run and has left to other workers.
+//! An *inspection* is a summary of the whole store, and an *outline* is one without the streams. The *owners* of a
+//! setting or a schedule are the apps that have declared it.
+//! A *declined* job is one that a worker could not run and has left to other workers.
 //!
 //! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
 
@@ -34,6 +35,7 @@ impl AdminEngine for PostgresEngine {
         self.run(move |database| async move { details::details(&database, &queue, id).await })
     }
 
+    /// Reads the start of one of a queue's lists, such as that of its dead jobs.
     fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
         self.run(move |database| async move { details::scan(&database, &queue, list).await })
     }
@@ -56,14 +58,17 @@ impl AdminEngine for PostgresEngine {
         )
     }
 
+    /// Returns the oldest snapshot that keeps the server from vacuuming deleted rows.
     fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
         self.run(move |database| async move { snapshots::oldest(&database).await })
     }
 
+    /// Returns the calls that split a bulk operation into short transactions.
     fn slices(&self) -> Option<&dyn SliceEngine> {
         Some(self)
     }
 
+    /// Returns the row-by-row access with which stores are copied.
     fn tables(&self) -> Option<&dyn Tables> {
         Some(self)
     }

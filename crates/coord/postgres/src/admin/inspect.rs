@@ -1,4 +1,7 @@
-//! Counts of everything in the store (CI-01).
+//! Reads an overview of the store for operators: its queues, streams, locks, schedules and size (CI-01).
+//!
+//! A *stream* is a log of events, and an *offset* is a position in it. A *consumer* saves the offset up to which it has
+//! read, and its *lag* is how far it is behind. A lock's *fence* is its fencing token.
 //!
 //! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
 //! `None`, for which the SQL function `clock` reads the server's time.
@@ -11,6 +14,8 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{Error, text::unescape};
 
+/// Each queue's numbers of jobs by state, the time since which its oldest ready job is due, and the current time. `$1`
+/// is `database.now()`.
 const QUEUES: &str =
     "SELECT queue, ready, scheduled, running, dead, oldest, now_s FROM {schema}.counts($1) ORDER BY queue";
 
@@ -31,6 +36,7 @@ pub(crate) const STREAMS: &str = "SELECT s.*, coalesce(c.long_name, c.consumer),
         ORDER BY s.name LIMIT $2) s \
     LEFT JOIN {schema}.consumers c ON c.stream = s.name ORDER BY s.name";
 
+/// The held locks, in byte order. The columns are the name, the owner, the fence and the seconds until the expiry.
 const LOCKS: &str = "SELECT * FROM {schema}.held_locks($1) ORDER BY name COLLATE \"C\"";
 
 const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM {schema}.schedules ORDER BY name";
@@ -39,13 +45,13 @@ const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM {schema}.schedul
 const SIZE: &str = "SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1 AND c.relkind = 'r'";
 
-/// The queues with sleeping jobs whose workflow steps have changed, for example by a signal. A commit lists such jobs
-/// in `unsettled_keys`, and leaves it to the next claim to wake them. A session that cannot write finds none.
+/// The queues with *answered* jobs: jobs that sleep until one of their workflow steps gets a value, such as a signal,
+/// and whose steps have changed since. The commit of such a change only lists the job in `unsettled_keys`. The function
+/// `settle_keys` wakes it when a worker next claims jobs from its queue. A session that cannot write finds no queues.
 const ANSWERED: &str = "SELECT DISTINCT queue FROM {schema}.unsettled_keys WHERE job_id IS NOT NULL \
     AND current_setting('transaction_read_only') = 'off' AND has_table_privilege('{schema}.unsettled_keys', 'DELETE')";
 
-/// Wakes the jobs whose awaited steps have a value, as a claim would. While no worker is free to claim, they would
-/// otherwise be counted as scheduled.
+/// Makes the answered jobs ready. While no worker is free to claim jobs, they would otherwise be counted as scheduled.
 async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Error> {
     for row in database.read(ANSWERED, &[]).await? {
         let settle = "SELECT {schema}.settle_keys({schema}.clock($1), $2)";
@@ -58,7 +64,8 @@ async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Erro
     Ok(())
 }
 
-/// Inspects one snapshot of the store, with at most `max_streams`. Unless it `counts_jobs`, their numbers are 0.
+/// Inspects one snapshot of the store, and lists at most `max_streams` streams. If `counts_jobs` is false, all numbers
+/// of jobs are 0.
 pub(crate) async fn inspect(
     database: &Database,
     counts_jobs: bool,
@@ -79,6 +86,7 @@ pub(crate) async fn inspect(
     let size = snapshot.query(SIZE, &[(&database.schema(), Type::TEXT)]).await?;
     snapshot.commit().await?;
 
+    // `unescape` decodes the names of owners and consumers, which are stored in an escaped form.
     let number = |count: i64| u64::try_from(count).unwrap_or(0);
     Ok(Inspection {
         queues: queues

@@ -1,7 +1,7 @@
-//! Cuts the claims and schedules that lie in the future because the clock was set back (CX-14).
+//! Moves back the claims and schedules that lie in the future because the clock was set back (CX-14).
 //!
-//! A *claim* is a worker's exclusive, temporary hold on a job. Without a cut, it would last longer by as much as the
-//! clock was set back, and a schedule would pause for that long.
+//! A *claim*, or *lease*, is a worker's exclusive hold on a job, which lasts for the job's visibility timeout. Without
+//! this correction, it would last longer by as much as the clock was set back, and a schedule would pause that long.
 //!
 //! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
 //! `None`, for which the SQL function `clock` reads the server's time.
@@ -28,10 +28,13 @@ const CUT_LEASES: &str = "WITH c AS MATERIALIZED (SELECT {schema}.clock($1) AS n
                 AND claimed_at - $3 > now_s) AND j.claimed_at - $3 > now_s RETURNING 1) \
     SELECT FROM claims";
 
+/// Lists each schedule's name, its rule of when it is due, and its next due time, along with the current time.
 const SCHEDULES: &str = "SELECT name, spec, next_at, {schema}.clock($1) FROM {schema}.schedules";
 /// Changes nothing if another process has moved the schedule since it was read.
 const MOVE_SCHEDULE: &str = "UPDATE {schema}.schedules SET next_at = $3 WHERE name = $1 AND next_at = $2";
 
+/// Shortens a queue's claims that began in the future. If there were any, it wakes the queue's workers, because those
+/// claims expire earlier than the workers expect.
 pub(crate) async fn cut_leases(database: &Database, queue: &Name) -> Result<(), Error> {
     let cut = database
         .write(

@@ -3,11 +3,13 @@
 //! A *slice* is the part of a bulk operation that one write handles, so that other writes can run in between. The
 //! caller selects the jobs or events, reads their sizes to cut them into slices, and then changes one slice at a
 //! time. A *redrive* makes dead jobs pending again, and a *purge* deletes them. A *sweep* marks expired and exhausted
-//! jobs as dead, and deletes dead jobs past their retention.
+//! jobs as dead, and deletes dead jobs past their retention. A *trim* deletes the oldest events of a stream, up to the
+//! offset `horizon`. A *claim* is a worker's temporary hold on a job.
 //!
 //! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
 //! `None`, for which the SQL function `clock` reads the server's time. `self.run` runs an operation with the database
 //! handle, and lets it finish even if the caller drops the future.
+//! `one` reads the first column of the first row. The trait `SliceEngine` documents its methods.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -20,9 +22,11 @@ use tokio_postgres::types::Type;
 
 use crate::{Error, PostgresEngine, queues::job::one};
 
+/// The ids of a queue's dead jobs, and the time.
 const SELECT_DEAD: &str =
     "SELECT ARRAY(SELECT id FROM {schema}.dead_jobs WHERE queue = $2), {schema}.clock($1)";
 /// The ids for a sweep, and the time: expired jobs, last attempts whose claims have expired, and old dead jobs.
+/// `OFFSET 0` makes the server read the clock only once.
 const SELECT_SWEPT: &str = "SELECT ARRAY( \
     SELECT id FROM {schema}.jobs WHERE queue = $2 AND expires_at <= now_s \
     UNION ALL SELECT id FROM {schema}.jobs \
@@ -30,8 +34,8 @@ const SELECT_SWEPT: &str = "SELECT ARRAY( \
     UNION ALL SELECT id FROM {schema}.dead_jobs WHERE queue = $2 AND delete_at <= now_s), now_s \
     FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) clock";
 
-/// For each job: its id, the number of its steps and children, and the bytes of all of these. `octet_length` does not
-/// load a large value.
+/// For each job: its id, the number of its saved steps and child jobs, and the bytes of their results, its payload and
+/// its error. `octet_length` does not load a large value.
 const JOB_SIZES: &str = "SELECT job, size.* FROM unnest($1) job, \
     LATERAL (SELECT coalesce(sum(is_part), 0), coalesce(sum(bytes), 0) FROM ( \
         SELECT 1 AS is_part, octet_length(value) AS bytes FROM {schema}.job_steps WHERE job_id = job \
@@ -47,10 +51,13 @@ const REDRIVE: &str = "SELECT changed, blocked FROM {schema}.redrive_slice($1, $
 const PURGE: &str = "SELECT {schema}.purge_slice($1, $2, $3), 0::bigint";
 const SWEEP: &str = "SELECT {schema}.sweep_slice($1, $2, $3), 0::bigint";
 
+/// For up to `$4` events after the offset `$2`: the offset, the number of rows (always 1), and the bytes of the
+/// payload.
 const EVENT_SIZES: &str = "SELECT event_offset, 1::bigint, octet_length(payload)::bigint \
     FROM {schema}.stream_events WHERE stream = $1 AND event_offset > $2 AND event_offset <= $3 \
     ORDER BY event_offset LIMIT $4";
-/// The lower bound skips the rows that earlier slices have deleted, which stay in the index until a vacuum.
+/// Deletes a range of offsets, and returns the number of events. The lower bound skips the rows that earlier slices
+/// have deleted, which stay in the index until a vacuum.
 const TRIM: &str = "WITH trimmed AS (DELETE FROM {schema}.stream_events \
     WHERE stream = $1 AND event_offset BETWEEN $2 AND $3 RETURNING 1) SELECT count(*) FROM trimmed";
 /// Like `TRIM`, but keeps the events that a consumer has not read. Also returns the lowest saved offset.
@@ -153,6 +160,8 @@ async fn sizes(
 
 /// Applies the action to one slice of jobs, and wakes the workers that it affects.
 async fn change(database: &Database, slice: &JobSlice) -> Result<SliceCounts, Error> {
+    // Each statement gives the time its own meaning. Redriven jobs all start at the time of the selection, which keeps
+    // them in order. A purge without a time ignores the retention. A sweep takes the current time.
     let (statement, time) = match slice.action {
         BulkAction::Redrive => (REDRIVE, Some(slice.selected_at)),
         BulkAction::Purge => (PURGE, None),
@@ -174,6 +183,7 @@ async fn change(database: &Database, slice: &JobSlice) -> Result<SliceCounts, Er
         BulkAction::Sweep if changed > 0 => {
             // The handle counts obsolete row versions, to know when to vacuum.
             database.note_dead_rows("jobs", changed);
+            // Workers that still run one of the swept jobs learn that it was taken from them.
             database.wake([channels::taken(&slice.queue)]);
         }
         _ => {}

@@ -4,6 +4,11 @@
 //! stream or a schedule, and `$1` is its name. A read returns one page after a *cursor*, the key of the last row
 //! read, which is in `$2` and `$3`. A write passes one array for each column, which become the rows `r`.
 //!
+//! A job is *live* until it is *done* or *dead* (failed permanently), and each of these states has its own table. A
+//! *counter* hands out numbers that must never repeat: job ids, the offsets of streams, and the *fences* of locks,
+//! which increase with each acquisition. The tables `JobIds`, `Fences` and `Secrets` belong to the whole store, and
+//! ignore `$1`.
+//!
 //! This file fills in `{in_queue}` and `{columns}`, and the database handle fills in `{schema}`. `self.run` runs an
 //! operation with the database handle, and lets it finish even if the caller drops the future.
 
@@ -42,6 +47,8 @@ const FLAGS: [&str; 9] = [
 /// The text after `FROM` that selects a table's rows after the cursor, in order.
 fn source(table: Table) -> &'static str {
     match table {
+        // A queue may have a row in `queues`, in `queue_settings`, or in both. The aggregate always yields one row to
+        // join with, and the condition drops that row if neither table has the queue.
         Table::Queue => {
             "(SELECT coalesce(bool_or(keeps_journal), false) AS keeps_journal, count(*) FROM {schema}.queues WHERE name = $1) q \
              LEFT JOIN {schema}.queue_settings s ON queue = $1 WHERE count > 0 OR queue IS NOT NULL"
@@ -54,6 +61,7 @@ fn source(table: Table) -> &'static str {
         }
         Table::Children => "{schema}.job_children WHERE child_id > $2 AND {in_queue} ORDER BY child_id",
         Table::Reports => "{schema}.job_reports WHERE job_id > $2 AND {in_queue} ORDER BY job_id",
+        // The shared form keeps a job's record of worker crashes in a table of its own. In PostgreSQL it is a column.
         Table::Crashes => "{schema}.jobs WHERE queue = $1 AND id > $2 AND crash IS NOT NULL ORDER BY id",
         Table::IdempotencyKeys => {
             "{schema}.idempotency_keys WHERE queue = $1 AND idempotency_key > $2 ORDER BY idempotency_key"
@@ -62,6 +70,7 @@ fn source(table: Table) -> &'static str {
         Table::Events => {
             "{schema}.stream_events WHERE stream = $1 AND event_offset > $2 ORDER BY event_offset"
         }
+        // If a consumer's name is too long for an index, `consumer` has a shorter key and `long_name` has the name.
         Table::Consumers => {
             "(SELECT coalesce(long_name, consumer) COLLATE \"C\" AS consumer, saved_offset FROM {schema}.consumers \
              WHERE stream = $1) c WHERE consumer > $2 ORDER BY consumer"
@@ -76,17 +85,19 @@ fn source(table: Table) -> &'static str {
     }
 }
 
-/// The end of the statement that writes the rows `r`.
+/// Returns the SQL that writes the rows `r`. It follows `WITH r AS (…)`, so a leading comma adds to that `WITH`.
 fn insert(table: Table) -> &'static str {
     match table {
         Table::Queue => {
-            // `isolate` is null if the queue has no row of settings.
+            // This replaces the row in `queues`, and adds the row in `queue_settings`. A null in the setting `isolate`
+            // means that the source had no row of settings.
             ", old AS (DELETE FROM {schema}.queues WHERE name = $1), \
              new AS (INSERT INTO {schema}.queues SELECT $1, nullif(keeps_journal, false) FROM r) \
              INSERT INTO {schema}.queue_settings SELECT $1, paused, concurrency, rate_jobs, rate_seconds, fair, isolate, \
                 slot_second, slot_part, round, options FROM r WHERE isolate IS NOT NULL"
         }
-        // Whether the end of a job matters to others depends on rows that come later.
+        // `notes_end` makes the end of a job do extra work, such as cleaning up its steps and telling its parent.
+        // Whether a job needs that depends on tables that are copied later, so it is set for every job.
         Table::Jobs => {
             "INSERT INTO {schema}.jobs (queue, notes_end, tenant, tenant_limit, {columns}) \
              SELECT $1, true, {schema}.tenant(options), {schema}.tenant_limit(options), * FROM r"
@@ -108,6 +119,7 @@ fn insert(table: Table) -> &'static str {
             "INSERT INTO {schema}.stream_events (stream, {columns}) SELECT $1, * FROM r \
              ON CONFLICT (stream, event_offset) DO UPDATE SET key = excluded.key, payload = excluded.payload"
         }
+        // `write` passes the consumers' keys as an extra array, `$4`, which is not part of `r`.
         Table::Consumers => {
             "INSERT INTO {schema}.consumers (stream, consumer, long_name, saved_offset) \
              SELECT $1, key, nullif(consumer, key), saved_offset \
@@ -117,10 +129,11 @@ fn insert(table: Table) -> &'static str {
             "INSERT INTO {schema}.deleted_streams SELECT $1 FROM r ON CONFLICT DO NOTHING"
         }
         Table::Schedule => "INSERT INTO {schema}.schedules (name, {columns}) SELECT $1, * FROM r",
-        // The mark's trigger moves the sequence.
+        // A row in `job_id_marks` records that the ids up to it are used. A trigger then advances the id sequence.
         Table::JobIds => {
             "INSERT INTO {schema}.job_id_marks (id) SELECT * FROM r WHERE last_id > {schema}.last_job_id()"
         }
+        // Only the fence is copied, so the lock arrives without a holder. An existing fence is never lowered.
         Table::Fences => {
             "INSERT INTO {schema}.locks AS l (name, fence, expires_at) SELECT *, 0 FROM r \
              ON CONFLICT (name) DO UPDATE SET fence = excluded.fence, owner = NULL WHERE l.fence < excluded.fence"
@@ -132,6 +145,7 @@ fn insert(table: Table) -> &'static str {
 /// The statement that deletes an object's rows.
 fn delete(kind: ObjectKind) -> &'static str {
     match kind {
+        // `queue_of` is null for a job that is gone, so this also deletes the progress reports that have no job.
         ObjectKind::Queue => {
             "WITH steps AS (DELETE FROM {schema}.job_steps WHERE {in_queue}), \
              children AS (DELETE FROM {schema}.job_children WHERE {in_queue}), \
@@ -151,20 +165,26 @@ fn delete(kind: ObjectKind) -> &'static str {
     }
 }
 
-/// Lists the serial keys, tenants and sleeping jobs of a copied queue in `unsettled_keys`. The next claim then
-/// decides for each which jobs may run.
+/// Finishes the copy of a queue, whose jobs may be marked as waiting although they could run.
+///
+/// A job can wait for its *serial key* or its *tenant*, which both limit how many jobs run at once, or it can sleep
+/// until a workflow step has a result. The three `SELECT`s list these in `unsettled_keys`, with `0`, `''` or `NULL` in
+/// the columns that do not apply. When a worker next asks for jobs, the store rechecks each listed item.
 const SETTLE: &str = "INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit, job_id) \
     SELECT DISTINCT queue, serial_key, serial_limit, NULL::bigint FROM {schema}.jobs WHERE queue = $1 AND serial_key IS NOT NULL \
     UNION SELECT queue, tenant, 0, NULL FROM {schema}.jobs WHERE queue = $1 AND tenant IS NOT NULL \
     UNION ALL SELECT queue, '', 0, id FROM {schema}.jobs WHERE queue = $1 AND sleeps_on <> ''";
 
 /// Advances all counters past the values that a restore or a fail-over may have lost, so that none is used twice.
+///
+/// `resumed` returns a job id above every lost one, and `rewind` makes the other counters skip ahead.
 const JUMP: &str = "WITH marked AS (\
     INSERT INTO {schema}.job_id_marks (id) VALUES ({schema}.resumed({schema}.last_job_id()))) \
     SELECT {schema}.rewind()";
 
 /// Finds the counters that are behind a value that is already in use.
 const LAGGING_COUNTERS: &str = "SELECT * FROM {schema}.lagging_counters()";
+/// Advances the lagging counters, and returns them.
 const REPAIR_COUNTERS: &str = "SELECT * FROM {schema}.repair_counters()";
 
 const REPLACE_SECRET: &str = "INSERT INTO {schema}.secrets (name, secret) VALUES ($1, $2) \
@@ -175,7 +195,7 @@ const TAKEN_ID: &str = "SELECT id FROM {schema}.jobs WHERE id = ANY ($2) AND que
     UNION ALL SELECT id FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue <> $1 \
     UNION ALL SELECT id FROM {schema}.done_jobs WHERE id = ANY ($2) AND queue <> $1 LIMIT 1";
 
-/// Joins a text for each column.
+/// Calls `text` with each column's index and name, and joins the results with commas.
 fn each_column(table: Table, text: impl Fn(usize, &str) -> String) -> String {
     let texts = table
         .columns()
@@ -205,7 +225,7 @@ fn select_sql(table: Table) -> String {
     let rows = source(table).replace("{in_queue}", IN_QUEUE);
     let page = format!("SELECT {values} FROM {rows} LIMIT {PAGE_ROWS}");
 
-    // If the table has a column of bytes, a page also ends with the row that fills its size.
+    // If the table has a column of bytes, a page also ends with the row at which their total reaches `PAGE_BYTES`.
     let mut columns = table.columns().zip(table.types());
     match columns.find(|(_, of)| *of == ColumnType::Bytes) {
         None => page,
@@ -234,12 +254,14 @@ fn insert_sql(table: Table) -> String {
 /// An owned parameter with its SQL type.
 type Value = (Box<dyn ToSql + Send + Sync>, Type);
 
+/// Returns a statement's parameters: the object's name as `$1`, followed by `values`.
 fn parameters<'p>(name: &'p String, values: &'p [Value]) -> Vec<Parameter<'p>> {
     let values = values.iter().map(|(value, of)| (&**value as _, of.clone()));
     [(name as _, Type::TEXT)].into_iter().chain(values).collect()
 }
 
-/// The text of a cell for PostgreSQL. Free text is escaped because it may contain NUL, which names cannot.
+/// The text of a cell for PostgreSQL. Free text may contain NUL, which PostgreSQL rejects, so it is escaped. Names
+/// never contain NUL.
 fn text(cell: &Cell, of: ColumnType) -> Option<String> {
     match cell {
         Cell::Text(text) if of == ColumnType::Text => Some(escape(text).into_owned()),
@@ -248,6 +270,7 @@ fn text(cell: &Cell, of: ColumnType) -> Option<String> {
     }
 }
 
+/// Reads the page of `table` that follows the cursor `after`, for the object `name`.
 async fn read(database: &Database, table: Table, name: String, after: [Cell; 2]) -> Result<Vec<Row>, Error> {
     let cursor = after.map(|cell| -> Value {
         match cell.integer() {
@@ -273,6 +296,7 @@ async fn read(database: &Database, table: Table, name: String, after: [Cell; 2])
     Ok(rows.await?.iter().map(cells).collect())
 }
 
+/// Writes `rows` to `table` in one statement, for the object `name`.
 async fn write(database: &Database, table: Table, name: String, rows: Vec<Row>) -> Result<(), Error> {
     let array = |(index, of): (usize, ColumnType)| -> Value {
         let cells = rows.iter().map(|row| &row[index]);
@@ -300,6 +324,7 @@ async fn write(database: &Database, table: Table, name: String, rows: Vec<Row>) 
         arrays.push((Box::new(keys), Type::TEXT_ARRAY));
     }
 
+    // `write_waiting` is for statements that may have to wait for an open transaction's locks.
     database
         .write_waiting(&insert_sql(table), &parameters(&name, &arrays))
         .await?;

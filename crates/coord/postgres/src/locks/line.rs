@@ -1,12 +1,14 @@
-//! The lines in which the waiters for locks take turns (CL-05). The logic is in `line.sql`.
+//! Fair locks on PostgreSQL: each lock has a *line* of waiters, who get it in the order of their arrival (CL-05). This
+//! file only calls the SQL functions of `line.sql`, which have the logic.
 //!
 //! A free lock is reserved for the first waiter in its line. A waiter keeps its place by repeating its request, and
 //! loses it after `WAITER_TTL_S`. If the lock stays reserved for too long, a later waiter *overtakes* the waiters
 //! ahead, which may be frozen (CL-06). A *fence* is a fencing token: a number that increases whenever a free or
-//! expired lock is acquired.
+//! expired lock is acquired. To *wake* a line is to notify its waiters, in all processes, that they should repeat their
+//! requests.
 //!
 //! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL function `clock` reads the server's time.
+//! `None`, for which the SQL functions read the server's time. `escape` encodes NUL, which PostgreSQL's text lacks.
 
 use esker_coord_api::{
     BoxFuture, Engine as _, LocalName, Name, Result,
@@ -19,6 +21,15 @@ use tokio_postgres::types::Type;
 
 use crate::{Error, PostgresEngine, queues::next_time, text::escape};
 
+/// Makes one request, and returns one row:
+///
+/// - `held_fence`: the lock's fence if the waiter has the lock.
+/// - `held_until`, `wait_ms`: the time at which the lock expires, and the wait until then. Null if it is free.
+/// - `last_fence`: the fence of the latest holder. Null if the lock was never taken.
+/// - `ahead`: the number of waiters ahead, counted up to `MAX_WAITERS_AHEAD`.
+/// - `wakes`: true if the waiter has overtaken others, so that the line must be woken.
+///
+/// A request that joins the line or renews its place also deletes up to `MAX_PRUNED_WAITERS` expired waiters.
 const REQUEST: &str = "SELECT held_fence, held_until, wait_ms, last_fence, ahead, wakes \
     FROM {schema}.request_lock($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
@@ -60,6 +71,7 @@ async fn request_lock(database: &Database, request: &LockRequest) -> Result<Lock
     })
 }
 
+/// Returns `true` if the line must be woken, because the lock is free and others wait for it.
 const CANCEL: &str = "SELECT {schema}.cancel_lock_request($1, $2, $3, $4)";
 
 /// Removes a waiter from the line, and releases the lock if `holder` has it. Wakes the line if the lock is free.
@@ -101,8 +113,8 @@ impl LockEngine for PostgresEngine {
         self.run(move |database| async move { cancel(&database, &name, waiter, holder.as_ref()).await })
     }
 
-    /// On PostgreSQL, this release is flushed too. The waiters outlive a crash of the server, and a lost release
-    /// would block them.
+    /// The trait allows this release to skip the flush to disk, but this engine flushes it. Waiters outlive a crash of
+    /// the server, and a release that the crash has undone would block them.
     fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
         self.release_lock(name, fence)
     }

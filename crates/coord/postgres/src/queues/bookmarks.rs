@@ -3,6 +3,10 @@
 //! An old snapshot blocks the vacuum, so the index entries of finished jobs pile up before the live ones. A *bookmark*
 //! says where a queue's live jobs begin, so that a claim can skip those entries. `bookmarks.sql` explains how.
 //!
+//! A *snapshot* is the state of the database that an open transaction sees. A *claim* takes jobs for a worker, and a
+//! *poll* only looks at a worker's queues. Both are the *calls* that this module counts, in order to check for an old
+//! snapshot from time to time.
+//!
 //! In this module, a bookmark is only text that one statement returns and the next one gets.
 //! Any earlier bookmark of a queue is still right, so concurrent calls may overwrite each other's.
 
@@ -20,6 +24,7 @@ const CALLS_PER_CHECK: usize = 100;
 
 /// A claim counts as one more call for every `JOBS_PER_CALL` jobs that it asks for, up to [`MAX_WEIGHT`] in all.
 const JOBS_PER_CALL: usize = 10;
+/// The most calls for which one claim counts.
 const MAX_WEIGHT: usize = 10;
 
 /// Bookmarks are made anew after this time. A bookmark finds new jobs by their *stamp*, the id of the writing
@@ -27,12 +32,14 @@ const MAX_WEIGHT: usize = 10;
 /// or written after a crash of the server that a pooler has hidden.
 const LIFETIME: Duration = Duration::from_mins(5);
 
-/// Returns the next transaction id, and whether the vacuum is still held back before the id `$1`.
+/// Returns the next transaction id, and whether a snapshot from before the transaction id `$1` still blocks the vacuum.
 ///
-/// A store's first check has no such id. Then any snapshot counts if the table of jobs has many dead rows.
+/// `age` is the number of transactions since an id. The statement compares the age of `$1` with that of the oldest
+/// `xmin` that a replication slot or a session holds. Running vacuums are left out. Sessions without a database are
+/// included, because they report the snapshots of standbys. Open and prepared writers need no search of their own,
+/// because they hold back this statement's own `xmin`. Every role may read these columns.
 ///
-/// Every role may read these columns. This statement's own snapshot accounts for open and prepared writers.
-/// Sessions without a database report for standbys.
+/// In a store's first check, `$1` is null. Then any snapshot counts if the table of jobs has 1,000 dead rows or more.
 const CHECK: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::xid::text, \
     (greatest((SELECT max(age(xmin)) FROM pg_replication_slots), \
         (SELECT max(age(backend_xmin)) FROM pg_stat_activity \
@@ -44,8 +51,8 @@ const CHECK: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::xid::text, 
 pub(crate) struct Bookmarks {
     by_queue: Mutex<BTreeMap<String, String>>,
     created: Instant,
-    /// How often the handle's listening connection had reconnected at `created`. A further reconnect may mean that
-    /// the server has lost commits, which makes the bookmarks wrong.
+    /// How often the store's connection for notifications had reconnected at `created`. A further reconnect may mean
+    /// that the server has lost commits, which makes the bookmarks wrong.
     reconnects: u64,
 }
 
@@ -62,12 +69,13 @@ impl Bookmarks {
         self.reconnects != reconnects || now - self.created > LIFETIME
     }
 
+    /// Returns the bookmark of each queue, in the same order.
     pub(crate) fn get(&self, queues: &[&str]) -> Vec<Option<String>> {
         let by_queue = lock(&self.by_queue);
         queues.iter().map(|queue| by_queue.get(*queue).cloned()).collect()
     }
 
-    /// Keeps the result of a committed statement.
+    /// Replaces a queue's bookmark with the one that a committed statement has returned.
     pub(crate) fn set(&self, queue: &str, bookmark: Option<String>) {
         match bookmark {
             Some(bookmark) => lock(&self.by_queue).insert(queue.to_owned(), bookmark),

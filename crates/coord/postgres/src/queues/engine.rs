@@ -1,11 +1,14 @@
-//! The engine's internal calls for queues and their claims.
+//! Implements `QueueEngine`, the internal calls for job queues, on PostgreSQL. Each method forwards to the module that
+//! has its SQL, and the trait documents the details.
 //!
-//! A *claim* is a worker's exclusive, temporary hold on a job. An *exchange* acknowledges a worker's finished jobs
-//! and claims new ones in one call.
+//! A *claim* is a worker's exclusive, temporary hold on a job, and its *token* is the number under which the worker has
+//! claimed the job. An *exchange* acknowledges a worker's finished jobs and claims new ones in one call. A *dead* job
+//! has failed for good or expired.
 //!
 //! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
-//! `share` batches a call with concurrent calls of its kind into one commit. `self.snapshots` detects an old snapshot
-//! that blocks the vacuum, so that claims and polls can skip the rows of finished jobs.
+//! `share` batches concurrent calls into one commit: `self.enqueues` collects the enqueues, and `self.exchanges` the
+//! exchanges. `self.snapshots` detects an old snapshot that blocks the vacuum, so that claims and polls can skip the
+//! rows of finished jobs.
 
 use std::sync::Arc;
 
@@ -57,7 +60,7 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn longest_turn(&self) -> usize {
-        // This engine sets no limit on the jobs that a claim should take from one queue at a time.
+        // A worker serves its queues in turns. This engine does not limit the number of jobs in one turn.
         usize::MAX
     }
 
@@ -66,6 +69,7 @@ impl QueueEngine for PostgresEngine {
         share(&self.exchanges, ExchangeCall { exchange, snapshots })
     }
 
+    /// Returns the id and the recorded crash of each job that the worker still holds under `token`.
     fn find_claims(
         &self,
         queue: Name,
@@ -77,6 +81,7 @@ impl QueueEngine for PostgresEngine {
         )
     }
 
+    /// Ends a claim without acknowledging its job, and records `crash` with the job. Returns `false` for a stale claim.
     fn end_claim(
         &self,
         queue: Name,
@@ -103,6 +108,7 @@ impl QueueEngine for PostgresEngine {
         self.run(move |database| async move { queues::was_cancelled(&database, &claim).await })
     }
 
+    /// Passes a job's result to the job that has spawned it, and to the stream that records its queue's changes.
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
         self.run(move |database| async move {
             queues::report(&database, queues::REPORT_RESULT, &queue, &claim, &result)
@@ -111,6 +117,7 @@ impl QueueEngine for PostgresEngine {
         })
     }
 
+    /// Shortens the claims that began in the future, after the clock was set back.
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         self.run(move |database| async move { rewind::cut_leases(&database, &queue).await })
     }

@@ -1,14 +1,16 @@
 //! Claims, the acknowledgements that share their statement, and polls of many queues (CQ-20).
 //!
-//! An *exchange* is one call of a worker, which acknowledges finished jobs and claims new ones. Its *token*
-//! identifies those claims. Concurrent exchanges run as one batch.
+//! A *claim* is a worker's temporary hold on a job, and an *acknowledgement* ends it when the job is done. An
+//! *exchange* is one call of a worker, which acknowledges finished jobs and has *requests* to claim new ones, each for
+//! one queue. Its *token* identifies those claims. Concurrent exchanges run as one batch, in a single statement.
 //!
 //! A *suspect* is a job on its last attempt whose previous attempt ended in a crash of the worker. It runs alone, so
 //! that a further crash can be blamed on it (CJ-21). A request's `Admission` says whether it may take suspects and
 //! other last attempts. The job at which it stops for that reason is its *risky* job.
 //!
-//! A *bookmark* says where a queue's live jobs begin in an index. Claims use bookmarks only while an old snapshot
-//! blocks the vacuum.
+//! While an old snapshot blocks the vacuum, the index entries of finished jobs pile up. A *bookmark* says where a
+//! queue's live jobs begin in an index, so that a claim can skip those entries. `SnapshotWatch` detects such a
+//! snapshot, and hands out bookmarks only then.
 //!
 //! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
 //! `None`, for which the SQL function `clock` reads the server's time.
@@ -29,16 +31,16 @@ use super::{
 };
 use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
 
-/// Acknowledges before it claims, so that the claims can use the slots of the finished jobs.
+/// Acknowledges before it claims, so that the finished jobs no longer count against concurrency limits.
 ///
-/// The column [`REQUEST`] says what a row means:
+/// Requests and acknowledgements are numbered from 1. The column [`REQUEST`] says what a row means:
 /// - -1: a valid acknowledgement, whose position is in [`RANK`].
-/// - 0: a job that has died, for the claim request whose number is in [`RANK`].
-/// - 1 or more: a job for the claim request with that number.
-/// - [`BOOKMARK_ROW`]: a queue's new bookmark.
+/// - 0: a job that has expired or used all attempts, for the claim request whose number is in [`RANK`].
+/// - 1 or more: a job for the claim request with that number. `RANK` gives the order of those jobs.
+/// - [`BOOKMARK_ROW`]: a new bookmark, in `STATE`, for the queue of the request whose number is in `RANK`.
 ///
-/// The subquery hides an empty list from the planner. Otherwise a plan without that branch looks cheaper than
-/// the generic one, and the server plans each claim of an idle worker again.
+/// The subquery around `cardinality` hides an empty list of acknowledgements from the planner. Otherwise a plan without
+/// that branch looks cheaper than the generic one, and the server plans each claim of an idle worker again.
 const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL \
     FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE (SELECT cardinality($3) > 0) \
     UNION ALL SELECT * FROM {schema}.claim($1, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
@@ -62,14 +64,16 @@ pub(crate) struct ExchangeCall {
 impl Call for ExchangeCall {
     type Answer = ExchangeReply;
 
-    /// A claim has a high fixed cost, so larger batches are worth their wait.
+    /// Only one batch runs at a time. A claim has a high fixed cost, so larger batches are worth their wait.
     const IN_FLIGHT: usize = 1;
 
+    /// The number of requested jobs, which counts against the size limit of a batch.
     fn weight(&self) -> usize {
         self.exchange.claims.iter().map(|request| request.count).sum()
     }
 
-    /// A batch that finds no job writes nothing, so that nothing is flushed.
+    /// Runs a batch, and returns a reply for each call. A batch that finds no job writes nothing, so that nothing is
+    /// flushed.
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<ExchangeReply>, DatabaseError> {
         let mut replies: Vec<ExchangeReply> = calls.iter().map(|call| call.exchange.empty_reply()).collect();
         let wanted = calls
@@ -123,8 +127,10 @@ impl Call for ExchangeCall {
                 }
             }
         }
+        // Each changed job leaves an obsolete row version. After many of them, the table is vacuumed.
         database.note_dead_rows("jobs", rows.len() as u64);
 
+        // `acked` has the results of all calls in order. Give each call its own.
         let mut acked = acked.into_iter();
         for (call, reply) in calls.iter().zip(&mut replies) {
             reply.acked.extend(acked.by_ref().take(call.exchange.acks.len()));
@@ -134,8 +140,8 @@ impl Call for ExchangeCall {
 }
 
 impl ExchangeCall {
-    /// Tries the cheaper statement for one job. That statement never takes a job that is suspected of a
-    /// crash, but it cannot apply a request's other restrictions.
+    /// Tries the cheaper statement, if the exchange only asks for one job. That statement never takes a suspect, but it
+    /// cannot apply a minimum priority or exclude other last attempts. `None` means that the full statement must run.
     async fn claim_single(&self, database: &Database) -> Result<Option<Claimed>, DatabaseError> {
         let Exchange {
             acks,
@@ -195,7 +201,7 @@ struct Requests<'a> {
     /// Whether each request ends with the first suspect that it claims.
     isolates: Vec<bool>,
     min_priorities: Vec<i64>,
-    /// The riskiest job that each request may take: 0 excludes all last attempts, 1 only suspects, and 2 nothing.
+    /// The highest risk that each request accepts. An ordinary job has the risk 0, a last attempt 1, and a suspect 2.
     max_risks: Vec<i32>,
 }
 
@@ -269,8 +275,8 @@ const POLL_BOOKMARKS: &str =
 
 /// Returns for each queue the highest priority of its ready jobs, or when to poll it again.
 ///
-/// It claims nothing, but may write: it does the work that commits have left in the table `unsettled_keys`, such as
-/// giving a serial key to its next job, which can make a job ready.
+/// It claims nothing, but may write. Commits leave some work in the table `unsettled_keys`, such as unblocking the next
+/// of several jobs that must run in order. The poll does that work, because it can make a job ready.
 pub(crate) async fn poll(
     database: &Database,
     snapshots: &SnapshotWatch,

@@ -1,5 +1,13 @@
 //! Converts between jobs and SQL: reads a `Job` from a row, and builds the parameters of enqueues and of statements
-//! about a claim, which is a worker's temporary hold on a job.
+//! about a *claim*, which is a worker's temporary hold on a job. The claim's *token* is a number that tells it from the
+//! job's other claims.
+//!
+//! A *dead* job has failed permanently, and is in a table of its own. All other jobs are *live*. In SQL text, the
+//! database handle replaces `{schema}` by the name of the store's schema. `escape` encodes NUL characters, which
+//! PostgreSQL does not accept in text, and `unescape` restores them.
+//!
+//! A job can have three kinds of keys. A *unique key* or an *idempotency key* keeps a duplicate of the job from being
+//! enqueued. Jobs with the same *serial key* run in order.
 
 use esker_coord_api::{
     Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Start, internal::FullJob,
@@ -15,7 +23,7 @@ use crate::{
     text::{escape, unescape},
 };
 
-/// The columns that [`read`] needs, of a live job `j`.
+/// The columns that [`read`] needs, of a live job `j`. The `NULL` stands in for `died_at`.
 macro_rules! live_columns {
     () => {
         "j.id, j.state, j.payload, j.priority, j.run_at, j.attempts, \
@@ -24,7 +32,7 @@ macro_rules! live_columns {
     };
 }
 
-/// The columns that [`read`] needs, of a dead job `d`.
+/// The columns that [`read`] needs, of a dead job `d`. The `NULL`s stand in for the claim and the trace context.
 macro_rules! dead_columns {
     () => {
         "d.id, 'dead', d.payload, d.priority, d.run_at, d.attempts, d.max_attempts, d.visibility_timeout_s, \
@@ -33,7 +41,7 @@ macro_rules! dead_columns {
     };
 }
 
-/// The call that stores jobs, with the parameters of [`NewJobs`].
+/// A call of the named SQL function, which stores jobs. Its arguments are those of `NewJobs::parameters`.
 macro_rules! enqueue {
     ($function:literal) => {
         concat!(
@@ -47,7 +55,8 @@ macro_rules! enqueue {
 pub(crate) use dead_columns;
 pub(crate) use live_columns;
 
-/// The contract's state for a state in SQL, which `schema/tables.sql` explains.
+/// Converts the `state` column to the public state. SQL has finer states, which `schema/tables.sql` explains. For
+/// example, a `waiting` job is pending behind other jobs with its serial key.
 pub(crate) fn state(name: &str) -> JobState {
     match name {
         "pending" | "waiting" | "tenant_waiting" => JobState::Pending,
@@ -57,7 +66,7 @@ pub(crate) fn state(name: &str) -> JobState {
     }
 }
 
-/// Reads a job from a row whose first column of the job is `from`.
+/// Reads a job from a row that has `live_columns!` or `dead_columns!`, starting at the column index `from`.
 pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
     let text = |column| row.get::<Option<String>>(from + column).map(unescape);
 
@@ -88,7 +97,10 @@ pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
 }
 
 /// Selects the ids that an enqueue returns, and then a flag for each that says whether it is a *repeat*: the id of an
-/// existing job with the same key (CJ-40). `OFFSET 0` makes the enqueue run before the flags are read.
+/// existing job with the same unique or idempotency key (CJ-40). The flags are null if there is no repeat.
+///
+/// The enqueue leaves the flags in a setting of the transaction, where `noted_repeats` reads them. `OFFSET 0` keeps
+/// PostgreSQL from flattening the subquery, so that the enqueue runs first.
 macro_rules! with_repeats {
     ($($ids:expr),+) => {
         concat!("SELECT ids, {schema}.noted_repeats() FROM (SELECT ", $($ids,)+ " AS ids OFFSET 0) enqueued")
@@ -98,16 +110,19 @@ macro_rules! with_repeats {
 /// The parameters of an enqueue: each column of the jobs as an array.
 #[derive(Default)]
 pub(crate) struct NewJobs<'a> {
+    /// The time of the enqueue. `None` lets the statement read the database's clock.
     now: Option<i64>,
     /// The distinct queues of the batch.
     names: Vec<&'a str>,
     /// The position of each job's queue in `names`, counted from 1.
     queues: Vec<i32>,
+    /// The seconds after which each job may start. A job has at most one of this and `run_ats`, an absolute time.
     delays: Vec<Option<i64>>,
     run_ats: Vec<Option<i64>>,
     priorities: Vec<i64>,
     /// The seconds after which each job expires.
     expiries: Vec<Option<i64>>,
+    /// This column and the next three are the four fields of each job's `QueueOptions`.
     attempts: Vec<i64>,
     visibilities: Vec<i64>,
     backoffs: Vec<i64>,
@@ -117,11 +132,12 @@ pub(crate) struct NewJobs<'a> {
     payloads: Vec<&'a [u8]>,
     /// This column and the following ones are `None` while no job has a value.
     unique_keys: Option<Vec<Option<&'a str>>>,
-    /// What each job does if its unique key is taken.
+    /// What the enqueue of each job does if its unique key is taken (`on_repeat`).
     repeats: Option<Vec<Option<&'a str>>>,
     serial_keys: Option<Vec<Option<&'a str>>>,
     serial_limits: Option<Vec<Option<i64>>>,
     trace_contexts: Option<Vec<Option<&'a str>>>,
+    /// Each job's further options (`extras`) as JSON, such as its tenant and its idempotency key.
     options: Option<Vec<Option<String>>>,
 }
 
@@ -129,7 +145,9 @@ impl<'a> NewJobs<'a> {
     /// Stores the jobs. It waits if an open transaction holds one of their keys.
     pub(crate) const SQL: &'static str = with_repeats!(enqueue!("enqueue_once"));
 
-    /// As [`SQL`](Self::SQL), but without a wait: null if another transaction has locked one of the unique keys.
+    /// As [`SQL`](Self::SQL), but without a wait: the ids are null if another transaction has locked one of the unique
+    /// keys. `$14` is `unique_keys`, and `try_keys` tries to lock them. This statement is for jobs without idempotency
+    /// keys.
     pub(crate) const UNLESS_HELD: &'static str = with_repeats!(
         "CASE WHEN $14::text[] IS NULL OR {schema}.try_keys($2, $3, $14) THEN ",
         enqueue!("enqueue"),
@@ -147,6 +165,7 @@ impl<'a> NewJobs<'a> {
         }
     }
 
+    /// Adds a job to the batch.
     pub(crate) fn push(&mut self, queue: &'a Name, job: &'a FullJob) {
         let name = queue.as_str();
         let index = self
@@ -191,6 +210,7 @@ impl<'a> NewJobs<'a> {
         self.payloads.push(job.payload.as_bytes());
     }
 
+    /// Returns the parameters `$1` to `$19` of the three statements.
     pub(crate) fn parameters(&self) -> [Parameter<'_>; 19] {
         [
             (&self.now, Type::INT8),

@@ -3,6 +3,8 @@
 //! A queue's *gate* is its settings together with the state of its rate limit (`slot_second`, `slot_part`) and of its
 //! fair turns (`round`). The *owners* of a setting are the apps that have declared it. The column `options` has the
 //! owners, and the settings that have no column of their own.
+//!
+//! A *claim* is a worker's request for jobs. In the statements, `{schema}` stands for the store's schema.
 
 use esker_coord_api::{
     Controls, Gate, Name, QueueSettings, Rate, channels,
@@ -13,11 +15,12 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::Error;
 
-/// Takes the lock under which claims of a limited queue update its gate.
+/// Locks the gate of the queue `$1` until the transaction ends. Claims take the same lock before they update a gate.
 const LOCK: &str = "SELECT pg_advisory_xact_lock({schema}.gate_lock($1))";
 /// The gate of the queue `$1`, or of all queues if that is null.
 const GATES: &str = "SELECT queue, paused, concurrency, rate_jobs, rate_seconds, fair, isolate, slot_second, slot_part, round, options \
     FROM {schema}.queue_settings WHERE queue = $1 OR $1 IS NULL";
+/// Writes a queue's gate. The parameters are in the order of the columns of `GATES`.
 const STORE: &str = "SELECT {schema}.configure(ROW($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11))";
 const PAUSED_SCHEDULES: &str = "SELECT name FROM {schema}.schedules WHERE paused";
 const SCHEDULE_OPTIONS: &str = "SELECT name, options FROM {schema}.schedules";
@@ -28,12 +31,14 @@ pub(crate) async fn edit(
     queue: &Name,
     edit: &SettingsEdit,
 ) -> Result<QueueSettings, Error> {
+    // The lock may be held by another transaction, so this wait must not use the connections that the pool reserves.
     let mut transaction = begin_short_waiting(database).await?;
     let name = (&queue.as_str() as _, Type::TEXT);
     transaction.query(LOCK, std::slice::from_ref(&name)).await?;
     let rows = transaction.query(GATES, std::slice::from_ref(&name)).await?;
 
     let mut gate = rows.first().map(read).unwrap_or_default();
+    // Column 10 is `options`. Its stored JSON is carried over, with the new owners and settings written into it.
     let earlier: Option<&str> = rows.first().and_then(|row| row.get(10));
     let mut owners = SettingOwners::from_options(earlier, &gate.settings);
     owners.apply(&mut gate, edit);
@@ -53,7 +58,7 @@ pub(crate) async fn edit(
         (&gate.round, Type::INT8),
         (&options, Type::TEXT),
     ];
-    // The commit wakes both the idle and the busy workers of the queue.
+    // The commit wakes the idle workers, which listen on `queue`, and the busy ones, which listen on `taken`.
     transaction.wake(channels::queue(queue));
     transaction.wake(channels::taken(queue));
     transaction.commit_with(STORE, &row).await?;
@@ -74,7 +79,7 @@ pub(crate) async fn controls(database: &Database) -> Result<Controls, Error> {
     Ok(controls)
 }
 
-/// Reads the owners of all settings and schedules.
+/// Reads the owners of all settings and schedules. A schedule's options (`JobExtras`) name its owners.
 pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
     let mut all = Owners::default();
     for row in database.read(GATES, &[(&None::<&str>, Type::TEXT)]).await? {

@@ -4,6 +4,7 @@
 //! times after the clock was set back.
 //!
 //! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
+//! `ScheduleEngine` documents each method.
 
 use esker_coord_api::{
     BoxFuture, CheckedSchedule, Name, Result,

@@ -1,11 +1,15 @@
 //! The failures, lag and deletion of consumers (CS-15, CS-18, CI-23).
 //!
-//! A consumer saves the *offset* (position) of the last event that it has processed. A failure is stored with the
-//! offset that was saved at the time, and counts only while the consumer stays there.
+//! A *consumer* is a named reader of a stream. It saves the *offset* (position) of the last event that it has
+//! processed. A failure of its handler is stored with the offset that was saved at the time, and counts only while the
+//! consumer stays at that offset. A worker that runs a consumer holds a lock for it.
+//!
+//! The column `consumer` has the consumer's *key*: its name with NUL escaped, and shortened if it is too long for an
+//! index. `long_name` then has the whole name.
 //!
 //! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
 //! `None`, for which the SQL function `clock` reads the server's time. `lag_after` counts a stream's offsets after a
-//! given one.
+//! given one, including those whose events were *trimmed* (deleted from the start of the stream).
 
 use esker_coord_api::{
     ConsumerFailure, Name,
@@ -27,7 +31,8 @@ const SET_FAILURE: &str = "INSERT INTO {schema}.consumer_failures VALUES ($1, $2
     ON CONFLICT (stream, consumer) DO UPDATE SET saved_offset = excluded.saved_offset, failure = excluded.failure";
 const DELETE_FAILURE: &str = "DELETE FROM {schema}.consumer_failures WHERE stream = $1 AND consumer = $2";
 
-/// Returns whether the lock is held, and whether a consumer was deleted.
+/// Deletes a consumer and its failure, unless the lock `$3` is held. Returns whether the lock is held, and whether a
+/// consumer was deleted.
 const DELETE: &str = "WITH held AS (SELECT FROM {schema}.locks \
         WHERE name = $3 AND owner IS NOT NULL AND expires_at > {schema}.clock($4)), \
     failure AS (DELETE FROM {schema}.consumer_failures \
@@ -58,11 +63,13 @@ macro_rules! statuses {
         )
     };
 }
+/// The consumers of the stream `$3` whose names follow `$4`.
 const OF_STREAM: &str = statuses!("stream = $3 AND name > $4", "name");
 const FAILING: &str = statuses!("failure IS NOT NULL", "stream, name");
 /// Failing consumers come first, and then those whose next event is oldest.
 const SLOWEST: &str = statuses!("true", "failure IS NULL, created_at, stream, name");
 
+/// Reads a consumer's saved offset and its stored failure. Returns `None` if the consumer does not exist.
 pub(super) async fn read(database: &Database, consumer: &Consumer) -> Result<Option<StoredConsumer>, Error> {
     let rows = database.read(READ, &consumer.parameters()).await?;
     Ok(rows.first().map(|row| {
@@ -74,6 +81,7 @@ pub(super) async fn read(database: &Database, consumer: &Consumer) -> Result<Opt
     }))
 }
 
+/// Stores a consumer's failure, or deletes the stored one for `None`.
 pub(super) async fn set_failure(
     database: &Database,
     consumer: &Consumer,
@@ -106,6 +114,7 @@ pub(super) async fn delete(
 
     // The statement waits for a transaction that has saved the consumer's offset.
     let rows = database.write_waiting(DELETE, &parameters).await?;
+    // `one` reads the first column: whether the lock is held. The second says whether a consumer was deleted.
     Ok(match (one(&rows)?, rows[0].get(1)) {
         (true, _) => ConsumerDeletion::Running,
         (false, true) => ConsumerDeletion::Deleted,
@@ -113,6 +122,7 @@ pub(super) async fn delete(
     })
 }
 
+/// Returns the status of up to `limit` consumers that the query selects.
 pub(super) async fn statuses(
     database: &Database,
     query: &ConsumerQuery,
@@ -138,6 +148,7 @@ pub(super) async fn statuses(
     Ok(rows.iter().map(status).collect())
 }
 
+/// Decodes a row with the columns that the macro `statuses!` lists.
 fn status(row: &Row) -> ConsumerStatus {
     let unread = row.get(3);
     ConsumerStatus {

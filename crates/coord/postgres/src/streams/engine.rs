@@ -1,6 +1,7 @@
 //! The engine's internal calls for streams.
 //!
-//! An *offset* is an event's position in its stream. The statements about consumers are in `consumers.rs`.
+//! An *offset* is an event's position in its stream. A *consumer* is a named reader of a stream, with a saved offset.
+//! The statements about consumers are in `consumers.rs`. `StreamEngine` documents each method.
 //!
 //! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
 //! `write_waiting` is for a statement that may wait for an open transaction, and so must not use the pool's reserved

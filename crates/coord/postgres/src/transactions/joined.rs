@@ -1,10 +1,19 @@
-//! Side effects in a transaction that an application opened with its own driver (CJ-01, CJ-02).
+//! Enqueues jobs, publishes events and saves offsets in a transaction that an application has opened with its own
+//! PostgreSQL driver (CJ-01, CJ-02). These *effects* commit or roll back with the application's own writes.
 //!
-//! They happen in the functions of `schema/plain.sql`, which assign offsets and wake listeners at the commit.
-//! So that any driver can run them, all statements take text and return at most one text value.
+//! A *claim* is a worker's temporary hold on a job. A *consumer* is a named reader of a stream, and saves its *offset*,
+//! the position up to which it has read. A *step* is a named part of a job whose result is saved, so that later
+//! attempts skip it.
 //!
-//! Numbers are therefore passed as decimal text, bytes as hex, and lists as JSON. `watch_client()` makes the server
-//! end the transaction if the client's host dies, so that its locks on jobs and consumers are freed (CJ-61).
+//! The statements call the functions of `schema/plain.sql`, which assign offsets and wake listeners at the commit.
+//! So that any driver can run them, all statements take text and return at most one text value. Numbers are therefore
+//! passed as decimal text, bytes as hex, and lists as JSON.
+//!
+//! - `escape` encodes NUL, which PostgreSQL's text cannot contain, and `unescape` decodes it.
+//! - `key` returns the form in which a consumer's name is indexed: the escaped name, or the digest of a long name. Its
+//!   second value is the long name, if any.
+//! - `watch_client()` makes the server end the transaction if the client's host dies, so that its locks on jobs and
+//!   consumers are freed (CJ-61).
 
 use std::{borrow::Cow, ops::RangeInclusive};
 
@@ -29,7 +38,8 @@ use crate::{
     workflows::steps::StepStatement,
 };
 
-/// Returns the ids of the jobs, followed by the id of the transaction.
+/// Enqueues the JSON jobs `$3` in the queue `$2` at the time `$1`, and notifies the workers if `$4` is true. Returns
+/// the ids of the jobs, followed by the id of the transaction.
 const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2, $3::json, $4::boolean) \
     || pg_current_xact_id()::text::bigint)::text";
 
@@ -52,19 +62,24 @@ macro_rules! with_events {
     };
 }
 
+/// Appends events to the stream `$2` and returns their offsets. Other publishers wait until the transaction ends.
 const PUBLISH: &str =
     with_events!("SELECT array_to_json({schema}.publish_events($1::bigint, $2, e.keys, e.payloads))::text");
+/// Like `PUBLISH`, but the commit assigns the offsets, so other publishers need not wait.
 const PUBLISH_AT_COMMIT: &str =
     with_events!("SELECT {schema}.publish_events_at_commit($1::bigint, $2, e.keys, e.payloads)::text");
 
 const NOTIFY: &str = "SELECT pg_notify($1, $2)::text";
 
+/// Saves the offset `$4` for a consumer, if its previous offset is between `$5` and `$6`. Returns a `StoredOffset`.
 const SAVE_OFFSET: &str = "SELECT row_to_json(s)::text \
     FROM {schema}.save_consumer($1, $2, $3, $4::bigint, $5::bigint, $6::bigint) s";
 
 /// Returns a consumer's saved offset, and locks it until the transaction ends.
 const GET_OFFSET: &str = "SELECT {schema}.lock_offset($1, $2, $3)::text FROM {schema}.watch_client()";
 
+/// Reads a stream, including this transaction's own events. It starts after the offset `$2`, or after the saved offset
+/// of the consumer with the name `$3` and the key `$4`. `$5` limits the events, and `$6` their bytes.
 const READ: &str = "SELECT coalesce(json_agg(json_build_object('offset', e.event_offset, 'created_at', e.created_at, \
         'key', e.key, 'payload', encode(e.payload, 'hex'))), '[]')::text \
     FROM {schema}.read_own($1, $2::bigint, $3, $4, $5::bigint, $6::bigint) e";
@@ -105,7 +120,7 @@ impl<'t> Joined<'t> {
         Ok(self.transaction.run(&sql, parameters).await?)
     }
 
-    /// The time of a test's clock, as a parameter.
+    /// The current time, as a parameter. It is `None`, which selects the server's clock, unless a test drives the time.
     fn now(&self) -> Option<String> {
         self.database.now().map(|now| now.to_string())
     }
@@ -136,6 +151,7 @@ impl<'t> Joined<'t> {
         self.query(single_row::ENQUEUE_JOINED, &parameters).await
     }
 
+    /// Runs `PUBLISH` or `PUBLISH_AT_COMMIT`.
     async fn publish_with(
         &mut self,
         template: &str,
@@ -174,8 +190,8 @@ impl EngineEffects for Joined<'_> {
                     .await?;
             }
 
-            // The last id is the transaction's. If its commit does not notify, the handle wakes the workers
-            // once the transaction has ended.
+            // The last id is the transaction's, and is always removed. If the commit does not notify, `self.database`
+            // wakes the workers once the transaction has ended.
             let mut ids: Vec<i64> = from_json(stored)?;
             if let Some(transaction) = ids.pop().filter(|_| !notifies) {
                 self.database.wake_after(transaction, channels::queue(&queue));
@@ -209,6 +225,7 @@ impl EngineEffects for Joined<'_> {
         Box::pin(async move {
             let channel = channels::notify(&channel);
             let calls = self.database.notifications(&channel, payload.as_bytes());
+            // One notification may need several calls of `pg_notify`.
             for [channel, payload] in calls.map_err(EngineError::from)? {
                 self.query(NOTIFY, &[Some(&channel), Some(&payload)]).await?;
             }
@@ -224,7 +241,7 @@ impl EngineEffects for Joined<'_> {
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
         Box::pin(async move {
-            // A name that is too long for an index is stored under a digest, its key.
+            // `key` is what the index stores. `long_name` is set if that is only a digest.
             let (key, long_name) = key(consumer.as_str());
             let [new, lowest, highest] =
                 [offset, *from.start(), *from.end()].map(|number| number.to_string());
@@ -237,6 +254,7 @@ impl EngineEffects for Joined<'_> {
                 Some(&highest),
             ];
             let answer: StoredOffset = from_json(self.query(SAVE_OFFSET, &parameters).await?)?;
+            // The result is the offset that is now saved, or a refusal if `offset` is beyond the stream's newest event.
             Ok(answer.answer(offset))
         })
     }
@@ -297,10 +315,11 @@ impl EngineEffects for Joined<'_> {
         })
     }
 
+    /// Runs an operation on the steps of a job.
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let StepStatement(parameters) = StepStatement::new(self.database.now(), &call)?;
-            // A call with a claim locks its job, so the server must notice if this client disappears.
+            // An operation with a claim locks its job, so the server must notice if this client disappears.
             let watch = call.claim().map_or("", |_| " FROM {schema}.watch_client()");
             let sql = [StepStatement::SQL, watch].concat();
 
@@ -324,6 +343,7 @@ impl Join for Store {
     }
 }
 
+/// Adapts a transaction of tokio-postgres to the driver-independent `ForeignTransaction`.
 struct TokioPostgresTransaction<'t, 'c>(&'t Transaction<'c>);
 
 impl ForeignTransaction for TokioPostgresTransaction<'_, '_> {

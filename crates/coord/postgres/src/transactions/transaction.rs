@@ -1,4 +1,13 @@
 //! Transactions of callers: their own SQL and its side effects commit together (CT-*).
+//!
+//! *Coordination* is Esker's store of job queues and streams, and a *side effect* is one of its operations, such as
+//! enqueuing a job. The traits `EngineEffects` and `EngineTransaction` document each operation.
+//!
+//! - A *stream* is an ordered log of events, and an *offset* is a position in it. A *consumer* is a named reader that
+//!   saves its offset.
+//! - A *wake* is a hint to the listeners of a channel that they should read again. It is sent after the commit.
+//! - The *database handle* owns the connections, and other components, such as the event store, can share it.
+//! - `now` is the time of a test's manual clock. It is `None` otherwise, and the statements read the database's clock.
 
 use std::{any::Any, collections::BTreeMap, future::Future, ops::RangeInclusive};
 
@@ -22,24 +31,26 @@ use crate::{
     workflows::steps::StepStatement,
 };
 
+/// Locks the offset of the consumer `$2` in the stream `$1`. The handle replaces `{schema}` with the schema's name.
 const LOCK_CONSUMER: &str = "SELECT {schema}.lock_consumer($1, $2)";
 
 /// Coordination's side effects in a transaction of the database handle. Dropping it rolls back.
 ///
-/// From the moment that an event has its offset, other publishers of its stream wait. Events that the commit
-/// appends are therefore kept back until then, or until the transaction itself publishes to their stream or
-/// reads it.
+/// Appending an event gives it its offset, and makes other publishers of its stream wait until the transaction ends.
+/// To keep that wait short, `publish_at_commit` *keeps back* its events in memory, and the commit appends them. They
+/// are appended earlier only if the transaction needs their offsets: it calls `publish` for the same stream, reads the
+/// stream, or saves an offset beyond its end.
 pub struct PostgresTransaction {
     /// The open database transaction, on a connection of its own. Its `wake` takes effect at the commit.
     held: HeldTransaction,
-    /// The events that are kept back, by stream.
+    /// The *late* events, those that are kept back, by stream.
     late: BTreeMap<Name, Vec<LateEvent>>,
 }
 
 impl PostgresTransaction {
-    /// Adds coordination's side effects to a transaction in which other components write too. The database must have been
-    /// opened with [`SCHEMA`](crate::SCHEMA) among its schemas. Commit through [`EngineTransaction::commit`], which stores
-    /// the events.
+    /// Adds coordination's side effects to a transaction in which other components write too. The database must have
+    /// been opened with [`SCHEMA`](crate::SCHEMA) among its schemas. Commit through [`EngineTransaction::commit`],
+    /// which stores the events.
     pub fn on(held: HeldTransaction) -> Self {
         Self {
             held,
@@ -47,7 +58,7 @@ impl PostgresTransaction {
         }
     }
 
-    /// The engine's part of a store's transaction, if the engine is a [`PostgresEngine`](crate::PostgresEngine).
+    /// Downcasts a store's transaction. Returns `None` unless the engine is [`PostgresEngine`](crate::PostgresEngine).
     pub fn of(transaction: &mut esker_coord_api::Transaction) -> Option<&mut Self> {
         transaction.engine_mut()
     }
@@ -77,6 +88,7 @@ impl PostgresTransaction {
             return Ok(Vec::new());
         };
 
+        // `Hold` waits for other publishers, and then keeps the stream locked while this transaction stays open.
         let append = Append::late(now, AppendMode::Hold, [(stream, &events)].into_iter());
         let rows = self.held.query(Append::SQL, &append.parameters()).await?;
         Ok(append.offsets(&rows)?.into_iter().flatten().collect())
@@ -97,13 +109,14 @@ impl PostgresTransaction {
         if late.is_empty() {
             held.commit().await?;
         } else {
+            // `Wait` also waits for other publishers, but is for an append that is sent together with the commit.
             let append = Append::late(held.now(), AppendMode::Wait, late.iter());
             held.commit_with(Append::SQL, &append.parameters()).await?;
         }
         Ok(())
     }
 
-    /// Runs one call, unless the store was closed.
+    /// Runs one operation and converts its error. Fails instead if the store was closed.
     fn if_open<'t, T, F>(
         &'t mut self,
         work: impl FnOnce(&'t mut Self) -> F + Send + 't,
@@ -132,6 +145,7 @@ impl EngineEffects for PostgresTransaction {
 
             let rows = this.held.query(NewJobs::SQL, &all.parameters()).await?;
             this.held.wake(channels::queue(&queue));
+            // The result is a single value: the array of the jobs' ids.
             Ok(one(&rows)?)
         })
     }
@@ -182,7 +196,8 @@ impl EngineEffects for PostgresTransaction {
             let consumer = Consumer::new(&stream, &consumer);
             let saving = consumer.saving(&offset, &from);
             match save_answer(&this.held.query(SAVE_OFFSET, &saving).await?, offset)? {
-                // The offset may be that of an event of this transaction, which has none yet.
+                // The offset is beyond the stream's newest event, but may be meant for an event that is kept back. So
+                // append those events, and try again.
                 SavedOffset::BeyondNewest(_) if this.late.contains_key(&stream) => {
                     let now = this.held.now();
                     this.append(&stream, now).await?;
@@ -208,6 +223,7 @@ impl EngineEffects for PostgresTransaction {
         self.if_open(move |this| async move {
             let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
             let rows = this.held.query(queues::GET, &parameters).await?;
+            // The job's columns begin at index 0.
             Ok(rows.first().map(|row| job::read(row, 0, &queue)))
         })
     }
@@ -235,6 +251,7 @@ impl EngineEffects for PostgresTransaction {
 
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
+            // A step is a named part of a job whose result is saved. The statement returns its reply as one text.
             let statement = StepStatement::new(self.held.now(), &call)?;
             let answer = self.if_open(move |this| async move {
                 let rows = this

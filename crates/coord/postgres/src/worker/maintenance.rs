@@ -1,6 +1,7 @@
 //! A worker's maintenance: it deletes what a queue no longer keeps, and records the queue's activity (CQ-17).
 //!
-//! The function `prune` is in `maintenance.sql`.
+//! The SQL function `prune`, in `maintenance.sql`, deletes the done jobs, dead jobs, journal entries and idempotency
+//! keys whose retention has ended.
 //!
 //! Activity is counted by minute, in a ring of `ACTIVITY_MINUTES` rows for each queue. A minute's *slot* is its
 //! position in that ring. `database.now()` is the time of a test's clock, or `None`, for which the SQL function
@@ -15,10 +16,12 @@ use tokio_postgres::types::Type;
 
 use crate::Error;
 
-/// Prunes each queue of `$2`. Returns a row for each, in the same order, with the count of deleted rows and the time.
+/// Prunes each queue of `$2`, with the limit `$3`. Returns a row for each, in the same order, with the largest number
+/// of deleted rows of one kind, and the current time.
 const PRUNE: &str = "SELECT pruned, now_s FROM unnest($2) WITH ORDINALITY AS q (name, rank), {schema}.prune($1, q.name, $3) ORDER BY q.rank";
 
-/// Deletes up to [`MAX_PRUNED`] old rows of each kind, and returns the time of each queue's next call.
+/// Deletes up to [`MAX_PRUNED`] old rows of each kind, and returns when to prune each queue again. That is at once if
+/// the limit was reached.
 pub(crate) async fn prune(database: &Database, queues: &[Name]) -> Result<Vec<NextTime>, Error> {
     let most = i64::try_from(MAX_PRUNED).expect("the limit is small");
     let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
@@ -44,11 +47,13 @@ pub(crate) async fn forget_idempotency_keys(database: &Database, queue: &Name) -
     Ok(())
 }
 
-/// Adds to the row of the current minute. The factor `(a.minute = excluded.minute)::int` is 0 if the slot still has
-/// an older minute, which resets its counters.
+/// Adds to the row of the current minute, whose columns are `queue`, `slot`, `minute`, `done`, `failed` and
+/// `longest_wait_s`. The factor `(a.minute = excluded.minute)::int` is 0 if the slot still has an older minute, which
+/// resets its counters.
 ///
-/// The statement also does an unrelated periodic cleanup: it deletes the obsolete records of used job ids ("marks"),
-/// which enqueues at a strict isolation level cannot delete themselves.
+/// The statement also does an unrelated periodic cleanup. Enqueues record high-water marks of the job ids, of which
+/// only the greatest matters. `prune_job_id_marks` deletes the others, which an enqueue at a strict isolation level
+/// cannot do itself.
 const ADD_ACTIVITY: &str = "INSERT INTO {schema}.queue_activity AS a SELECT $2, c.minute % $3, c.minute, $4, $5, $6 \
     FROM (SELECT {schema}.clock($1) / 60 AS minute, {schema}.prune_job_id_marks()) c \
     ON CONFLICT (queue, slot) DO UPDATE SET minute = excluded.minute, \
@@ -69,7 +74,9 @@ pub(crate) async fn add_activity(database: &Database, queue: &Name, activity: Ac
     Ok(())
 }
 
-/// The statement lists the slots, so that the index can skip the rest of the day.
+/// Selects the rows of the queues `$2` for the last `$4` minutes, from a ring of `$3` slots. It lists the slots of
+/// those minutes, so that the index can skip the others. The test of `a.minute` drops slots that still have an older
+/// minute.
 const RECENT_ACTIVITY: &str = "WITH c AS (SELECT {schema}.clock($1) / 60 AS minute) \
     SELECT a.queue, c.minute - a.minute, a.done, a.failed, a.longest_wait_s \
     FROM {schema}.queue_activity a, c WHERE a.queue = ANY($2) \

@@ -15,6 +15,7 @@ use crate::{
 };
 
 impl WorkflowEngine for PostgresEngine {
+    /// Returns a page of the job's steps whose names come after `after`, or `None` if the job is gone.
     fn existing_steps(
         &self,
         queue: Name,
@@ -25,6 +26,7 @@ impl WorkflowEngine for PostgresEngine {
         share(&self.loads, LoadSteps { queue, job, after })
     }
 
+    /// Returns up to `limit` of the jobs that `step` has spawned, with ids above `after`.
     fn children(
         &self,
         queue: Name,
@@ -38,6 +40,7 @@ impl WorkflowEngine for PostgresEngine {
         })
     }
 
+    /// Makes one dead job pending, and resets some of its steps so that they run again.
     fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
         self.run(move |database| async move { repair::redrive_from(&database, &queue, id, &reset).await })
     }

@@ -51,7 +51,7 @@ pub(crate) async fn cancel_with_children(database: &Database, queue: &Name, id: 
     let rows = database.write_waiting(CANCEL_WITH_CHILDREN, &parameters).await?;
 
     let cancelled = one::<i64>(&rows)?.unsigned_abs();
-    // The handle vacuums the table after many deletions.
+    // `Database` counts the deleted rows, and vacuums the table once there are many.
     database.note_dead_rows("jobs", cancelled);
     Ok(cancelled)
 }

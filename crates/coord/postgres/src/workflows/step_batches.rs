@@ -1,11 +1,18 @@
-//! The two calls on steps that nearly every run makes: saving a result, and loading the saved steps (CP-08).
+//! Batches the two database calls that nearly every attempt of a workflow job makes: saving the result of a step, and
+//! loading the saved steps (CP-08).
 //!
-//! Concurrent runs share one statement for the usual case: a new result, or a job without steps. A call that the
-//! shared statement cannot answer moves to its *lane*, a queue of its own, where it runs the general statement.
+//! A *step* is a named part of a job whose result is saved. When the job runs again, its handler *replays*: it gets the
+//! saved results instead of repeating those steps.
 //!
-//! A step is a named part of a job whose result is saved, and a run is one attempt of a job. Both types implement the
-//! database handle's `Call` trait. Its `run_unless_held` is the shared statement, which returns `None` for a call
-//! that must move to its lane. Its `run` is the general statement.
+//! `SaveStep` and `LoadSteps` implement `Call`, so the database gathers concurrent calls of each type into a batch:
+//!
+//! - `run_unless_held` is the fast path. One statement answers the usual case for the whole batch (a new result, or a
+//!   job without steps), and never waits for another transaction. It returns `None` for each call that it cannot
+//!   answer.
+//! - Such a call moves to its *lane*, a separate queue that `lane` names, so that it delays no unrelated call.
+//! - `run` serves a lane, with one general statement for each call.
+//!
+//! `IN_FLIGHT` is the number of batches that run at once, and `weight` is a call's share of the size limit of a batch.
 
 use std::borrow::Cow;
 
@@ -19,7 +26,7 @@ use crate::{
     streams::BYTES_PER_ITEM,
 };
 
-/// A call that saves the result of a step, which its handler then gets.
+/// A call that saves the result of a step, before the job's handler continues with that result.
 pub(crate) struct SaveStep {
     /// The time of a test's clock, or `None` for the database's clock.
     now: Option<i64>,
@@ -32,7 +39,7 @@ pub(crate) struct SaveStep {
     order: i64,
 }
 
-/// Saves many steps, and returns the positions (from 1) of those that it has stored.
+/// Saves many steps, and returns the *ranks* (positions in the batch, from 1) of those that it has stored.
 const SAVE: &str = "SELECT {schema}.save_steps($1, $2, $3, $4, $5, $6, $7, $8)";
 
 impl SaveStep {
@@ -64,7 +71,8 @@ impl SaveStep {
 }
 
 impl Call for SaveStep {
-    /// The text of a [`StepReply`](esker_coord_api::StepReply).
+    /// The reply as the SQL function encodes it, such as `stored`. The caller parses it into a
+    /// [`StepReply`](esker_coord_api::StepReply).
     type Answer = Option<String>;
 
     /// One batch runs at a time, so batches grow large. That pays, because a statement costs as much as ten steps.
@@ -90,6 +98,7 @@ impl Call for SaveStep {
         database: &Database,
         calls: &[&Self],
     ) -> Result<Vec<Option<Self::Answer>>, Error> {
+        // The statement has one time for all calls: the latest of a test's clock, or `None` outside tests.
         let now = calls.iter().map(|call| call.now).max().flatten();
         let claims = Claims::new(now, calls.iter().map(|call| (&call.queue, &call.claim)));
         let names: Vec<_> = calls.iter().map(|call| call.name.as_str()).collect();
@@ -104,7 +113,8 @@ impl Call for SaveStep {
             .write(SAVE, &[&claims.parameters()[..], &step_parameters].concat())
             .await?;
 
-        // A call that the statement did not store gets no answer here, and so moves to its lane.
+        // `one` reads the single value of the result. A call that the statement did not store gets `None`, and so moves
+        // to its lane.
         let stored: Vec<i64> = one::<Option<_>>(&rows)?.unwrap_or_default();
         let reply = |(rank, _)| stored.contains(&rank).then(|| Some("stored".to_owned()));
         Ok((1..).zip(calls).map(reply).collect())
@@ -115,7 +125,8 @@ impl Call for SaveStep {
     }
 }
 
-/// A call that reads a page of a job's steps, or `None` if the job is gone. Most jobs have no steps when they begin.
+/// A call that reads a page of a job's steps. Its answer is `None` if the job is gone. Most jobs have no steps when
+/// they begin.
 pub(crate) struct LoadSteps {
     pub(crate) queue: Name,
     pub(crate) job: i64,
@@ -123,7 +134,8 @@ pub(crate) struct LoadSteps {
     pub(crate) after: String,
 }
 
-/// The jobs that have steps or are gone.
+/// Returns those of the job ids `$1` that need the general statement: the jobs that have steps, and those that are gone
+/// (and so have no queue).
 const WITH_STEPS: &str = "SELECT {schema}.jobs_with_steps($1) \
     || ARRAY(SELECT job FROM unnest($1) job WHERE {schema}.queue_of(job) IS NULL)";
 

@@ -1,8 +1,11 @@
 //! The steps of jobs (CP-*). The function `step` of `steps.sql` does the work.
 //!
 //! A step is a named part of a job whose result is saved, so that later attempts skip it. A step can also wait for a
-//! signal, a deadline or child jobs. This file encodes the actions on a step for SQL, and reads steps and children in
-//! pages.
+//! deadline, for child jobs, or for a *signal*: a value that is sent to the job from outside. This file encodes the
+//! actions on a step for SQL, and reads steps and children in pages.
+//!
+//! A *claim* is a worker's hold on a running job, identified by a token and the worker's name. A step is *answered*
+//! when it gets its value. Its *orders* record the sequence of a job's history, so that a later attempt can repeat it.
 
 use esker_coord_api::{Child, Joined, Name, Payload, Step, StepAction, StepCall, internal::Timer};
 use esker_db_postgres::{Database, Parameter};
@@ -20,16 +23,20 @@ impl StepStatement {
     /// Encodes a call. `now` is the time of a test's clock, or `None` for the database's clock. Fails for an action
     /// that this version does not know.
     pub(crate) fn new(now: Option<i64>, call: &StepCall) -> esker_coord_api::Result<Self> {
+        // `StepAction` documents each action. Values are sent as hex, and the claim that most actions carry is added
+        // below.
         let (verb, argument) = match &call.action {
             StepAction::Read => ("read", None),
             StepAction::Save(_, value) => ("save", Some(const_hex::encode(value.as_bytes()))),
             StepAction::Spawn(_) => ("spawn", None),
             StepAction::Adopt(ids) => {
                 let ids: Vec<_> = ids.iter().map(i64::to_string).collect();
+                // The ids of the new children form an array literal, such as `{7,8}`.
                 ("adopt", Some(format!("{{{}}}", ids.join(","))))
             }
             StepAction::Signal(value) => ("signal", Some(const_hex::encode(value.as_bytes()))),
             StepAction::Wait(_, seconds) => ("wait", Some(seconds.to_string())),
+            // The argument lists the steps that can end the sleep, one in each line.
             StepAction::Sleep(_) => ("sleep", Some(call.sleeps_on())),
             StepAction::Send(value) => ("send", Some(const_hex::encode(value.as_bytes()))),
             StepAction::Reopen(_) => ("reopen", None),
@@ -37,6 +44,9 @@ impl StepStatement {
             _ => return Err(call.unknown()),
         };
 
+        // The parameters are, in order: the time, the verb, the queue, the job, the step's name, the claim's token and
+        // worker, the verb's argument, the step's order, whether the handler receives the step's value, and the purpose
+        // of a wait (a sleep or a timeout).
         Ok(Self([
             now.map(|now| now.to_string()),
             Some(verb.to_owned()),
@@ -57,8 +67,8 @@ impl StepStatement {
         self.0.each_ref().map(|text| (text as _, Type::TEXT))
     }
 
-    /// Runs the call without batching, and returns the text of a `StepReply`. `reads` is `true` if the action changes
-    /// nothing. A write may wait for a transaction that has written the step.
+    /// Runs the call as a statement of its own, and returns the text of a `StepReply`. `reads` is `true` if the action
+    /// changes nothing. A write may wait for another transaction that has written the step.
     pub(crate) async fn run(self, database: Database, reads: bool) -> Result<Option<String>, Error> {
         let rows = if reads {
             database.read(Self::SQL, &self.parameters()).await?
@@ -69,9 +79,11 @@ impl StepStatement {
     }
 }
 
-/// Reads a job's steps after the name `$3`, up to `$4` bytes of values.
+/// Reads the steps of the job `$2` in the queue `$1` whose names come after `$3`, up to `$4` bytes of values. `c.*` is
+/// four counts of the step's children.
 ///
-/// A job without further steps has one row of nulls, and a job that is gone has no row.
+/// The subquery `job` has one row if the job exists. So a job without further steps gives one row of nulls, and a job
+/// that is gone gives no row.
 ///
 /// `before` is the size of the values of all earlier rows, so a page has at least one step, however large.
 const PAGE: &str = "SELECT page.* FROM (SELECT WHERE {schema}.is_in_queue($2, $1)) job LEFT JOIN ( \
@@ -112,15 +124,19 @@ fn read(row: &Row) -> Option<Step> {
     step.children = has_children.then(|| (Joined::new(count(5), count(6), count(7)), count(8)));
 
     step.answered_at = row.get(9);
+    // The orders say when the handler began the step, when it first got the value, and which of the job's signals the
+    // step is.
     step.begin_order = row.get(10);
     step.answer_order = row.get(11);
     step.signal_order = row.get(12);
     step.timer = Timer::named(row.get(13));
+    // This is true if the job has died because it could not decode the value.
     step.is_unreadable = row.get(14);
     Some(step)
 }
 
-/// Reads up to `$5` children after the id `$4`, and up to `$6` bytes of results. The `+ 0` keeps the planner from
+/// Reads the children of the step `$3` of the job `$2` in the queue `$1`: up to `$5` after the id `$4`, and up to `$6`
+/// bytes of results, counted as in `PAGE`. `ended` is a child's final state, or null. The `+ 0` keeps the planner from
 /// scanning the children of all jobs in the order of their ids.
 const CHILDREN: &str = "SELECT c.child_id, {schema}.queue_of(c.child_id), c.ended, c.result FROM (SELECT *, \
         sum(coalesce(octet_length(result), 0)) OVER (ORDER BY child_id ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before \

@@ -1,8 +1,12 @@
 //! What the dashboard and `esker queue show` read (CI-04, CI-06). Only a thorough search costs more as the store grows.
 //!
-//! A job is in one of three tables: live, dead (failed for good) or done. A live job may wait for a *slot*, because
-//! only so many jobs with the same serial key or tenant may run at a time. A `JobList` is one of the lists that the
-//! dashboard shows for a queue.
+//! A job is in one of three tables: live, dead (failed for good) or done. A live job is running while a worker holds a
+//! *claim* on it, and `token` is null for a job without one. A `JobList` is one of the lists that the dashboard shows
+//! for a queue: ready, scheduled (with a later start), running, dead or done.
+//!
+//! A job can have a *serial key* and a *tenant* (the customer that it belongs to). Only so many jobs with the same key
+//! or tenant may run at a time, so a job may have to wait for a *slot*. In `esker_job_keys`, `waits` is 1 while the job
+//! waits for a slot of its serial key, and 0 while it has one. `tenant_waits` says the same for its tenant.
 
 use esker_coord_api::{
     Name, Phase,
@@ -26,7 +30,8 @@ use crate::{
 const DONE: &str = "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, NULL, created_at, \
      NULL, NULL, last_error, payload, NULL FROM esker_done_jobs WHERE id = ?1 AND queue_id = ?2";
 
-/// Selects [`JobFacts`]. The arguments are the members that differ between the tables, and the table.
+/// Selects the [`JobFacts`] of the job `?1` as one JSON object. `?2` is the current time. `$own` has the JSON members
+/// that differ between the tables, and `$from` is the table.
 macro_rules! facts {
     ($own:literal, $from:literal) => {
         concat!(
@@ -43,8 +48,9 @@ macro_rules! facts {
         )
     };
 }
-/// For a waiting job, the "holders" are up to ten jobs that have the slots which it needs. `former_key` is a unique
-/// key that the job gave up when it started. The unary `+` keeps SQLite from choosing an index for the order.
+/// The facts of a live job. For a waiting job, the "holders" are up to ten jobs that have the slots which it needs.
+/// `former_key` is a unique key that the job gave up when it started. `json(iif(…))` turns an integer into a JSON
+/// boolean. The unary `+` keeps SQLite from choosing an index for the order.
 const LIVE_FACTS: &str = facts!(
     "'unique_key', ifnull(unique_key, former_key), 'in_journal', json(iif(in_journal, 'true', 'false')), 'sleeps_on', sleeps_on, \
      'crash', crash, \
@@ -61,6 +67,8 @@ const DEAD_FACTS: &str = facts!(
 const DONE_FACTS: &str = facts!("'unique_key', unique_key, 'done_at', done_at", "esker_done_jobs");
 
 // These select the id and the start time of the jobs in a list. Dead and done jobs have 0 as their start time.
+// `?1` is the queue. `DUE` (ready) and `NOT_DUE` (scheduled) read the priority `?2` at the time `?3`, and omit the jobs
+// that wait for a slot, which `BEHIND_KEY` and `BEHIND_TENANT` select.
 pub(crate) const DUE: &str = concat!(
     "SELECT id, run_at FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
@@ -89,6 +97,7 @@ const SEARCHED: [(&str, &str, &str); 3] = [
     ("esker_dead_jobs", "payload", ""),
     ("esker_done_jobs", "payload", ""),
 ];
+/// Selects the queue's name and the id of the job `?1`, in whichever table that job is.
 const QUEUE_OF: &str = concat!(
     "SELECT name, ?1 FROM esker_queues WHERE id = ",
     queue_id_of!("?1")
@@ -133,7 +142,7 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
     };
 
     let mut entries: Vec<(i64, i64)> = Vec::new();
-    // The closure returns whether the scan has space for further entries.
+    // `read` appends the rows of a statement to `entries`, and returns whether there is space for more.
     let mut read = |sql: &str, values: &[i64]| {
         let mut select = conn.prepare_cached(sql)?;
         let found = select.query_map(rusqlite::params_from_iter(values), |row| row.try_into())?;
@@ -145,6 +154,7 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
 
     match list {
         JobList::In(phase @ (Phase::Ready | Phase::Scheduled)) => {
+            // The index orders jobs by priority before start time, so read one priority at a time, from the highest.
             let mut next = claims::first_priority(conn, id)?;
             while let Some(priority) = next
                 && read(
@@ -176,6 +186,7 @@ pub(crate) fn count(conn: &Connection, queues: &[Name], now: i64) -> Result<Vec<
     Ok(counts)
 }
 
+/// Selects the job `?1` if it starts by the time `?2`, and its last error begins with `?3`.
 const DECLINED: &str =
     "SELECT run_at, last_error FROM esker_jobs WHERE id = ?1 AND run_at <= ?2 AND instr(last_error, ?3) = 1";
 
@@ -183,6 +194,7 @@ const DECLINED: &str =
 /// last error begins with `DECLINED_PREFIX`.
 pub(crate) fn declined(conn: &Connection, queues: &[Name], now: i64) -> Result<Vec<DeclinedJob>, Error> {
     let list = JobList::In(Phase::Scheduled);
+    // A declined job is offered again within this delay, so a job with a later start is not one.
     let latest = now.saturating_add(MAX_DECLINE_DELAY_S);
     let mut select = conn.prepare_cached(DECLINED)?;
 
@@ -200,6 +212,7 @@ pub(crate) fn declined(conn: &Connection, queues: &[Name], now: i64) -> Result<V
             });
             job.optional().transpose()
         };
+        // `after` with 0 returns all ids of the scan, in ascending order.
         let scheduled = scan(conn, queue, list, now)?.after(list, 0);
         for job in scheduled.into_iter().filter_map(read).take(MAX_DECLINED) {
             jobs.push(job?);
@@ -212,6 +225,7 @@ pub(crate) fn declined(conn: &Connection, queues: &[Name], now: i64) -> Result<V
 /// `is_thorough`, the search covers only the newest `MAX_SCANNED` jobs of each table.
 pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {
     let mut found = FoundJobs::default();
+    // The job with this id comes first. The statements below exclude it (`id IS NOT ?3`), so that it is listed once.
     let id = text.parse::<i64>().ok();
     found
         .jobs

@@ -1,6 +1,9 @@
 //! The engine's internal calls for the dashboard and the commands.
 //!
 //! `read_at` runs a closure on a snapshot, and passes it the current time. The traits document each method.
+//!
+//! An *outline* is an overview of the store that may omit its streams. *Owners* are the apps whose code declares a
+//! queue's settings or a schedule. A *declined* job is one that a worker has put back instead of running it.
 
 use esker_coord_api::{
     BoxFuture, Inspection, Name, Result,

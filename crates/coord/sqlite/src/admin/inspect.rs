@@ -1,8 +1,16 @@
 //! The inspection of the store (CI-01). It reads indexes only, so it stays fast beside many jobs.
 //!
-//! A *claim* is a worker's temporary hold on a job. A job is *due* once its start time (`run_at`) has come. Jobs with
-//! the same serial key or tenant share a limited number of *slots*, and wait while none is free. The index of
-//! claimable jobs is ordered by priority and then by start time, so the counts take one range for each priority.
+//! The result lists the queues, streams, locks and schedules.
+//!
+//! A *claim* is a worker's temporary hold on a job. A job is *due* once its start time (`run_at`) has come. It is
+//! *claimable* if it is pending or its claim has expired. Jobs with the same serial key (which makes them run in order)
+//! or the same tenant share a limited number of *slots*, and wait while none is free.
+//!
+//! A queue's jobs are reported as *ready* (due), *scheduled* (not due yet), *running* (claimed) or *dead* (given up).
+//! The index of claimable jobs is ordered by priority and then by start time, so the counts take one range for each
+//! priority.
+//!
+//! A *stream* is a log of events, numbered by *offset*. A *consumer* saves the offset up to which it has read a stream.
 
 use esker_coord_api::{
     ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
@@ -25,6 +33,7 @@ pub(crate) const READY: &str = concat!(
     claimable!(),
     " AND priority = ?2 AND run_at <= ?3"
 );
+/// The claimable jobs of one priority that are not due yet.
 pub(crate) const SCHEDULED: &str = concat!(
     "SELECT count(*) FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
@@ -44,6 +53,7 @@ pub(crate) const WAITING: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), c
 /// The same for a slot of their tenant.
 pub(crate) const BEHIND_TENANT: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
      min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_tenant WHERE queue_id = ?1 AND tenant_waits = 1";
+/// The jobs that have a claim, even an expired one.
 pub(crate) const RUNNING: &str = "SELECT count(*) FROM esker_jobs INDEXED BY esker_jobs_claimed \
      WHERE queue_id = ?1 AND claim_expires_at IS NOT NULL";
 /// The jobs with an expired claim that [`READY`] counts, and those that [`SCHEDULED`] counts after the clock was set
@@ -68,11 +78,12 @@ pub(crate) const FIRST: &str = "SELECT stream_and_offset FROM esker_stream_event
      WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2 ORDER BY stream_and_offset LIMIT 1";
 pub(crate) const CONSUMERS: &str =
     "SELECT consumer, saved_offset FROM esker_consumers WHERE stream_id = ?1 ORDER BY consumer";
+/// The locks that are held at the time `?1`. `fence` is a lock's fencing token.
 const LOCKS: &str = "SELECT name, owner, fence, expires_at FROM esker_locks INDEXED BY esker_locks_held \
      WHERE owner IS NOT NULL AND expires_at > ?1 ORDER BY name";
 pub(crate) const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM esker_schedules ORDER BY name";
 
-/// The contents of the store now.
+/// Inspects the whole store, with all streams and the counts of jobs. `now` is in Unix seconds.
 pub(crate) fn inspect(conn: &Connection, now: i64) -> Result<Inspection, Error> {
     Ok(Inspection {
         streams: streams(conn, "", u32::MAX)?,
@@ -131,7 +142,8 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
             next = claims::next_priority(conn, id, priority)?;
         }
 
-        // A job whose claim has expired counts as running, although it can be claimed.
+        // A job whose claim has expired counts as running. It is also claimable, so the loop above has counted it, and
+        // it must be subtracted.
         let (ready, scheduled): (u64, u64) = conn
             .prepare_cached(EXPIRED_CLAIMS)?
             .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?)))?;
@@ -171,6 +183,7 @@ pub(crate) fn streams(
     while let Some(row) = rows.next()? {
         let id: i64 = row.get(0)?;
         let last: i64 = row.get(2)?;
+        // `event_key` clamps the offset, so the two keys span the whole stream.
         let first = conn
             .prepare_cached(FIRST)?
             .query_one([event_key(id, 0), event_key(id, i64::MAX)], |row| {
@@ -178,6 +191,8 @@ pub(crate) fn streams(
             })
             .optional()?;
 
+        // After a restore, a stream skips ahead to the offset `resumed_at`. A consumer's `lag` is the number of offsets
+        // that it has not read, without the skipped ones.
         let counters = StreamCounters {
             id,
             last_offset: last,
@@ -197,6 +212,7 @@ pub(crate) fn streams(
 
         streams.push(StreamInspection {
             name: row.get(1)?,
+            // Convert the key of the oldest event to its offset.
             first: first.map(|found| found - event_key(id, 0)),
             last,
             consumers,

@@ -1,8 +1,12 @@
-//! Cuts the claims, rates and schedules that lie in the future because the clock was set back (CX-14).
+//! Moves back the stored times that lie in the future because the clock was set back (CX-14).
 //!
-//! A *claim*, or lease, is a worker's hold on a job until a deadline. A queue's *gate* is its settings with the state
-//! of its rate limit. A fair queue hands out jobs in numbered *rounds*, and sets a job's start time to the moment at
-//! which it gets its round. All these times would otherwise block jobs until the clock has caught up.
+//! These times would otherwise block jobs until the clock has caught up:
+//!
+//! - The deadline of a *claim*, or lease, which is a worker's hold on a job.
+//! - The time at which a queue's rate limit allows the next claim. It is kept with the queue's settings, in its `Gate`.
+//! - The start time (`run_at`) of a job in a fair queue. Such a queue hands out jobs in numbered *rounds*, and sets the
+//!   start time to the moment at which the job gets its round.
+//! - The next time of a schedule.
 
 use esker_coord_api::{
     Gate, Name, channels,
@@ -31,8 +35,14 @@ const CUT_CLAIMS: &str = concat!(
      SET claimed_at = ?2, claim_expires_at = min(claim_expires_at, ?2 + visibility_timeout_s) WHERE ",
     future_claims!()
 );
-/// Makes the jobs due now whose start time was set when they got their round (`turn`). That holds for jobs that have
-/// never run, and for those with a tenant. Any other job may have got its start time from a retry or a sleep since.
+/// Sets a future start time to the present time `?2`, if the job got that start time with its round.
+///
+/// Such a job has a round (`turn <> 0`) and no claim (`token IS NULL`). It must also be one of these:
+///
+/// - A job that has never run, so it has no attempts and has never slept (`sleeps_on IS NULL`).
+/// - A job with a tenant (the customer that it belongs to), which loses its round whenever its start time moves.
+///
+/// Any other job may have got its start time from a retry or a sleep, and must keep it.
 const REWIND_ROUNDS: &str = concat!(
     "UPDATE esker_jobs SET run_at = ?2 WHERE queue_id = ?1 AND ",
     claimable!(),
@@ -57,11 +67,12 @@ pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Resu
         return Ok(());
     };
     conn.execute(CUT_CLAIMS, [id, now, CLOCK_TOLERANCE])?;
+    // Waiting workers must look at the queue again, because its claims expire earlier.
     tx.wake(&channels::queue(queue));
     Ok(())
 }
 
-/// Undoes what a claim in the future has done to the rate limit and to the rounds of a fair queue.
+/// Resets a queue's rate limit and the start times of its rounds, if its last claim is dated in the future.
 pub(crate) fn rewind_gate(conn: &Connection, queue: i64, gate: &mut Gate, now: i64) -> rusqlite::Result<()> {
     // These two fields say when the rate limit allows the next claim. Zero allows it at once.
     gate.slot_second = 0;

@@ -3,8 +3,19 @@
 //! A *slice* is the part of a bulk operation that one write handles, so that other writes can run in between. The
 //! caller selects the jobs or events, measures the rows and bytes of each, and then changes them slice by slice.
 //!
-//! A *redrive* makes dead jobs pending, and a *purge* deletes them. A *sweep* marks expired jobs as dead, and deletes
-//! dead jobs after their retention. A *trim* deletes a stream's events up to an offset, the `horizon`.
+//! A job is *live* while it is in `esker_jobs`, and *dead* once it has been given up and moved to `esker_dead_jobs`.
+//! The operations are:
+//!
+//! - A *redrive* makes dead jobs pending, and a *purge* deletes them.
+//! - A *sweep* makes jobs dead that have expired or used all their attempts, and deletes dead jobs after their
+//!   retention.
+//! - A *trim* deletes a stream's events up to an offset, the `horizon`.
+//!
+//! A job may have *keys*. Only one live job has a given *unique key*, and the jobs of one *serial key* or *tenant*
+//! share a concurrency limit.
+//!
+//! `read_at` and `write_at` run a closure in a transaction, and pass it the current time. `write_alone_at` does not
+//! share its transaction with other writes, which is faster for many rows.
 
 use std::ops::RangeInclusive;
 
@@ -27,15 +38,18 @@ use crate::{
     worker::maintenance::PAST_OWN_RETENTION,
 };
 
+/// Selects a queue's jobs in the state `?2` that have expired by the time `?3`.
 pub(crate) const EXPIRED: &str = "SELECT id FROM esker_jobs INDEXED BY esker_jobs_expiring \
      WHERE queue_id = ?1 AND state = ?2 AND expires_at <= ?3";
+/// Selects a queue's jobs whose last attempt has timed out: the worker's claim on them expired before the time `?2`.
 pub(crate) const OUT_OF_ATTEMPTS: &str = concat!(
     "SELECT id FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
     state!(FinalAttempt),
     " AND claim_expires_at < ?2"
 );
 
-/// Selects a job's id, its number of steps and children, and its size in bytes. `length` does not load a blob.
+/// Selects a job's id, its number of saved workflow steps and child jobs, and its size in bytes. `is_part` is 1 for the
+/// rows of steps and children. `length` does not load a blob.
 const JOB_SIZE: &str = "SELECT ?1, ifnull(sum(is_part), 0), ifnull(sum(bytes), 0) FROM ( \
      SELECT 1 AS is_part, length(value) AS bytes FROM esker_job_steps WHERE job_id = ?1 \
      UNION ALL SELECT 1, length(result) FROM esker_job_children WHERE job_id = ?1 \
@@ -44,7 +58,8 @@ const JOB_SIZE: &str = "SELECT ?1, ifnull(sum(is_part), 0), ifnull(sum(bytes), 0
         FROM esker_jobs WHERE id = ?1 \
      UNION ALL SELECT 0, length(payload) + length(CAST(last_error AS BLOB)) \
         FROM esker_dead_jobs WHERE id = ?1)";
-/// For a job with any key, the larger limit of its serial key and tenant. Moving it reads that many jobs.
+/// Selects the larger of a job's two concurrency limits, those of its serial key and its tenant. Making the job dead or
+/// pending reads that many other jobs. The result has no row for a job without keys.
 const KEY_LIMIT: &str = "SELECT max(ifnull(serial_limit, 0), ifnull(tenant_limit, 0)) \
      FROM esker_job_keys WHERE job_id = ?1 \
      UNION ALL SELECT max(ifnull(serial_limit, 0), ifnull(options ->> 'tenant_limit', 0)) \
@@ -54,13 +69,17 @@ const MIN_ROWS_FOR_KEYS: u64 = 100;
 /// The greatest such cost. A higher limit is seldom reached, and would give each job a commit of its own.
 const MAX_ROWS_FOR_KEYS: u64 = 500;
 
+/// Selects one live job, without its payload.
 pub(crate) const LIVE: &str = live_jobs_without_payload!("WHERE id = ?1 AND queue_id = ?2");
+/// Deletes a dead job if its own retention has ended by the time `?3`.
 pub(crate) const DELETE_IF_OLD: &str =
     "DELETE FROM esker_dead_jobs WHERE id = ?1 AND queue_id = ?2 AND delete_at <= ?3";
 pub(crate) const COUNT_DEAD: &str =
     "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3";
 
-/// Selects the offset, the number of rows and the bytes of each event. `?1` is the key of the stream's offset 0.
+/// Selects the offset, the number of rows (always 1) and the bytes of each event. The column `stream_and_offset` has
+/// the stream's id in its high bits and the offset in its low bits, as `event_key` packs them. `?1` is its value for
+/// offset 0, so the difference is the offset.
 pub(crate) const EVENT_SIZES: &str = "SELECT stream_and_offset - ?1, 1, length(payload) \
      FROM esker_stream_events WHERE stream_and_offset > ?2 AND stream_and_offset <= ?3 \
      ORDER BY stream_and_offset LIMIT ?4";
@@ -137,6 +156,7 @@ fn select(conn: &Connection, queue: &Name, action: BulkAction, now: i64) -> Resu
         return Ok(read_ids(conn, ALL_DEAD, [queue])?);
     }
 
+    // A sweep selects the dead jobs to delete, and then the live jobs to make dead.
     let mut ids = read_ids(conn, PAST_OWN_RETENTION, [queue, now])?;
     ids.extend(read_ids(conn, OUT_OF_ATTEMPTS, [queue, now])?);
     for state in State::ALL {
@@ -185,6 +205,8 @@ fn change(tx: &mut Savepoint<'_>, slice: &JobSlice, now: i64) -> Result<SliceCou
     for ids in runs.map(|run| run[0]..=run[run.len() - 1]) {
         match slice.action {
             BulkAction::Redrive => {
+                // `None` resets no workflow step. All redriven jobs get the time of the selection as their start, which
+                // keeps them in order.
                 counts.changed += dead::redrive(tx, &slice.queue, &ids, None, slice.selected_at)?;
                 let mut count = tx.connection().prepare_cached(COUNT_DEAD)?;
                 let still_dead: u64 = count.query_one((queue, ids.start(), ids.end()), |row| row.get(0))?;
@@ -207,7 +229,8 @@ fn change(tx: &mut Savepoint<'_>, slice: &JobSlice, now: i64) -> Result<SliceCou
     Ok(counts)
 }
 
-/// Sweeps one job, and returns whether it has died of that.
+/// Makes a job dead if it has expired or used all its attempts, and deletes it if it is dead and past its retention.
+/// Returns `true` if this call has made it dead. `queue` and `name` are the id and name of its queue.
 fn sweep(conn: &Connection, queue: i64, name: &Name, id: i64, now: i64) -> rusqlite::Result<bool> {
     let live = conn
         .prepare_cached(LIVE)?

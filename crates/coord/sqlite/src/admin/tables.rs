@@ -1,15 +1,26 @@
-//! The rows of the store in the form that all engines share (CX-15).
+//! Reads and writes SQLite's queues, streams and schedules as rows in the form that all engines share, so that `esker
+//! copy` can move a store between engines, such as SQLite and PostgreSQL (CX-15).
 //!
-//! A statement names the columns of its table as `:column`, and the queue, stream or schedule as `:object`.
+//! A `Table` is a logical table, which may span several SQLite tables. `Table::columns` lists its columns. An *object*
+//! is the queue, stream or schedule to which rows belong. The copy clears an object, writes its rows, and then
+//! *settles* a queue: it decides which waiting jobs can go on.
 //!
-//! Copying a store between engines reads and writes these rows. A `Table` is a logical table with fixed columns,
-//! which may span several SQLite tables. An *object* is the queue, stream or schedule to which rows belong. The copy
-//! clears an object, writes its rows, and then *settles* a queue: it decides which waiting jobs can go on.
+//! # Terms
 //!
-//! The statements are templates, in which `expand` replaces the names in braces. An event's key is its stream's id
-//! shifted left by 40 bits, plus its offset. A unary `+` before a column keeps SQLite from using an index for it, so
-//! that the rows are read in the order of their ids. An insert into a view, such as `esker_settle_key`, calls that
-//! view's trigger like a procedure.
+//! - A *live* job is neither done nor *dead* (failed for good). A *step* is a named part of a job whose result is
+//!   saved, and a job can sleep until a step has a value.
+//! - A *serial key* or a *tenant* limits how many of the jobs that share it run at once. A job waits for a free *slot*.
+//! - A *journal* is a stream in which triggers record the changes of a queue's jobs. A copy must add nothing to it.
+//! - A *fence* is a lock's fencing token, a number that grows with each new holder.
+//!
+//! # Statements
+//!
+//! The statements are templates, in which `expand` replaces the names in braces. The parameter `:object` is the
+//! object's name, and any other `:name` in an insert is the row's value in the column of that name.
+//!
+//! An event's `stream_and_offset` is its stream's id shifted left by 40 bits, plus its offset. A unary `+` before a
+//! column keeps SQLite from using an index for it, so that the rows are read in the order of their ids. An insert into
+//! a view, such as `esker_settle_key`, calls that view's trigger like a procedure.
 
 use esker_coord_api::{
     BoxFuture, Name, Result, channels,
@@ -28,22 +39,27 @@ use crate::{
     streams::MAX_OFFSET,
 };
 
+/// The id of the queue that is being copied.
 const QUEUE: &str = "(SELECT id FROM esker_queues WHERE name = :object)";
+/// The id of the stream that is being copied.
 const STREAM: &str = "(SELECT id FROM esker_streams WHERE name = :object)";
 /// The condition that a row's `job_id` is a live, dead or done job of the queue.
 const IN_QUEUE: &str = "(EXISTS (SELECT 1 FROM esker_jobs WHERE id = job_id AND queue_id = {queue}) \
     OR EXISTS (SELECT 1 FROM esker_dead_jobs WHERE id = job_id AND queue_id = {queue}) \
     OR EXISTS (SELECT 1 FROM esker_done_jobs WHERE id = job_id AND queue_id = {queue}))";
 
-/// The columns that live and dead jobs have in the same place.
+/// The first columns of `Table::Jobs`, which `esker_jobs` has under the same names.
 const JOB: &str = "id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
     dead_letter_retention_s, created_at, expires_at, boundary";
 
-/// The statement that reads the rows after the cursor `:first`, `:second`, in order.
+/// The statement that reads a table's rows in order, with the columns of `Table::columns`.
+///
+/// It continues after a cursor: `:first` is the first column of the last row read, and only `Steps` needs `:second`.
 fn select(table: Table) -> &'static str {
     match table {
-        // `gate` is JSON with the queue's settings and the state of its limits. The last column has the settings
-        // without a column of their own. `isolate` is null only for a queue without a gate.
+        // `gate` is JSON with the queue's settings and the state of its limits: `slot_second` and `slot_part` say when
+        // the rate limit allows the next claim, and `round` counts the rounds of a fair queue. The last column,
+        // `options`, has the settings without a column of their own. A null `isolate` marks a queue without a gate.
         Table::Queue => {
             "SELECT ifnull(keeps_journal, 0), ifnull(gate ->> '$.settings.paused', 0), gate ->> '$.settings.concurrency', \
                 gate ->> '$.settings.rate.jobs', gate ->> '$.settings.rate.seconds', ifnull(gate ->> '$.settings.fair', 0), \
@@ -52,8 +68,8 @@ fn select(table: Table) -> &'static str {
                 gate -> '$.settings'), '$.paused', '$.concurrency', '$.rate', '$.fair', '$.isolate'), '{}') \
              FROM esker_queues LEFT JOIN esker_queue_settings ON queue_id = id WHERE name = :object"
         }
-        // The shared form has a state `tenant_waiting`, which SQLite stores as `waiting` with the flag
-        // `tenant_waits`.
+        // The subquery `j` has the leading columns, and fetches a large payload from its separate table. The shared
+        // form has a state `tenant_waiting`, which SQLite stores as `waiting` with the flag `tenant_waits`.
         Table::Jobs => {
             "SELECT j.*, unique_key, key_until_done, serial_key, serial_limit, in_journal, \
                 iif(tenant_waits, 'tenant_waiting', state), token, claimed_at, \
@@ -106,6 +122,7 @@ fn select(table: Table) -> &'static str {
 /// The statements that write one row.
 fn inserts(table: Table) -> &'static [&'static str] {
     match table {
+        // The second statement rebuilds the JSON of `gate`, unless a null `isolate` says that the queue has none.
         Table::Queue => &[
             "INSERT INTO esker_queues (name, keeps_journal) VALUES (:object, nullif(:keeps_journal, 0)) \
              ON CONFLICT DO UPDATE SET keeps_journal = excluded.keeps_journal",
@@ -115,7 +132,10 @@ fn inserts(table: Table) -> &'static [&'static str] {
                 'fair', json(iif(:fair, 'true', 'false')), 'isolate', json(iif(:isolate, 'true', 'false'))), ifnull(:options, '{}')), \
                 'slot_second', :slot_second, 'slot_part', :slot_part, 'round', :round) WHERE :isolate IS NOT NULL",
         ],
-        // The job enters its journal afterwards, so that the trigger for new jobs stays silent.
+        // The job is inserted without `in_journal`, which is set afterwards, so that the journal's trigger does not
+        // record it as new. A large payload goes to its own table. Only a job with a key or a tenant has a row in
+        // `esker_job_keys`. There, `former_key` is a unique key that the job gave up when it started, and `has_turn`
+        // says that the job has a round (`turn`) in a fair queue.
         Table::Jobs => &[
             "INSERT INTO esker_jobs (queue_id, {job}, last_error, payload, state, token, claimed_at, claim_expires_at, worker, \
                 trace_context, turn, sleeps_on, options) \
@@ -139,6 +159,8 @@ fn inserts(table: Table) -> &'static [&'static str] {
         }
         Table::Steps => &["INSERT INTO esker_job_steps ({columns}) VALUES ({:columns})"],
         Table::Children => &["INSERT INTO esker_job_children ({columns}) VALUES ({:columns})"],
+        // A report is a job's progress. The random column is the order in which a trigger sweeps the reports of jobs
+        // that are gone.
         Table::Reports => &["INSERT INTO esker_job_reports VALUES (:job_id, random(), :progress)"],
         Table::IdempotencyKeys => &["INSERT INTO esker_idempotency_keys VALUES ({queue}, {:columns})"],
         Table::Crashes => &["UPDATE esker_jobs SET crash = :crash WHERE id = :id"],
@@ -152,6 +174,7 @@ fn inserts(table: Table) -> &'static [&'static str] {
         Table::StreamDeletion => &["INSERT OR IGNORE INTO esker_deleted_streams VALUES ({stream})"],
         Table::Schedule => &["INSERT INTO esker_schedules (name, {columns}) VALUES (:object, {:columns})"],
         Table::JobIds => &["UPDATE esker_job_ids SET last_id = :last_id WHERE last_id < :last_id"],
+        // A fence only grows. Raising it also takes the lock from its owner.
         Table::Fences => &[
             "INSERT INTO esker_locks (name, fence, expires_at) VALUES (:name, :fence, 0) \
             ON CONFLICT DO UPDATE SET fence = excluded.fence, owner = NULL WHERE fence < excluded.fence",
@@ -160,12 +183,14 @@ fn inserts(table: Table) -> &'static [&'static str] {
     }
 }
 
-/// The statements that delete an object's rows. The row with its name stays, because other handles know its id.
+/// The statements that delete an object's rows. The row that maps a queue's or stream's name to its id stays, because
+/// other users of the database may have cached that id.
 fn deletes(kind: ObjectKind) -> &'static [&'static str] {
     match kind {
         ObjectKind::Queue => &[
             "DELETE FROM esker_job_steps WHERE {in_queue}",
             "DELETE FROM esker_job_children WHERE {in_queue}",
+            // This also deletes the leftover reports of jobs that no longer exist.
             "DELETE FROM esker_job_reports WHERE {in_queue} OR job_id NOT IN (SELECT id FROM esker_job_progress)",
             "DELETE FROM esker_job_payloads WHERE {in_queue}",
             // This update, and that of `in_journal`, keep the triggers from reacting to the deletions.
@@ -204,7 +229,11 @@ const TAKEN_ID: &str = "SELECT id FROM esker_jobs WHERE id = :id AND queue_id IS
     UNION ALL SELECT id FROM esker_dead_jobs WHERE id = :id AND queue_id IS NOT {queue} \
     UNION ALL SELECT id FROM esker_done_jobs WHERE id = :id AND queue_id IS NOT {queue}";
 
-/// Fills in the parts in braces.
+/// Fills in the names in braces. `columns` is the table's comma-separated column list. A colon turns a list into
+/// parameters: if `{columns}` is `a, b`, then `{:columns}` is `:a, :b`.
+///
+/// `{mask}` selects the offset's bits of `stream_and_offset`. `{inline}` is the size of the largest payload that is
+/// kept in its job's row.
 fn expand(template: &str, columns: &str) -> String {
     let as_parameters = |columns: &str| format!(":{}", columns.replace(", ", ", :"));
     template
@@ -219,9 +248,10 @@ fn expand(template: &str, columns: &str) -> String {
         .replace("{inline}", &MAX_INLINE_BYTES.to_string())
 }
 
-/// A statement, and the position of each of its parameters among some values.
+/// A statement whose named parameters are bound from a slice of values, such as a row.
 struct Prepared<'c> {
     statement: Statement<'c>,
+    /// For each parameter of the statement, the index of its value in that slice.
     positions: Vec<usize>,
 }
 
@@ -231,6 +261,7 @@ impl<'c> Prepared<'c> {
     fn new(conn: &'c Connection, sql: &str, names: &[&str]) -> rusqlite::Result<Self> {
         let statement = conn.prepare(sql)?;
         let position = |index| {
+            // `get(1..)` drops the colon of `:name`.
             let wanted = statement.parameter_name(index).and_then(|name| name.get(1..));
             names
                 .iter()
@@ -289,7 +320,8 @@ fn read(conn: &Connection, table: Table, object: &str, after: &[Cell; 2]) -> Res
 fn write(conn: &Connection, table: Table, object: &str, rows: &[Row]) -> Result<(), Error> {
     let columns: Vec<_> = table.columns().collect();
 
-    // A journal needs its triggers, which a store gets only when it first keeps one.
+    // The journal's triggers are created only when first needed: here, if a row has `keeps_journal` or `in_journal`
+    // set.
     let flag = columns.iter().position(|name| name.ends_with("_journal"));
     if flag.is_some_and(|flag| rows.iter().any(|row| row[flag] == Cell::Integer(1))) {
         journal::add_triggers(conn)?;
@@ -331,6 +363,7 @@ impl Tables for SqliteEngine {
         self.write_at(move |tx, _| write(tx.connection(), table, &name, &rows))
     }
 
+    /// Returns one of `ids` that a job of another queue already has, if any.
     fn taken_id(&self, queue: String, ids: Vec<i64>) -> BoxFuture<'_, Result<Option<i64>>> {
         self.read_at(move |snapshot, _| {
             let mut statement = snapshot.connection().prepare(&expand(TAKEN_ID, ""))?;
@@ -356,11 +389,13 @@ impl Tables for SqliteEngine {
         })
     }
 
+    /// Advances all counters, such as job ids and offsets, past the values that a restore may have lost, so that no
+    /// value is handed out twice.
     fn jump(&self) -> BoxFuture<'_, Result<()>> {
-        // Moves all counters past the values that a restore may have lost.
         Box::pin(async { Ok(jump(self.database()).await.map_err(Error::from)?) })
     }
 
+    /// Returns the counters that are below a value in use, and with `repair` moves them forward.
     fn check_counters(&self, repair: bool) -> BoxFuture<'_, Result<Vec<LaggingCounter>>> {
         if repair {
             self.write_at(|tx, _| counters::repair(tx.connection()))

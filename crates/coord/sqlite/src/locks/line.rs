@@ -24,6 +24,7 @@ use crate::{Error, Savepoint, SqliteEngine};
 /// Selects a waiter's ticket, and whether it will still be present at the time `?3`.
 pub(crate) const PLACE: &str = "SELECT ticket, NOT is_absent AND expires_at > ?3 FROM esker_lock_waiters \
      WHERE name = ?1 AND waiter = ?2";
+/// Selects a row for each waiter before the ticket `?2` that is present at the time `?3`.
 pub(crate) const AHEAD: &str = "SELECT 1 FROM esker_lock_waiters INDEXED BY esker_lock_waiters_line \
      WHERE name = ?1 AND ticket < ?2 AND NOT is_absent AND expires_at > ?3";
 /// Adds a waiter at the end of the line, or extends its entry.
@@ -85,7 +86,8 @@ fn reply_while_waiting(
     now: i64,
 ) -> Result<Option<LockReply>, Error> {
     Ok(match find(conn, &request.name, &request.owner, now)? {
-        // The `None` says that the lock's expiry needs no correction for a clock that was set back.
+        // Another owner holds the lock. The `None` says that its expiry needs no correction for a clock that was set
+        // back.
         Some((LockAttempt::HeldByOther(expiry), None)) => Some(LockReply::HeldByOther { expiry, ahead }),
         // The lock is free, but reserved for those ahead, unless this waiter may overtake them.
         None if ahead > 0 => {
@@ -96,11 +98,12 @@ fn reply_while_waiting(
                 .unwrap_or(0);
             (!request.has_turn(ahead, last_fence)).then_some(LockReply::Reserved { last_fence, ahead })
         }
+        // The waiter may take the lock, or its owner has it already, or the expiry must be corrected.
         _ => None,
     })
 }
 
-/// Answers a request that changes nothing. This needs no write lock.
+/// Answers a request that changes nothing, without the write lock. Returns `None` if the request needs a write.
 fn read_reply(conn: &Connection, request: &LockRequest, now: i64) -> Result<Option<LockReply>, Error> {
     let place = PlaceInLine::of(conn, request, now)?;
     Ok(reply_while_waiting(conn, request, place.ahead, now)?.filter(|_| place.is_current))
@@ -111,6 +114,7 @@ fn write_reply(tx: &mut Savepoint<'_>, request: &LockRequest, now: i64) -> Resul
     let conn = tx.connection();
     let name = request.name.as_str();
     let PlaceInLine { ahead, has_entry, .. } = PlaceInLine::of(conn, request, now)?;
+    // If this request takes the lock although it was free with waiters ahead, it overtakes them.
     let overtakes = ahead > 0 && find(conn, &request.name, &request.owner, now)?.is_none();
 
     let reply = match reply_while_waiting(conn, request, ahead, now)? {

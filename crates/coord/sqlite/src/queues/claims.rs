@@ -1,19 +1,29 @@
 //! Claiming jobs, and finding out when a claim will next succeed (CQ-02, CQ-08).
 //!
-//! A claim runs inside one write, and SQLite has one writer at a time, so no two workers get the same job.
-//! It first handles expired claims and jobs. Then it asks the queue's gate (its settings and the state of its
-//! limits) how many jobs may start, reads that many due jobs, and marks them with a token and a deadline.
+//! To *claim* a job is to reserve it for one worker until a *deadline* (`claim_expires_at`). "A claim" is both that
+//! operation and the resulting reservation. A *token* is the number that identifies one claim request.
 //!
+//! `claim` runs inside one write, and SQLite has one writer at a time, so no two workers get the same job. It first
+//! handles expired claims and jobs. Then it asks the queue's *gate* (its settings, and the state of its rate and
+//! concurrency limits) how many jobs may start, reads that many due jobs, and marks them with the token and a deadline.
 //! The other entry points only read, so that an idle worker never takes the write lock.
 //!
-//! A claimed job is in the state `processing`, or in `final_attempt` if it is dead once its deadline passes. A claim
-//! is valid through the second of its deadline, hence the `+ 1` in several places. An expired *job* has passed its
-//! own `expires_at`, and can no longer be claimed. Jobs with the same serial key or tenant share a limited number of
-//! *slots*.
+//! A job is *live* until it is done, cancelled or *dead* (permanently failed). A live job has one of these states:
 //!
-//! An expired claim may mean that the job has crashed its worker. The column `crash` makes such a job a *suspect*,
-//! which runs alone, so that another crash can be blamed on it. A job whose last attempt expired while it ran beside
-//! other jobs is *spared*: it gets that attempt back (CJ-47).
+//! - `pending` or `expired_claim`: it can be claimed once its `run_at` has come. `claimable!` selects these two.
+//! - `waiting`: jobs with the same serial key or tenant share a limited number of *slots*, and this job has none yet.
+//!   `unclaimed!` selects this state and the two above.
+//! - `processing`: it is claimed, and can be claimed again after the deadline.
+//! - `final_attempt`: it is claimed, and dies if the deadline passes.
+//!
+//! Times are unix seconds. A claim is valid through the second of its deadline, hence the `+ 1` in several places. An
+//! expired *claim* has passed its deadline. An expired *job* has passed its own `expires_at`, and can no longer be
+//! claimed.
+//!
+//! An expired claim may mean that the job has crashed its worker. On its last attempt, such a job is a *suspect*, which
+//! runs alone, so that another crash can be blamed on it. The column `crash` stores the extent of an earlier crash, and
+//! the value `worker` also makes a last attempt a suspect. A job whose last attempt expired while it ran beside other
+//! jobs is *spared*: it gets that attempt back (CJ-47).
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -42,13 +52,13 @@ pub(crate) const EXPIRED_CLAIMS: &str = live_jobs_without_payload!(
     "INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ?2 AND claim_expires_at < ?3 \
      ORDER BY claim_expires_at LIMIT ?4"
 );
-/// The next second in which claims expired whose jobs can be claimed again.
+/// The earliest deadline between `?2` and now (`?3`), both exclusive, among the jobs that can be claimed again.
 pub(crate) const NEXT_EXPIRY: &str = concat!(
     "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
     state!(Processing),
     " AND claim_expires_at > ?2 AND claim_expires_at < ?3 ORDER BY claim_expires_at LIMIT 1"
 );
-/// The jobs whose claims expired in one second, in the order of claims.
+/// The unexpired jobs whose claims have the deadline `?2`, in the order in which they would be claimed.
 pub(crate) const EXPIRED_IN_SECOND: &str = concat!(
     "SELECT priority, run_at, id FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
     state!(Processing),
@@ -74,32 +84,37 @@ pub(crate) const MARK_CLAIM_EXPIRED: &str = concat!(
 const SPARE: &str = "UPDATE esker_jobs SET attempts = max_attempts - 1, crash = 'worker' WHERE id = ?1";
 /// Notes that a claimed job runs alone, so that it is not spared.
 const MARK_ALONE: &str = "UPDATE esker_jobs SET crash = 'worker' WHERE id = ?1";
+/// The highest priority among the claimable jobs.
 pub(crate) const FIRST_PRIORITY: &str = concat!(
     "SELECT priority FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
     " ORDER BY priority DESC LIMIT 1"
 );
+/// The highest priority below `?2` among the claimable jobs.
 pub(crate) const NEXT_PRIORITY: &str = concat!(
     "SELECT priority FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
     " AND priority < ?2 ORDER BY priority DESC LIMIT 1"
 );
-/// The jobs of one priority that are due. A claim that had expired is valid again after the clock was set
-/// back, so its job is left out. The column `turn` is the job's round in a fair queue (CQ-14).
+/// The jobs of the priority `?2` that are due now (`?3`). If the clock was set back, an expired claim may be valid
+/// again, and its job is left out. The column `turn` breaks ties in a *fair* queue, in which tenants and serial keys
+/// take turns (CQ-14).
 pub(crate) const DUE: &str = live_jobs!(
     "INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
     " AND priority = ?2 AND run_at <= ?3 AND (expires_at IS NULL OR expires_at > ?3) \
      AND (claim_expires_at IS NULL OR claim_expires_at < ?3) ORDER BY run_at, turn, id"
 );
+/// Marks a job as claimed.
 pub(crate) const CLAIM: &str = "UPDATE esker_jobs SET state = ?2, attempts = ?3, claim_expires_at = ?4, \
      claimed_at = ?5, token = ?6, worker = ?7 WHERE id = ?1";
-/// Gives up a job's unique key, and remembers it in case the job is given back.
+/// Frees a job's unique key, which has kept duplicates from being enqueued. `former_key` remembers it in case the
+/// worker gives the job back.
 const FREE_KEY: &str = "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL \
      WHERE job_id = ?1 AND unique_key IS NOT NULL AND NOT key_until_done";
 
-/// The time at which the first job of one priority is ready, without those that have expired by then. A job
-/// with a serial key counts although it has expired, because its end unblocks the next one (CJ-12).
+/// The time at which the first job of the priority `?2` is ready. Jobs that have expired by then are skipped, except
+/// those that need a slot: the death of such a job frees its slot for the next one (CJ-12).
 pub(crate) const FIRST_READY: &str = concat!(
     "SELECT max(run_at, ifnull(claim_expires_at + 1, run_at)) FROM esker_jobs INDEXED BY esker_jobs_claimable \
      WHERE queue_id = ?1 AND ",
@@ -109,7 +124,7 @@ pub(crate) const FIRST_READY: &str = concat!(
     ") \
      ORDER BY run_at LIMIT 1"
 );
-/// The first deadline after which a job can be claimed again.
+/// The first deadline after which a job can be claimed again. It skips expiring jobs as `FIRST_READY` does.
 pub(crate) const FIRST_DEADLINE: &str = concat!(
     "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
     state!(Processing),
@@ -118,7 +133,7 @@ pub(crate) const FIRST_DEADLINE: &str = concat!(
     needs_slot!(),
     ") ORDER BY claim_expires_at LIMIT 1"
 );
-/// The first deadline after which a job with a serial key is dead, so that the next one can be claimed.
+/// The first deadline of a `final_attempt` that holds a slot. That job then dies, so the next one can be claimed.
 pub(crate) const FIRST_LAST_DEADLINE: &str = concat!(
     "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
     state!(FinalAttempt),
@@ -139,7 +154,7 @@ pub(crate) const HAS_EXPIRED: &str = concat!(
     " AND expires_at <= ?2)"
 );
 
-/// The first deadline of a last attempt.
+/// The first deadline of any `final_attempt`.
 const FIRST_FINAL: &str = concat!(
     "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
     state!(FinalAttempt),
@@ -161,7 +176,7 @@ const FIRST_EXPIRIES: &str = concat!(
       ORDER BY expires_at LIMIT 1)"
 );
 
-/// Claims the jobs of a request.
+/// Claims up to `request.count` due jobs for `worker`. The reply also has the jobs that were found dead on the way.
 pub(crate) fn claim(
     conn: &Connection,
     request: &ClaimRequest,
@@ -180,15 +195,18 @@ pub(crate) fn claim(
     if is_ahead(&gate, now) {
         rewind::rewind_gate(conn, id, &mut gate, now)?;
     }
-    // `held` is the number of valid claims, which count against the concurrency limit.
+    // `held` is the number of valid claims, which count against the concurrency limit. Their first deadline is not
+    // needed.
     let (held, _) = settings::held(conn, id, &gate, now)?;
-    let free_slots = gate.room(request.count, held, now);
-    if free_slots > 0 && gate.settings.fair {
+    let allowed_count = gate.room(request.count, held, now);
+    // In a fair queue, the jobs that have just gained a slot go behind those that were ready before.
+    if allowed_count > 0 && gate.settings.fair {
         settings::assign_round(conn, id, &gate, now)?;
     }
 
-    let (mut claimed, crashes) = due(conn, id, queue, free_slots, now)?;
-    // The claim ends early at a `risky` job, which must run alone.
+    let (mut claimed, crashes) = due(conn, id, queue, allowed_count, now)?;
+    // The request may end the claim early at a `risky` job: a suspect, or a last attempt that the worker does not want.
+    // `isolate` is the queue's setting that lets suspects run alone.
     let (count, risky) = request.select(claimed.iter().zip(crashes), gate.settings.isolate);
     claimed.truncate(count);
 
@@ -199,6 +217,7 @@ pub(crate) fn claim(
     }
 
     // A unique key deduplicates only until its job starts, unless the job keeps it until it is done.
+    // The statement is skipped in a database whose jobs use no keys.
     if !claimed.is_empty() && jobs::features_in_use(conn)?.keys {
         let mut free = conn.prepare_cached(FREE_KEY)?;
         for job in &claimed {
@@ -254,8 +273,8 @@ fn expire(conn: &Connection, queue: i64, request: &ClaimRequest, now: i64) -> Re
         )?;
         let may_be_more = expired.len() == MAX_EXPIRED_PER_CLAIM;
         for (job, crash) in expired {
-            // Spare a job only if both the worker and the queue let suspects run alone. The `false` for
-            // `move_if_dead` leaves a job with a valid claim to its worker.
+            // Spare a job only if both the worker (`admission`) and the queue let suspects run alone. The `false` makes
+            // `move_if_dead` keep an expired job whose claim is still valid.
             if request.admission.isolates()
                 && is_spared(&job, crash, now)
                 && settings::gate(conn, queue)?.settings.isolate
@@ -298,11 +317,11 @@ fn as_dead(job: Job, error: String, now: i64) -> Job {
     }
 }
 
-/// The position of a job in the order of claims: its priority, start and id.
+/// The position of a job in the order of claiming: its priority, `run_at` and id. The least is claimed first.
 type ClaimOrder = (Reverse<i64>, i64, i64);
 
-/// The first `n` jobs with an expired claim. Each second in which claims expired costs one index search,
-/// however many they are.
+/// Among the jobs with an expired claim, returns the `n` that would be claimed first. Each distinct deadline costs one
+/// index search, however many jobs share it.
 fn first_expired(
     conn: &Connection,
     queue: i64,
@@ -324,6 +343,7 @@ fn first_expired(
         while let Some(row) = rows.next()? {
             let position = (Reverse(row.get(0)?), row.get(1)?, row.get(2)?);
             if first.len() >= n {
+                // The rows are sorted, so if this job is no better than the worst one kept, neither are the rest.
                 if first.peek().is_none_or(|last| *last < position) {
                     break;
                 }
@@ -376,9 +396,9 @@ pub(crate) fn has_work(conn: &Connection, queue: &Name, now: i64) -> Result<bool
     Ok(urgency(conn, id, now)?.is_some())
 }
 
-/// The highest priority that a claim could get, or `None` if it would change nothing.
+/// The highest priority among the jobs that a claim would get now, or `None` if a claim would change nothing.
 ///
-/// Work other than claiming, such as handling expired claims, counts as the highest priority.
+/// Work other than claiming, such as handling expired claims or correcting the gate, counts as `i64::MAX`.
 fn urgency(conn: &Connection, queue: i64, now: i64) -> rusqlite::Result<Option<i64>> {
     if conn
         .prepare_cached(HAS_EXPIRED)?
@@ -392,7 +412,7 @@ fn urgency(conn: &Connection, queue: i64, now: i64) -> rusqlite::Result<Option<i
     Ok(is_allowed.then(|| priority.unwrap_or(i64::MAX)))
 }
 
-/// Tells a dispatcher how urgent a queue is, or when to look at it again (CQ-20).
+/// Tells a dispatcher (a worker that serves several queues) how urgent a queue is, or when to poll it again (CQ-20).
 pub(crate) fn poll(conn: &Connection, queue: &Name, now: i64) -> Result<QueuePoll, Error> {
     if let Some(id) = find_queue(conn, queue)?
         && let Some(priority) = urgency(conn, id, now)?
@@ -452,7 +472,8 @@ fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, E
     Ok(times.into_iter().flatten().min().map(|at| at.max(now)))
 }
 
-/// The time from which the queue's settings allow the claim of a job that is ready at `ready`.
+/// The time from which the queue's settings allow the claim of a job that is ready at `ready`. Returns `None` if there
+/// is no such job, or if the queue is paused.
 fn allowed(conn: &Connection, queue: i64, ready: Option<i64>, now: i64) -> rusqlite::Result<Option<i64>> {
     let gate = settings::gate(conn, queue)?;
     if is_ahead(&gate, now) {
@@ -465,7 +486,8 @@ fn allowed(conn: &Connection, queue: i64, ready: Option<i64>, now: i64) -> rusql
     Ok(gate.allows_from(ready.max(now), held, deadline))
 }
 
-/// The time at which a job is ready. If that time has come, also the highest priority of such a job.
+/// Returns the earliest time at which a job is ready, and a priority. The search goes down the priorities, and stops at
+/// the first that has a job ready by `now`. If none has, the returned priority is `None`.
 fn first_ready(conn: &Connection, queue: i64, now: i64) -> rusqlite::Result<(Option<i64>, Option<i64>)> {
     let mut first = None;
     let mut next = first_priority(conn, queue)?;
@@ -509,11 +531,13 @@ fn select(
     jobs.collect()
 }
 
+/// `MAX_EXPIRED_PER_CLAIM` as a parameter for `LIMIT`.
 fn most_expired() -> i64 {
     i64::try_from(MAX_EXPIRED_PER_CLAIM).unwrap_or(i64::MAX)
 }
 
-/// Returns the jobs that one call has claimed and still holds, each with its stored crash (CQ-03).
+/// Returns the ids of the jobs that `worker` has claimed under `token` and still holds, each with its stored crash
+/// (CQ-03).
 pub(crate) fn find(
     conn: &Connection,
     queue: &Name,

@@ -4,6 +4,10 @@
 //! *unique key* deduplicates live jobs. Jobs with the same *serial key* or *tenant* share a limited number of slots.
 //! They are inserted as waiting, and then *settled*: an insert into an `esker_settle_*` view runs a trigger that
 //! gives out the free slots. A *step* is a saved partial result of a job.
+//!
+//! A *claim* is a worker's temporary, exclusive right to run a job. A dead job is one row of `esker_dead_jobs`. A live
+//! job has a row in `esker_jobs`, one in `esker_job_payloads` if its payload is large, and one in `esker_job_keys` if
+//! it has a key or a tenant.
 
 use std::ops::RangeInclusive;
 
@@ -20,16 +24,17 @@ use super::{
 };
 use crate::{Error, Savepoint, workflows::steps};
 
-/// Expired jobs of one state, also claimed ones.
+/// Selects up to `?4` jobs of the queue `?1` in the state `?2` that have expired by the time `?3`.
 pub(crate) const EXPIRED: &str = live_jobs_without_payload!(
     "INDEXED BY esker_jobs_expiring WHERE queue_id = ?1 AND state = ?2 AND expires_at <= ?3 LIMIT ?4"
 );
-/// Expired claims of jobs without an attempt left.
+/// Selects up to `?3` jobs of the queue `?1` whose last possible claim has expired before the time `?2`.
 pub(crate) const OUT_OF_ATTEMPTS: &str = live_jobs_without_payload!(
     "INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
     state!(FinalAttempt),
     " AND claim_expires_at < ?2 LIMIT ?3"
 );
+/// Deletes the dead jobs whose retention has ended by the time `?2`.
 pub(crate) const DELETE_OLD: &str = "DELETE FROM esker_dead_jobs WHERE queue_id = ?1 AND delete_at <= ?2";
 pub(crate) const PAGE: &str = dead_jobs!("WHERE queue_id = ?1 AND id > ?2 ORDER BY id");
 /// Copies the dead jobs with ids from `?2` to `?3` to the live ones, with the start time `?4`. Payloads larger than
@@ -45,24 +50,34 @@ pub(crate) const REDRIVE: &str = concat!(
      boundary, last_error, in_journal, options, iif(length(payload) > ?5, NULL, payload) FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3"
 );
-/// Large payloads have a table of their own.
+/// Copies the payloads larger than `?4` bytes, of the dead jobs with ids from `?2` to `?3`, to their own table.
 pub(crate) const REDRIVE_PAYLOADS: &str = "INSERT INTO esker_job_payloads (job_id, payload) \
      SELECT id, payload FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND length(payload) > ?4";
+/// Copies the keys and tenants of the dead jobs with ids from `?2` to `?3`, with the start time `?4`.
+///
+/// A job with a serial key first waits for a slot of that key (`waits`). It competes for a slot of its tenant only
+/// afterwards, so `tenant_waits` is 1 only for a job that has a tenant and no serial key.
 pub(crate) const REDRIVE_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
      serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits) \
      SELECT id, queue_id, unique_key, key_until_done, serial_key, serial_limit, ?4, serial_key IS NOT NULL, options ->> 'tenant', \
      options ->> 'tenant_limit', iif(options ->> 'tenant' IS NOT NULL AND serial_key IS NULL, 1, NULL) FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND coalesce(serial_key, unique_key, options ->> 'tenant') IS NOT NULL";
+/// Settles each tenant of the dead jobs with ids from `?2` to `?3`.
 const SETTLE_TENANTS: &str = "INSERT INTO esker_settle_tenant SELECT DISTINCT queue_id, options ->> 'tenant' FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND options ->> 'tenant' IS NOT NULL";
+/// Selects the first dead job with a unique key among the ids from `?2` to `?3`.
 const NEXT_WITH_KEY: &str = "SELECT id, unique_key FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND unique_key IS NOT NULL ORDER BY id LIMIT 1";
+/// Settles each serial key of the dead jobs with ids from `?2` to `?3`.
 pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
      SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND serial_key IS NOT NULL";
-/// Marks a redriven job that has steps as begun. Like a running job, it gives up its unique key, unless it keeps that
-/// until it is done. An empty `sleeps_on` is the flag for a job that has begun. It is not set for a job with a serial
-/// key, where it would also mean that the job has its slot.
+/// Marks the redriven job `?1` as *begun*, because it has saved steps. A new job with the same unique key cannot
+/// replace or postpone a job that has begun.
+///
+/// The first statement makes the job give up its unique key, as a running job does, unless it keeps the key until it is
+/// done. The second sets the flag for a begun job, which is an empty `sleeps_on`. It skips a job with a serial key, for
+/// which the flag would also mean that the job has its slot.
 const MARK_BEGUN: [&str; 2] = [
     "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL WHERE job_id = ?1 AND key_until_done IS NOT 1",
     "UPDATE esker_jobs SET sleeps_on = '' WHERE id = ?1 AND (SELECT serial_key IS NULL FROM esker_job_keys WHERE job_id = ?1)",
@@ -78,7 +93,7 @@ pub(crate) const ALL: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 /// Moves all jobs that have expired or used their last attempt to the dead ones, and deletes dead jobs after their
 /// retention. Returns the number of moved jobs.
 pub(crate) fn sweep_expired(conn: &Connection, queue: &Name, now: i64) -> Result<u64, Error> {
-    let Some(id) = find_queue(conn, queue)? else {
+    let Some(queue_id) = find_queue(conn, queue)? else {
         return Ok(0);
     };
 
@@ -87,8 +102,8 @@ pub(crate) fn sweep_expired(conn: &Connection, queue: &Name, now: i64) -> Result
         moved += move_all(
             conn,
             EXPIRED,
-            params![id, state.text(), now, SWEEP_BATCH],
-            id,
+            params![queue_id, state.text(), now, SWEEP_BATCH],
+            queue_id,
             queue,
             now,
         )?;
@@ -96,24 +111,24 @@ pub(crate) fn sweep_expired(conn: &Connection, queue: &Name, now: i64) -> Result
     moved += move_all(
         conn,
         OUT_OF_ATTEMPTS,
-        params![id, now, SWEEP_BATCH],
-        id,
+        params![queue_id, now, SWEEP_BATCH],
+        queue_id,
         queue,
         now,
     )?;
 
-    conn.prepare_cached(DELETE_OLD)?.execute([id, now])?;
+    conn.prepare_cached(DELETE_OLD)?.execute([queue_id, now])?;
     Ok(moved)
 }
 
 /// A page of the dead jobs, by id.
 pub(crate) fn page(conn: &Connection, queue: &Name, page: DeadPage) -> Result<Vec<Job>, Error> {
-    let Some(id) = find_queue(conn, queue)? else {
+    let Some(queue_id) = find_queue(conn, queue)? else {
         return Ok(Vec::new());
     };
 
     let mut find = conn.prepare_cached(PAGE)?;
-    let jobs = find.query_map([id, page.after], |row| read_dead(row, queue))?;
+    let jobs = find.query_map([queue_id, page.after], |row| read_dead(row, queue))?;
     let mut budget = Budget::new(clamp_limit(page.limit));
     Ok(budget
         .take(jobs, payload_bytes)
@@ -121,7 +136,9 @@ pub(crate) fn page(conn: &Connection, queue: &Name, page: DeadPage) -> Result<Ve
 }
 
 /// Makes the dead jobs with these ids pending, and returns their number. They are ready now, have all their attempts again
-/// and no longer expire. A job stays dead while another has its unique key (CI-02). `reset` is for a single job (CP-10).
+/// and no longer expire. A job stays dead while another has its unique key (CI-02).
+///
+/// `reset` names the saved steps that the job must repeat (CP-10). With it, `ids` must be a single job.
 pub(crate) fn redrive(
     tx: &mut Savepoint<'_>,
     queue: &Name,
@@ -130,35 +147,37 @@ pub(crate) fn redrive(
     now: i64,
 ) -> Result<u64, Error> {
     let conn = tx.connection();
-    let Some(id) = find_queue(conn, queue)? else {
+    let Some(queue_id) = find_queue(conn, queue)? else {
         return Ok(0);
     };
 
-    // The range is revived in parts that end at each job with a unique key. The next job with that key then
-    // finds it taken, and stays dead.
+    // Two dead jobs may have the same unique key, so the range cannot be revived at once. It is split at each job with
+    // a unique key, and that job is included only if its key is free. A later job with the same key then finds it
+    // taken, and stays dead.
     let mut first = *ids.start();
     let last = *ids.end();
     let mut redriven = 0;
     let mut with_keys: Vec<i64> = Vec::new();
     let mut find = conn.prepare_cached(NEXT_WITH_KEY)?;
     while let Some((job, key)) = find
-        .query_one([id, first, last], |row| {
+        .query_one([queue_id, first, last], |row| {
             Ok((row.get(0)?, row.get::<_, String>(1)?))
         })
         .optional()?
     {
         // `take_key` returns the live job that has the key, if there is one.
-        let is_free = take_key(conn, id, &key, None, now)?.is_none();
+        let is_free = take_key(conn, queue_id, &key, None, now)?.is_none();
         let part_end: i64 = if is_free { job } else { job - 1 };
-        redriven += revive(conn, id, &(first..=part_end), reset, now)?;
+        redriven += revive(conn, queue_id, &(first..=part_end), reset, now)?;
         if is_free {
             with_keys.push(job);
         }
         first = job + 1;
     }
     drop(find);
-    redriven += revive(conn, id, &(first..=last), reset, now)?;
+    redriven += revive(conn, queue_id, &(first..=last), reset, now)?;
 
+    // A revived job with a unique key may have saved steps before it died.
     for job in with_keys {
         let has_begun: bool = conn
             .prepare_cached(HAS_BEGUN)?
@@ -176,11 +195,11 @@ pub(crate) fn redrive(
     Ok(redriven)
 }
 
-/// Makes a range of dead jobs of the queue `id` pending, and returns their number. The caller has checked that their
+/// Makes a range of a queue's dead jobs pending, and returns their number. The caller has checked that their
 /// unique keys are free.
 fn revive(
     conn: &Connection,
-    id: i64,
+    queue_id: i64,
     ids: &RangeInclusive<i64>,
     reset: Option<&StepReset>,
     now: i64,
@@ -188,28 +207,29 @@ fn revive(
     let first = ids.start();
     let last = ids.end();
     conn.prepare_cached(REDRIVE_PAYLOADS)?
-        .execute(params![id, first, last, MAX_INLINE_BYTES])?;
-    let revived = conn
-        .prepare_cached(REDRIVE)?
-        .execute(params![id, first, last, now, MAX_INLINE_BYTES])?;
+        .execute(params![queue_id, first, last, MAX_INLINE_BYTES])?;
+    let revived =
+        conn.prepare_cached(REDRIVE)?
+            .execute(params![queue_id, first, last, now, MAX_INLINE_BYTES])?;
     conn.prepare_cached(REDRIVE_KEYS)?
-        .execute([id, *first, *last, now])?;
+        .execute([queue_id, *first, *last, now])?;
 
     for settle in [SETTLE, SETTLE_TENANTS] {
-        conn.prepare_cached(settle)?.execute([id, *first, *last])?;
+        conn.prepare_cached(settle)?.execute([queue_id, *first, *last])?;
     }
     if let Some(reset) = reset.filter(|_| revived > 0) {
         steps::reset(conn, *last, reset)?;
     }
 
-    // A trigger on this deletion notes the redrive among the steps that are left (CP-15).
-    delete(conn, id, ids)
+    // The statements above read the dead rows, so those are deleted last. A trigger on this deletion records the
+    // redrive in each job's remaining steps (CP-15).
+    delete(conn, queue_id, ids)
 }
 
 /// Deletes all dead jobs. Returns their number.
 pub(crate) fn purge(conn: &Connection, queue: &Name) -> Result<u64, Error> {
     match find_queue(conn, queue)? {
-        Some(id) => Ok(delete(conn, id, &ALL)?),
+        Some(queue_id) => Ok(delete(conn, queue_id, &ALL)?),
         None => Ok(0),
     }
 }

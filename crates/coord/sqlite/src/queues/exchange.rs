@@ -1,7 +1,7 @@
 //! Acknowledgements and claims in one commit (CQ-20).
 //!
 //! In an *exchange*, a worker acknowledges the jobs that it has finished, and claims new ones from one or more
-//! queues.
+//! queues. To *acknowledge* a job is to mark it as done, and to *claim* one is to reserve it for this worker.
 
 use std::{
     collections::HashSet,
@@ -20,6 +20,7 @@ use crate::{Error, Savepoint, SqliteEngine, queues};
 /// Carries out an exchange. It writes nothing if there is nothing to acknowledge and no queue has work.
 pub(crate) async fn run(engine: &SqliteEngine, exchange: Exchange) -> Result<ExchangeReply> {
     let requests = &exchange.claims;
+    // `engine.busy` is the `BusyQueues` below: the queues that probably have work.
     let is_idle = exchange.acks.is_empty()
         && !requests
             .iter()
@@ -53,7 +54,7 @@ fn any_has_work(conn: &Connection, queues: &[Name], now: i64) -> Result<bool, Er
     Ok(false)
 }
 
-/// Acknowledges before it claims, so that the claims can use the slots of the finished jobs.
+/// Acknowledges before it claims, so that the finished jobs no longer count against a queue's concurrency limit.
 fn write(
     tx: &mut Savepoint<'_>,
     exchange: &Exchange,
@@ -66,6 +67,7 @@ fn write(
     }
 
     for request in &exchange.claims {
+        // `token` is a random number that is stored with the new claims, and identifies them.
         let claimed = claims::claim(tx.connection(), request, &exchange.worker, exchange.token, now)?;
         busy.note(&request.queue, claimed.jobs.len() >= request.count);
         reply.claims.push(claimed);

@@ -1,7 +1,7 @@
 //! Idempotency keys (CJ-32). `idempotency.sql` has their table, and applies them in plain SQL.
 //!
 //! An idempotency key names a request: an enqueue with a known key returns the first job's id. The key lasts while
-//! that job is live or dead, and for `ttl_s` seconds after it has ended.
+//! that job is live (waiting or running) or dead (failed permanently), and for `ttl_s` seconds after it has ended.
 //!
 //! If `has_ended` is set, `due_at` is the key's expiry. Otherwise it is the time at which a sweep checks that the job
 //! still exists, because a job can also vanish without an acknowledgement, for example by a cancellation.
@@ -16,12 +16,13 @@ use rusqlite::{Connection, OptionalExtension, ToSql, params};
 pub(crate) const FIRST_JOB: &str = "SELECT job_id FROM esker_idempotency_keys \
      WHERE queue_id = ?1 AND idempotency_key = ?2 AND (NOT has_ended OR due_at > ?3)";
 const REMEMBER: &str = "INSERT OR REPLACE INTO esker_idempotency_keys VALUES (?1, ?2, ?3, ?4, false, ?5)";
-/// Deletes the job of a valid claim. `?5` is the current time.
+/// Deletes a job that is done, if the worker's hold on it (its *claim*) is still valid. `?5` is the current time.
 const ACK: &str = "DELETE FROM esker_jobs \
      WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5";
 /// Starts the expiry of a job's key. Takes the parameters of `ACK`. The cast makes the sum saturate.
 pub(crate) const END: &str = "UPDATE esker_idempotency_keys \
      SET has_ended = true, due_at = CAST(?5 + ttl_s AS INTEGER) WHERE job_id = ?1 AND NOT has_ended";
+/// The keys of the queue `?1` that are due at the time `?2`. `CROSS JOIN` makes SQLite look up the queue first.
 pub(crate) const DUE: &str = "SELECT k.rowid, has_ended FROM esker_queues q \
      CROSS JOIN esker_idempotency_keys k ON queue_id = q.id WHERE q.name = ?1 AND due_at <= ?2";
 /// Starts the expiry of a key whose job is gone. Otherwise it sets the next check, at least `?3` seconds from now.

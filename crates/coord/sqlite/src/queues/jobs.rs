@@ -1,14 +1,20 @@
 //! The rows of jobs: reading, inserting, and moving them between the live and the dead ones.
 //!
 //! A job is *live* until it is acknowledged, cancelled or *dead* (failed for good). A *claim* is a worker's temporary
-//! hold on it. Its optional keys are in `esker_job_keys`:
+//! hold on it. A job's optional keys are in `esker_job_keys`:
 //!
-//! - A *unique key* deduplicates: only one job of a queue holds it at a time.
-//! - Jobs with the same *serial key* or *tenant* share a limited number of slots. To *settle* the key or tenant is to
-//!   decide which of its jobs have a slot. The others are in the state `waiting`.
+//! - A *unique key* deduplicates: only one job of a queue holds it at a time. A job gives it up when it starts, unless
+//!   `key_until_done` is set. The key then moves to the column `former_key`.
+//! - Jobs with the same *serial key* or *tenant* (a customer) share a limited number of *slots*, and only a job with a
+//!   slot can be claimed. To *settle* the key or tenant is to decide which of its jobs have a slot. The others are in
+//!   the state `waiting`.
 //!
 //! Those rules are triggers on views, so that plain SQL can use them too. An insert into `esker_take_key`,
 //! `esker_settle_key`, `esker_settle_tenant` or `esker_rejoin_tenant` stores no row, and acts as a procedure call.
+//!
+//! An *idempotency key* names a request to enqueue, and is remembered even after its job is done. A *step* is a part of
+//! a job whose result is saved. The column `in_journal` says that the job's changes are recorded in its queue's
+//! *journal*, a stream. `boundary` is the due time for which a schedule has enqueued the job.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +34,7 @@ use crate::{Error, workflows::steps};
 /// The size in bytes up to which a payload is kept in its job's row.
 pub(crate) const MAX_INLINE_BYTES: usize = 1024;
 
-/// The payload of a live job, wherever it is.
+/// The payload of a live job: from its row, or from `esker_job_payloads` if it is large.
 macro_rules! live_payload {
     () => {
         "ifnull(payload, (SELECT payload FROM esker_job_payloads WHERE job_id = esker_jobs.id))"
@@ -49,6 +55,7 @@ macro_rules! live_jobs_without_payload {
     };
 }
 
+/// The column list of the two macros above. `read_live`, `read_crash` and `common` read the columns by position.
 macro_rules! select_live {
     ($payload:expr, $($rest:tt)+) => {
         concat!(
@@ -99,6 +106,7 @@ const QUEUE_OF_NEW: &str = "SELECT id, keeps_journal FROM esker_queues WHERE nam
 const ADD_QUEUE: &str = "INSERT INTO esker_queues (name) VALUES (?1)";
 /// Reserves `?1` job ids, and returns the last.
 pub(crate) const NEXT_IDS: &str = "UPDATE esker_job_ids SET last_id = last_id + ?1 RETURNING last_id";
+/// Stores a new job. `?13` is true if it needs a slot, and so begins as `waiting`.
 pub(crate) const INSERT: &str = concat!(
     "INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
      backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, payload, in_journal, trace_context, options) \
@@ -115,10 +123,12 @@ const INSERT_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_
 const SETTLE_TENANT: &str = "INSERT INTO esker_settle_tenant VALUES (?1, ?2)";
 const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1)";
 const DELETE_KEYS: &str = "DELETE FROM esker_job_keys WHERE job_id = ?1";
+/// Requests a unique key. `on_repeat` says what to do if another job holds the key.
 const TAKE_KEY: &str = "INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at, taken_at) \
      VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 /// The result of `TAKE_KEY`: the job that keeps the unique key, or null if the key is free.
 const STANDING: &str = "SELECT standing_id FROM esker_job_ids";
+/// A job's serial key with its limit, and whether the job has a tenant.
 const SERIAL: &str =
     "SELECT serial_key, serial_limit, tenant IS NOT NULL FROM esker_job_keys WHERE job_id = ?1";
 const SETTLE_JOB: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
@@ -132,10 +142,12 @@ pub(crate) const FEATURES_IN_USE: &str = "SELECT EXISTS (SELECT 1 FROM esker_job
 pub(crate) const DELETE: &str = "DELETE FROM esker_jobs WHERE id = ?1 AND queue_id = ?2";
 pub(crate) const DELETE_PAYLOAD: &str = "DELETE FROM esker_job_payloads WHERE job_id = ?1";
 pub(crate) const LIVE: &str = live_jobs!("WHERE id = ?1 AND queue_id = ?2");
+/// The job of a claim whose deadline has not passed. The `token` tells the claim from earlier ones of the same job.
 pub(crate) const CLAIMED: &str = live_jobs_without_payload!(
     "WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5"
 );
 pub(crate) const DEAD: &str = dead_jobs!("WHERE id = ?1 AND queue_id = ?2");
+/// Copies a live job, with its keys and payload, to `esker_dead_jobs`.
 pub(crate) const INSERT_DEAD: &str = concat!(
     "INSERT INTO esker_dead_jobs (id, queue_id, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
      backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, last_error, died_at, delete_at, \
@@ -175,6 +187,7 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
         None => (find_or_add_queue(conn, queue)?, None),
     };
 
+    // Reserve an id for each job. A duplicate leaves its id unused, and reports that of the existing job.
     let last: i64 = conn
         .prepare_cached(NEXT_IDS)?
         .query_one([count], |row| row.get(0))?;
@@ -247,7 +260,7 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
     Ok(ids)
 }
 
-/// Which optional features the store uses at present. Each costs a job further statements.
+/// Which optional features the store uses at present. A caller can skip the statements for the unused ones.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct FeaturesInUse {
     /// Some job has a large payload.
@@ -306,8 +319,8 @@ pub(crate) fn settle(conn: &Connection, queue: i64, key: &str, limit: i64) -> ru
         .map(drop)
 }
 
-/// Takes a unique key for a new job, or for a dead one that is given as `None`. If another job keeps the key,
-/// this returns that job's id.
+/// Takes a unique key for a new job. `job` is `None` for a dead job that becomes live again, which never displaces the
+/// key's holder. Returns the holder's id if it keeps the key, and `None` if the key is free.
 pub(crate) fn take_key(
     conn: &Connection,
     queue: i64,
@@ -335,7 +348,8 @@ fn inline<'p>(conn: &Connection, id: i64, payload: &'p Payload) -> rusqlite::Res
     Ok(None)
 }
 
-/// Deletes a live job, which is now `dead` or `cancelled`, and its payload. Returns whether the queue had it.
+/// Deletes a live job with its payload and keys, and tells its parent job, if any. `how` is `"dead"` or `"cancelled"`.
+/// Returns whether the queue had the job.
 pub(crate) fn delete(conn: &Connection, queue: i64, id: i64, how: &str, now: i64) -> rusqlite::Result<bool> {
     let deleted = conn.prepare_cached(DELETE)?.execute([id, queue])? > 0;
     if deleted {
@@ -388,6 +402,7 @@ pub(crate) fn move_if_dead(
 /// The state of a claimed job: `Processing` if it could be claimed again after its deadline, and otherwise
 /// `FinalAttempt`.
 pub(crate) fn claimed_state(job: &Job) -> State {
+    // A claim is still valid in the second of its deadline.
     let expired = job.claim_expires_at.map(|deadline| deadline.saturating_add(1));
     if expired.is_some_and(|time| is_claimable(job, time)) {
         State::Processing
@@ -468,7 +483,8 @@ pub(crate) fn payload_bytes(job: &rusqlite::Result<Job>) -> usize {
     job.as_ref().map_or(0, |job| job.payload.as_bytes().len())
 }
 
-/// Reads the columns that live and dead jobs share. The caller fills in the others.
+/// Reads the first 13 columns, which live and dead jobs share. The caller fills in the other fields, and `read_live`
+/// replaces the state.
 fn common(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     Ok(Job {
         id: row.get(0)?,

@@ -1,8 +1,9 @@
 //! The journals of queues (CJ-15). The triggers of `journal.sql` write them.
 //!
-//! A *journal* is a stream that records each state change of a queue's jobs. A file gets the triggers only when a
-//! queue first keeps a journal. A *report* is a handler's progress or result. It goes to the journal, and to the
-//! parent job that has spawned the job, if there is one.
+//! A *journal* is a stream that records each state change of a queue's jobs, as one event at an increasing *offset*. A
+//! database file gets the triggers only when a queue first keeps a journal. A *report* is the progress or the result
+//! that a job's handler sends. It goes to the journal, and to the parent job that has spawned the job, if there is one.
+//! A `Claim` is a worker's expiring hold on a job, and only a claim that is still valid may report.
 
 use esker_coord_api::{Budget, Claim, Name, Payload, StreamEvent};
 use rusqlite::{Connection, params};
@@ -13,18 +14,22 @@ use crate::{Error, Savepoint, streams::MAX_OFFSET};
 const TRIGGERS: &str = include_str!("journal.sql");
 const HAS_TRIGGERS: &str =
     "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'esker_jobs_begin_in_journal')";
+/// Sets whether the queue `?1` keeps a journal, and writes nothing if it has that setting already.
 const KEEP: &str =
     "UPDATE esker_queues SET keeps_journal = ?2 WHERE id = ?1 AND ifnull(keeps_journal, 0) <> ?2";
-/// A job's events after the offset `?2`. The mask is `MAX_OFFSET`: the low 40 bits of an event's key are its offset.
+/// The journal's events of the job `?1` after the offset `?2`. The column `stream_and_offset` has the stream's id in
+/// its high bits, and the offset in its low 40 bits. The mask is `MAX_OFFSET`, which is 2^40 - 1.
 pub(crate) const CHANGES: &str = "SELECT stream_and_offset, created_at, payload FROM esker_stream_events \
      WHERE job_id = ?1 AND job_id IS NOT NULL AND stream_and_offset & 1099511627775 > ?2 ORDER BY stream_and_offset";
-/// Appends a report to the journal, through the trigger of a view.
+/// Appends the report `?2` to the journal, if the job `?1` is in one. The view `esker_add_change` stores nothing: its
+/// trigger turns each inserted row into an event of the journal.
 const REPORT: &str = "INSERT INTO esker_add_change (queue_id, job_id, change) SELECT queue_id, id, json_object('job', id, \
      'state', 'processing', 'attempts', attempts, 'worker', worker, 'error', last_error, 'report', json(?2)) \
      FROM esker_jobs WHERE id = ?1 AND in_journal";
+/// Stores a child job's latest report, which its parent reads as the child's result. Other jobs have no such row.
 const SET_RESULT: &str = "UPDATE esker_job_children SET result = ?2 WHERE child_id = ?1";
-/// Stores a job's latest progress. The random number is the row's place in the order in which obsolete rows are
-/// swept.
+/// Stores a job's latest progress. The row outlives the job. The random number is its place in the order in which a
+/// trigger checks the rows, to delete those whose jobs are gone.
 const SET_PROGRESS: &str =
     "INSERT INTO esker_job_reports VALUES (?1, random(), ?2) ON CONFLICT DO UPDATE SET progress = ?2";
 const HAS_READER: &str = "SELECT 1 FROM esker_jobs WHERE id = ?1 AND in_journal \
@@ -48,7 +53,7 @@ pub(crate) fn add_triggers(conn: &Connection) -> Result<(), Error> {
     Ok(())
 }
 
-/// The changes of a job after an offset.
+/// Returns one page of a job's events after the offset `after`. `journal` is the name of the journal's stream.
 pub(crate) fn changes(
     conn: &Connection,
     journal: &Name,
@@ -78,7 +83,8 @@ pub(crate) fn changes(
     Ok(budget.take(events, bytes).collect::<rusqlite::Result<_>>()?)
 }
 
-/// Adds a report to the journal, if the job is in one, and keeps it for the job's parent. Returns whether the claim is valid.
+/// Adds a report to the journal, if the job is in one, and keeps it for the job's parent. Returns `false`, and writes
+/// nothing, if the claim is no longer valid.
 pub(crate) fn report(
     tx: &mut Savepoint<'_>,
     queue: &Name,

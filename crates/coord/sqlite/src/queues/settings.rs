@@ -4,8 +4,10 @@
 //! (a worker taking jobs) gets. The JSON also records the *owners* of each setting: the apps that declare it, and
 //! whether an operator has overridden it.
 //!
-//! Jobs with the same serial key or tenant share a limited number of *slots*. In a *fair* queue, a job that gains its
-//! slot is put in the next *round*, behind the jobs that are already due, so that keys and tenants take turns.
+//! A job can have a *serial key* and a *tenant* (a customer). Jobs with the same key or tenant share a limited number
+//! of *slots*, and a job can be claimed only while it has its slots. In a *fair* queue, a job that gains its slots is
+//! put in the next *round*, behind the jobs that are already due, so that keys and tenants take turns. The SQL calls a
+//! round `turn`.
 
 use esker_coord_api::{
     Controls, Gate, MAX_TURNS_PER_CLAIM, Name, QueueSettings, channels,
@@ -21,6 +23,7 @@ pub(crate) const FIND: &str = "SELECT gate FROM esker_queue_settings WHERE queue
 const STORE: &str = "INSERT INTO esker_queue_settings VALUES (?1, json_patch('{}', ?2)) ON CONFLICT DO UPDATE SET gate = json_patch(gate, ?2)";
 const ALL: &str = "SELECT gate, name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
 const PAUSED_SCHEDULES: &str = "SELECT name FROM esker_schedules WHERE paused";
+/// Returns the gate, and separately its member `settings`, which has the owners. `Gate` has no field for them.
 const FIND_WITH_OWNERS: &str =
     "SELECT gate, gate -> 'settings' FROM esker_queue_settings WHERE queue_id = ?1";
 const ALL_WITH_OWNERS: &str =
@@ -30,6 +33,7 @@ const STORE_OWNERS: &str = "UPDATE esker_queue_settings \
      SET gate = json_patch(json_remove(gate, '$.settings.owners', '$.settings.overridden'), \
      json_object('settings', json(?2))) WHERE queue_id = ?1";
 const SCHEDULE_OPTIONS: &str = "SELECT name, options FROM esker_schedules";
+/// Returns the number of a queue's claims that have not expired at the time `?2`, and their earliest deadline.
 pub(crate) const VALID_CLAIMS: &str = concat!(
     "SELECT count(*), min(claim_expires_at) FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state IN (",
     state!(Processing),
@@ -39,11 +43,16 @@ pub(crate) const VALID_CLAIMS: &str = concat!(
     state!(ExpiredClaim),
     ") AND claim_expires_at >= ?2"
 );
-/// Due jobs that have the slots of their serial key and tenant, but no round (the column `turn`).
+/// Finds the unclaimed jobs (`token IS NULL`) that are due at the time `?2` and have their slots, but no round yet.
+///
+/// `waits` is 0 unless a job waits for its serial key. `tenant_waits` is 1 while it waits for its tenant, and null
+/// without a tenant. `CROSS JOIN` makes SQLite read the table of keys first.
 pub(crate) const WITHOUT_ROUND: &str = "SELECT id FROM esker_job_keys k INDEXED BY esker_job_keys_without_turn \
      CROSS JOIN esker_jobs j ON id = job_id WHERE k.queue_id = ?1 AND ifnull(serial_key, tenant) IS NOT NULL AND waits = 0 \
      AND has_turn = 0 AND tenant_waits IS NOT 1 AND k.run_at <= ?2 AND j.run_at <= ?2 AND token IS NULL ORDER BY k.run_at, job_id";
+/// Moves a job's start to the present time `?2`. The round `?3` orders the jobs that were moved in the same second.
 const GIVE_ROUND: &str = "UPDATE esker_jobs SET run_at = ?2, turn = ?3 WHERE id = ?1";
+/// Notes that a job has its round, so that `WITHOUT_ROUND` does not find it again.
 const NOTE_ROUND: &str = "UPDATE esker_job_keys SET has_turn = 1 WHERE job_id = ?1";
 
 /// Reads a queue's gate: its settings, and the state of its rate limit and of its fair order.
@@ -55,6 +64,7 @@ pub(crate) fn gate(conn: &Connection, queue: i64) -> rusqlite::Result<Gate> {
         .unwrap_or_default())
 }
 
+/// Writes a queue's gate, and keeps the stored owners.
 pub(crate) fn store(conn: &Connection, queue: i64, gate: &Gate) -> rusqlite::Result<()> {
     conn.prepare_cached(STORE)?
         .execute(params![queue, gate.to_json()])
@@ -78,7 +88,7 @@ pub(crate) fn edit(
     store(conn, id, &gate)?;
     conn.execute(STORE_OWNERS, params![id, owners.to_options(None)])?;
 
-    // Both idle and busy workers must notice the new settings.
+    // All workers must notice the new settings. Idle ones listen on `queue`, and busy ones on `taken`.
     tx.wake(&channels::queue(queue));
     tx.wake(&channels::taken(queue));
     Ok(gate.settings)
@@ -99,7 +109,7 @@ pub(crate) fn controls(conn: &Connection) -> Result<Controls, Error> {
     Ok(controls)
 }
 
-/// Returns the settings and schedules with the apps that declare them. A schedule has those among its options.
+/// Returns the settings and schedules with the apps that declare them. A schedule's options name its apps.
 pub(crate) fn owners(conn: &Connection) -> Result<Owners, Error> {
     let mut all = Owners::default();
     let mut queues = conn.prepare(ALL_WITH_OWNERS)?;
@@ -118,7 +128,8 @@ pub(crate) fn owners(conn: &Connection) -> Result<Owners, Error> {
     Ok(all)
 }
 
-/// The number of valid claims and their first deadline, if the queue limits them.
+/// Returns the number of valid claims and their earliest deadline. Only a concurrency limit needs them, so a queue
+/// without one gets `(0, None)`.
 pub(crate) fn held(
     conn: &Connection,
     queue: i64,
@@ -132,7 +143,7 @@ pub(crate) fn held(
         .query_one([queue, now], |row| Ok((row.get(0)?, row.get(1)?)))
 }
 
-/// Puts the jobs that have gained the slot of their serial key behind those that had theirs before (CQ-14).
+/// Puts the jobs that have gained their slots in the next round, behind the jobs that were ready before (CQ-14).
 pub(crate) fn assign_round(conn: &Connection, queue: i64, gate: &Gate, now: i64) -> rusqlite::Result<()> {
     let mut find = conn.prepare_cached(WITHOUT_ROUND)?;
     let jobs = find
@@ -147,11 +158,13 @@ pub(crate) fn assign_round(conn: &Connection, queue: i64, gate: &Gate, now: i64)
     Ok(())
 }
 
+/// Parses the gate in a row's first column.
 fn read(row: &Row<'_>) -> rusqlite::Result<Gate> {
     Gate::from_json(row.get_ref(0)?.as_str()?)
         .map_err(|error| rusqlite::Error::FromSqlConversionFailure(0, Type::Text, error.into()))
 }
 
+/// Parses a row of `FIND_WITH_OWNERS` or `ALL_WITH_OWNERS`.
 fn read_with_owners(row: &Row<'_>) -> rusqlite::Result<(Gate, SettingOwners)> {
     let gate = read(row)?;
     let owners = SettingOwners::from_options(row.get_ref(1)?.as_str_or_null()?, &gate.settings);

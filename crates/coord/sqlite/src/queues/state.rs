@@ -63,10 +63,10 @@ pub(crate) enum State {
     Processing,
     /// Claimed, and dead after the deadline: no attempt is left, or the job will have expired by then.
     FinalAttempt,
-    /// The deadline has passed, and a later claim has noticed it. The job can be claimed again.
+    /// The deadline has passed, and a later attempt to claim jobs has noticed that. The job can be claimed again.
     ExpiredClaim,
-    /// Not claimable yet, because as many jobs with the same serial key or tenant come first as may run at once
-    /// (CJ-12).
+    /// Not claimable yet, because earlier jobs fill a concurrency limit: that of its serial key, whose jobs run in
+    /// sequence, or that of its tenant (CJ-12).
     Waiting,
 }
 

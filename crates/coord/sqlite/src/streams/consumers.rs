@@ -1,10 +1,12 @@
 //! The failures, lag and deletion of consumers (CS-15 to CS-19, CI-23).
 //!
-//! A *consumer* is a named reader of a stream. Its saved offset is that of the last event that it has handled. Its
-//! last failure is stored with the offset at which it happened, and counts only while the consumer is still there.
+//! A stream is an append-only log, and an event's *offset* is its position in it. A *consumer* is a named reader of a
+//! stream. Its saved offset is that of the last event that it has handled. Its last failure is stored with the saved
+//! offset of that moment, and is *current* only while the two offsets are equal.
 //!
-//! Offsets are consecutive, except after a restore, when the counter *jumps* past the offsets that may have been
-//! lost. An event's key has the stream's id above the low 40 bits, which have the offset (the mask is `MAX_OFFSET`).
+//! Offsets are consecutive, except after a restore, when the stream's counter *jumps* past the offsets that may have
+//! been lost. All streams share one table of events. Its key, `stream_and_offset`, is `(stream id << 40) | offset`.
+//! `MAX_OFFSET`, which is 2^40 - 1 or 1099511627775, is both the highest offset and the mask that extracts one.
 
 use esker_coord_api::{
     ConsumerFailure, LocalName, Name, channels,
@@ -24,6 +26,7 @@ const DELETE_FAILURE: &str = "DELETE FROM esker_consumer_failures \
      WHERE stream_id = (SELECT id FROM esker_streams WHERE name = ?1) AND consumer = ?2";
 const DELETE: &str = "DELETE FROM esker_consumers \
      WHERE stream_id = (SELECT id FROM esker_streams WHERE name = ?1) AND consumer = ?2";
+/// Whether the lock named `?1` is held at the time `?2`.
 const IS_LOCKED: &str =
     "SELECT EXISTS (SELECT 1 FROM esker_locks WHERE name = ?1 AND owner IS NOT NULL AND expires_at > ?2)";
 /// A deleted stream keeps its row, so that no offset is used twice. It is only marked as deleted.
@@ -37,7 +40,8 @@ const LOWEST_OFFSET: &str = "SELECT ifnull(min(saved_offset), 0) FROM esker_cons
 const EVENTS_BETWEEN: &str =
     "SELECT count(*) FROM esker_stream_events WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2";
 
-/// Selects each consumer with its stream, its next event and its failure. The shifts and the mask compute [`event_key`].
+/// Selects up to `?1` consumers, each with its stream, its next stored event and its current failure. The argument has
+/// the `WHERE` and `ORDER BY` clauses. The next event has the stream's lowest key above that of the saved offset.
 macro_rules! statuses {
     ($selection:literal) => {
         concat!(
@@ -53,6 +57,7 @@ macro_rules! statuses {
         )
     };
 }
+/// The consumers of the stream `?2` whose names sort after `?3`.
 const OF_STREAM: &str = statuses!("WHERE s.name = ?2 AND c.consumer > ?3 ORDER BY c.consumer");
 /// The consumers with a current failure. The unary `+` keeps SQLite from scanning all streams in the order of names.
 const FAILING: &str = statuses!(
@@ -66,13 +71,14 @@ const SLOWEST: &str = statuses!("ORDER BY f.failure IS NULL, e.created_at NULLS 
 #[derive(Clone, Copy)]
 pub(crate) struct StreamCounters {
     pub(crate) id: i64,
+    /// The newest offset that the stream has assigned.
     pub(crate) last_offset: i64,
     /// The offset to which the stream has last jumped, to pass the offsets that a restore may have lost (CX-12).
     pub(crate) resumed_at: i64,
 }
 
 impl StreamCounters {
-    /// The number of offsets after this one, without those that a jump has skipped.
+    /// The number of the stream's offsets after `offset`, without those that a jump has skipped.
     pub(crate) fn lag_after(self, conn: &Connection, offset: i64) -> rusqlite::Result<i64> {
         let since_jump = (self.last_offset - offset.max(self.resumed_at)).max(0);
         if offset >= self.resumed_at {
@@ -127,7 +133,7 @@ pub(crate) fn set_failure(
     Ok(())
 }
 
-/// Deletes a consumer, unless a worker holds its lock (CS-18).
+/// Deletes a consumer, unless a worker runs it (CS-18). Such a worker holds the lock that is named `lock`.
 pub(crate) fn delete(
     conn: &Connection,
     stream: &Name,
@@ -160,6 +166,7 @@ pub(crate) fn delete_with_stream(tx: &mut Savepoint<'_>, stream: &Name) -> Resul
     }
     let deleted = trim_to(conn, stream, i64::MAX)?;
 
+    // Tell the readers that wait for this stream to read again.
     tx.wake(&channels::stream(stream));
     Ok(deleted)
 }
@@ -187,7 +194,12 @@ pub(crate) fn statuses(
     Ok(found.collect::<rusqlite::Result<_>>()?)
 }
 
-/// Reads a row of `statuses!`.
+/// Reads a row of `statuses!`, whose columns are:
+///
+/// - 0 to 3: the stream's id, name, `last_offset` and `resumed_at`;
+/// - 4 and 5: the consumer's name and saved offset;
+/// - 6 and 7: the key and the time of its next stored event, or null;
+/// - 8: its current failure, or null.
 fn status(conn: &Connection, row: &Row<'_>, now: i64) -> rusqlite::Result<ConsumerStatus> {
     let counters = StreamCounters {
         id: row.get(0)?,
@@ -195,7 +207,7 @@ fn status(conn: &Connection, row: &Row<'_>, now: i64) -> rusqlite::Result<Consum
         resumed_at: row.get(3)?,
     };
     let offset = row.get(5)?;
-    // Column 6 is the key of the consumer's next stored event. Count from just before its offset, to include it.
+    // The unread events begin with the next stored one. `lag_after` excludes the offset that it gets, hence the `- 1`.
     let unread = match row.get::<_, Option<i64>>(6)? {
         Some(next) => counters.lag_after(conn, (next & MAX_OFFSET) - 1)?,
         None => 0,

@@ -1,10 +1,15 @@
-//! Side effects in a transaction that an application opened with its own driver (CJ-01, CJ-02).
+//! Runs the store's operations inside a transaction that an application opened with its own SQLite driver (CJ-01,
+//! CJ-02). Jobs, stream events and offsets then commit or roll back together with the application's own writes.
 //!
-//! New jobs, events and wakes go through the views of `schema/plain.sql`, and acknowledgements through that of
-//! `queues/ack.sql`. So that any driver can run them, all statements take text and return at most one text value.
+//! So that any driver can run them, all statements take text parameters and return at most one text value. Structured
+//! values travel as JSON, and bytes as hexadecimal text.
 //!
-//! An insert into such a view runs its trigger, which does the work. Structured values travel as JSON, and bytes as
-//! hexadecimal text. A *wake* is a hint to listeners that they should read again after the commit.
+//! Most writes are inserts into views, such as `esker_enqueue_job`, whose triggers do the work. The views are defined
+//! in `schema/plain.sql` and `queues/ack.sql`.
+//!
+//! A *stream* is a log of events, and an *offset* is a position in it. A *consumer* is a named reader whose offset is
+//! saved. A *claim* is a worker's hold on a job until a deadline, identified by a token. To *acknowledge* a claimed job
+//! is to delete it as done. A *step* is a part of a job whose result is saved.
 
 use std::ops::RangeInclusive;
 
@@ -24,11 +29,12 @@ use crate::{
     workflows::steps,
 };
 
-/// Takes the write lock, with a deletion that matches no row. Transactions of other drivers often begin without the
-/// lock, and one that has read cannot wait for it any more.
+/// Takes the write lock, with a deletion that matches no row. An application's transaction often begins without the
+/// lock. Once it has read, SQLite no longer lets it wait for the lock, so this statement must come before a read.
 const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0";
 
-/// Enqueues the jobs of the JSON array `?2` in order. `key` is the index that `json_each` gives each element.
+/// Enqueues the jobs of the JSON array `?2` in the queue `?1` at the time `?3`, in order. `key` is the index that
+/// `json_each` gives each element.
 const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, \
      visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, \
      serial_limit, trace_context, tenant, tenant_limit, options, idempotency_key, idempotency_ttl_s) \
@@ -41,22 +47,30 @@ const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, 
      FROM json_each(?2) ORDER BY key";
 /// The id that the last enqueued job has got.
 const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
+/// Acknowledges the job `?1` of the queue `?2`. Returns a row only if the claim with the token `?3` and the worker `?4`
+/// is still valid at the time `?5`.
 const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
      WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2) \
      AND token = ?3 AND worker = ?4 AND claim_expires_at >= CAST(?5 AS INTEGER) RETURNING 'done'";
+/// Appends the events of the JSON array `?2` to the stream `?1` at the time `?3`, in order.
 const PUBLISH: &str = "INSERT INTO esker_publish_event (stream, payload, key, created_at) \
      SELECT ?1, unhex(value ->> 'payload'), CAST(unhex(value ->> 'key') AS TEXT), CAST(?3 AS INTEGER) \
      FROM json_each(?2) ORDER BY key";
+/// Tells the listeners of a channel, after the commit, that they should read again.
 const NOTIFY: &str = "INSERT INTO esker_notify_listeners (channel) VALUES (?1)";
+/// The id and the newest offset of a stream, as a JSON pair.
 const STREAM: &str = "SELECT json_array(id, last_offset) FROM esker_streams WHERE name = ?1";
+/// Registers a consumer at the offset 0.
 const BEGIN_CONSUMER: &str =
     "INSERT INTO esker_save_offset (stream, consumer, new_offset) VALUES (?1, ?2, 0)";
 const SAVED_OFFSET: &str =
     "SELECT CAST(saved_offset AS TEXT) FROM esker_saved_offset WHERE stream = ?1 AND consumer = ?2";
 
-/// Reads up to `?3` events, and up to `?4` bytes of payloads. The sizes are added up before a payload is read.
+/// Reads up to `?3` events whose row keys are above `?1` and at most `?2`, as a JSON array.
 ///
-/// The mask is `MAX_OFFSET`: the low 40 bits of an event's key are its offset.
+/// The row key `stream_and_offset` has the stream's id in its high bits, and the offset in its low 40 bits, which the
+/// mask 1099511627775 selects. `before` is the size of the earlier payloads. The result ends once that reaches `?4`
+/// bytes, so it has at least one event, and no payload beyond the limit is read.
 const READ: &str = "SELECT json_group_array(json_object('offset', stream_and_offset & 1099511627775, \
          'created_at', created_at, 'key', iif(key IS NULL, NULL, hex(key)), 'payload', hex(payload)) \
          ORDER BY stream_and_offset) \
@@ -95,7 +109,7 @@ const DEAD_JOB: &str = job!(
     "esker_dead_jobs"
 );
 
-/// The store's operations within an application's transaction.
+/// The store's operations within an application's transaction, which this value has *joined*.
 pub(crate) struct Joined<'t> {
     /// Only tells whether the store is closed. All statements run in `transaction`.
     database: Database,
@@ -159,7 +173,9 @@ impl EngineEffects for Joined<'_> {
 
     fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
-            // New jobs get consecutive ids. A job with a key may get another job's id, so it is sent alone.
+            // Only the last id of a statement can be read, and the others are derived from it, because new jobs get
+            // consecutive ids. A job with a unique or idempotency key may be a duplicate, and then gets the existing
+            // job's id. So it is sent alone.
             let is_new = |job: &FullJob| job.keys.unique().is_none() && job.extras.idempotency().is_none();
             let parts = jobs.chunk_by(|one, next| is_new(one) && is_new(next));
 
@@ -189,6 +205,7 @@ impl EngineEffects for Joined<'_> {
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
+            // The closure would escape an event's key, which SQLite does not need.
             let json = events_to_json(&events, |text| text.into());
             self.run_at_current_time(PUBLISH, stream.as_str(), &json).await?;
             let last = async { Ok(self.stream(&stream).await?.map_or(0, |(_, newest)| newest)) };
@@ -203,9 +220,12 @@ impl EngineEffects for Joined<'_> {
     }
 
     fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
+        // SQLite only wakes the listeners, and does not deliver the payload.
         Box::pin(async move { self.query(NOTIFY, &[channel.as_str()]).await.map(drop) })
     }
 
+    /// Saves a consumer's offset, unless its current one is outside of `from`. Returns the offset that is saved
+    /// afterwards, or `BeyondNewest` if the stream has not reached `offset`.
     fn save_offset(
         &mut self,
         stream: Name,
@@ -274,6 +294,7 @@ impl EngineEffects for Joined<'_> {
                 return Ok(Vec::new());
             };
 
+            // The range of row keys. `event_key` clamps the offset, so `last` is the stream's highest possible key.
             let [after, last] = [event_key(id, after), event_key(id, i64::MAX)].map(|key| key.to_string());
             let [limit, bytes] = [limit, Budget::BYTES].map(|number| number.to_string());
             let events: Vec<StoredEvent> =
@@ -287,6 +308,7 @@ impl EngineEffects for Joined<'_> {
         })
     }
 
+    /// Reads or changes a step of a job, as `call` describes.
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let json = call.to_json(self.clock.now());
@@ -339,6 +361,7 @@ fn run(conn: &Connection, sql: &str, parameters: &[Option<&str>]) -> Result<Opti
     })
 }
 
+/// Parses the `state` that `LIVE_JOB` or `DEAD_JOB` has selected.
 fn state(state: &str) -> JobState {
     match state {
         "pending" => JobState::Pending,

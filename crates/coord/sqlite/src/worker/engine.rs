@@ -43,7 +43,8 @@ impl WorkerEngine for SqliteEngine {
 
 /// Deletes some of the rows that a queue no longer keeps, and returns the time at which to do so again.
 async fn prune(engine: &SqliteEngine, queue: Name) -> Result<NextTime> {
-    // A read comes first, so that a queue with nothing to delete takes no write lock.
+    // A read comes first, so that a queue with nothing to delete takes no write lock. `next_if_tidy` returns
+    // `None` if there is something to delete.
     let of = queue.clone();
     let next =
         engine.read_at(move |snapshot, now| maintenance::next_if_tidy(snapshot.connection(), &of, now));

@@ -1,10 +1,13 @@
 //! A worker's maintenance: it deletes what a queue no longer keeps, and records the queue's activity (CQ-17).
 //!
 //! A queue's settings say how long it keeps done jobs, dead jobs, and the changes in its *journal*, a stream of its
-//! jobs' states. A dead job may have a retention of its own (`delete_at`), which takes precedence.
+//! jobs' states. A dead job may have a retention of its own (`delete_at`), which takes precedence. Pruning also
+//! sweeps the queue's expired *idempotency keys*, which make a repeated enqueue return the first job.
 //!
 //! Activity is counted by minute, in a ring of `ACTIVITY_MINUTES` rows for each queue. A minute's *slot* is its
 //! position in that ring.
+//!
+//! Times are in Unix seconds. The statements use `CROSS JOIN` because it makes SQLite join in the written order.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +22,8 @@ use crate::{
     queues::{idempotency, jobs::find_queue, settings},
 };
 
-// Each statement selects the key of a row, and whether the row is old at the time `?2`. Only `OLD_CHANGES` can select
-// rows that are not.
+// The next four statements select rows of the queue `?1`: each row's key, and whether the row is *old*, which means
+// that its time is at most `?2`. Only `OLD_CHANGES` also selects rows that are not old.
 pub(crate) const OLD_DONE: &str =
     "SELECT id, true FROM esker_done_jobs WHERE queue_id = ?1 AND done_at <= ?2";
 pub(crate) const OLD_DEAD: &str = "SELECT id, true FROM esker_dead_jobs INDEXED BY esker_dead_jobs_age \
@@ -29,7 +32,8 @@ pub(crate) const PAST_OWN_RETENTION: &str =
     "SELECT id, true FROM esker_dead_jobs WHERE queue_id = ?1 AND delete_at <= ?2";
 /// A journal is trimmed only up to the first change that is not old.
 ///
-/// An event's key is its stream's id shifted left by 40 bits, plus its offset. In SQL, `+` binds tighter than `<<`.
+/// Each change is an event of the journal's stream. Its key is the stream's id shifted left by 40 bits, plus its
+/// offset, so the stream is one range of keys. In SQL, `+` binds tighter than `<<`.
 pub(crate) const OLD_CHANGES: &str = "SELECT stream_and_offset, created_at <= ?2 FROM esker_queues q \
      CROSS JOIN esker_streams s ON s.name = '__alkstore_journal:' || q.name \
      CROSS JOIN esker_stream_events ON stream_and_offset > s.id << 40 AND stream_and_offset < s.id + 1 << 40 \
@@ -39,10 +43,14 @@ const DELETE_DONE: &str = "DELETE FROM esker_done_jobs WHERE id = ?1";
 const DELETE_DEAD: &str = "DELETE FROM esker_dead_jobs WHERE id = ?1";
 const DELETE_CHANGE: &str = "DELETE FROM esker_stream_events WHERE stream_and_offset = ?1";
 
+/// Adds to the counters of the queue named `?1` for the minute `?2`, in a ring of `?3` slots. `?4` to `?6` are the done
+/// jobs, the failures and the longest wait. If the slot holds another minute, its counters restart from 0.
 const ADD_ACTIVITY: &str = "INSERT INTO esker_queue_activity SELECT id, ?2 % ?3, ?2, ?4, ?5, ?6 FROM esker_queues WHERE name = ?1 \
      ON CONFLICT DO UPDATE SET minute = ?2, done = iif(minute = ?2, done, 0) + ?4, failed = iif(minute = ?2, failed, 0) + ?5, \
      longest_wait_s = max(iif(minute = ?2, longest_wait_s, 0), ?6)";
-/// Looks up each minute by its slot, so that an hour does not cost as much as a day.
+/// Reads `?1` minutes up to the minute `?2`, from rings of `?3` slots, for the queues named `?4` to `?5`.
+///
+/// It looks up each minute by its slot, so that reading an hour does not cost as much as reading a day.
 const RECENT_ACTIVITY: &str = "WITH RECURSIVE minutes (ago) AS \
      (SELECT 0 UNION ALL SELECT ago + 1 FROM minutes WHERE ago + 1 < ?1) \
      SELECT q.name, ago, a.done, a.failed, a.longest_wait_s FROM esker_queues q CROSS JOIN minutes \
@@ -60,10 +68,11 @@ fn find_old(
         return Ok(Vec::new());
     };
 
+    // A queue's *gate* has its settings, beside the state of its rate limit and fair order.
     let settings = settings::gate(conn, id)?.settings;
     let ago = |seconds: Option<i64>| seconds.map(|seconds| now.saturating_sub(seconds));
-    // Each kind has the time up to which its rows are old, or `None` to delete none. Without a setting, no done job
-    // is kept. Dead jobs are pruned only if the queue has a retention for them.
+    // Each kind has the time up to which its rows are old, or `None` to delete none. Without `keep_done_s`, every done
+    // job is old. Without `keep_dead_s`, no dead job is pruned, not even one that is past its own retention.
     let kinds = [
         (
             OLD_DONE,
@@ -83,6 +92,7 @@ fn find_old(
     for (select, delete, until) in kinds {
         let Some(until) = until else { continue };
         let mut select = conn.prepare_cached(select)?;
+        // A row that is not old yields `None`, at which `map_while` stops.
         let keys = select.query_map([id, until], |row| {
             Ok(row.get::<_, bool>(1)?.then_some(row.get(0)?))
         })?;
@@ -102,6 +112,7 @@ pub(crate) fn next_if_tidy(conn: &Connection, queue: &Name, now: i64) -> Result<
         .iter()
         .all(|(_, keys)| keys.is_empty())
         && !idempotency::is_sweep_due(conn, queue, now)?;
+    // 0 is the number of deleted rows, which gives the usual pause.
     Ok(is_tidy.then(|| next_pruning(0, now)))
 }
 

@@ -16,6 +16,7 @@ use crate::{
 };
 
 impl WorkflowEngine for SqliteEngine {
+    /// Returns a page of the job's steps whose names come after `after`, or `None` if the job is gone.
     fn existing_steps(
         &self,
         queue: Name,
@@ -30,6 +31,7 @@ impl WorkflowEngine for SqliteEngine {
         })
     }
 
+    /// Returns up to `limit` of the jobs that `step` has spawned, with ids above `after`.
     fn children(
         &self,
         queue: Name,

@@ -2,6 +2,9 @@
 //!
 //! A job *sleeps* while it waits for some of its steps, such as timers. Its *children* are the jobs that it has
 //! spawned.
+//!
+//! A worker *claims* a job to run it, and `token` is null while nobody has. Jobs with the same *serial key* run in
+//! order, and those of one *tenant* share a concurrency limit. `tx.wake` tells a queue's workers to look for jobs.
 
 use esker_coord_api::{Name, channels};
 
@@ -19,7 +22,8 @@ const MOVE_KEYS: &str = "UPDATE esker_job_keys SET run_at = min(run_at, ?2) WHER
 /// feed.
 const END_SLEEPS: &str = "UPDATE esker_job_steps SET deadline = min(deadline, ?2) WHERE job_id = ?1 AND timer = 'sleep' \
      AND (SELECT instr(char(10) || sleeps_on || char(10), char(10) || name || char(10)) FROM esker_jobs WHERE id = ?1)";
-/// The children that are still stored, if the job is in the queue.
+/// The queue name and the id of each stored child of the job `?1`, if that job is in the queue `?2`. `queue_id_of!` is
+/// the SQL expression for the queue of a job.
 const CHILDREN: &str = concat!(
     "SELECT q.name, child_id FROM esker_job_children CROSS JOIN esker_queues q ON q.id = ",
     queue_id_of!("child_id"),

@@ -1,16 +1,22 @@
-//! The steps of jobs (CP-*). The store's own transactions and joined ones run the same statements.
+//! The SQL that saves and reads the steps of jobs (the contract's rules `CP-…`).
 //!
 //! Each action on a step is a fixed list of [`statements`]. They run in order until one returns a row, which is the
 //! reply. So a check, such as `NEEDS_CLAIM`, is a statement that returns a row only if the action is refused.
 //!
-//! A *step* is a named part of a job whose value is saved, so that later attempts skip it. A step without a value is
-//! *open*: it waits for a *signal* (a value from outside), a deadline, or the child jobs that it has spawned. A job
-//! *sleeps* by giving up its claim until such a step has a value. `begin_order` and `answer_order` record when the
-//! handler began a step and got its value, so that a replay keeps that order.
+//! - A *claim* is a worker's temporary, exclusive hold on a job. The worker's name and a token identify it.
+//! - A *step* is a named part of a job whose value, or *answer*, is saved. A later attempt *replays* the job: the
+//!   handler starts again, and saved steps return their values without running.
+//! - A step without a value is *open*: it waits for a *signal* (a value from outside), a deadline, or the child jobs
+//!   that it has spawned. A job *sleeps* by giving up its claim until such a step has a value.
+//! - `Signal` gives a value to the step of one name, and is refused if that step has one. `Send` takes the next free
+//!   name instead (`name`, `name#2`, …), so a job can get a series of values.
+//! - A step's `timer` is the purpose of its deadline: `sleep`, or `timeout` if it limits another wait.
+//! - `begin_order` and `answer_order` are positions in the job's history. They record when the handler began a step
+//!   and got its value, so that a replay keeps that order.
 //!
-//! A *joined* transaction is one that an application has opened with its own driver. An insert into a view, such as
-//! `esker_add_step`, runs that view's trigger in `steps.sql` like a procedure. Every statement mentions `?1`, even if
-//! it needs no parameter, so that all can be bound in the same way.
+//! The actions are plain SQL, so they also run in a transaction that an application has opened with its own driver.
+//! An insert into a view, such as `esker_add_step`, runs that view's trigger like a procedure. Every statement of an
+//! action mentions `?1`, even if it needs no parameter, so that all can be bound in the same way.
 
 use esker_coord_api::{
     Budget, Child, Joined, Name, Payload, Step, StepAction, StepCall,
@@ -23,7 +29,8 @@ use crate::{
     queues::jobs::{find_queue, queue_id_of},
 };
 
-// The one parameter of these statements is `StepCall::to_json`.
+// The one parameter of an action's statements is the JSON of its `StepCall`, which names the job, the step and the
+// action's arguments. Values and the worker's name are hex-encoded, in the call and in the reply.
 
 macro_rules! job_in_queue {
     () => {
@@ -36,7 +43,7 @@ macro_rules! the_step {
     };
 }
 
-/// The call's order, or by default one more than any that its job has.
+/// The position in the job's history that the call gives, or by default the next unused position.
 macro_rules! order {
     () => {
         "ifnull(?1 ->> 'order', (SELECT ifnull(max(ifnull(answer_order, begin_order)), 0) + 1 FROM esker_job_steps WHERE job_id = ?1 ->> 'job'))"
@@ -48,7 +55,8 @@ macro_rules! awaited_steps {
         "esker_job_steps WHERE job_id = ?1 ->> 'job' AND name IN (SELECT value FROM json_each(?1, '$.awaited'))"
     };
 }
-/// Forgets that the handler has had a step's value. A join or a timeout also loses the value.
+/// Marks a step as not yet seen by the handler. A wait for children or a timeout also loses its value, so that it
+/// waits again. Any other step keeps its value, and loses its position in the history.
 macro_rules! reopen {
     () => {
         "UPDATE esker_job_steps SET answer_order = NULL, is_unreadable = 0, \
@@ -58,13 +66,15 @@ macro_rules! reopen {
     };
 }
 
-/// Takes the write lock, which a joined transaction may lack, with a deletion that matches no row.
+/// Takes the write lock, which an application's transaction may lack, with a deletion that matches no row.
 const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0 AND ?1 IS NULL";
+/// Refuses the action unless the caller's claim on the job is still valid.
 const NEEDS_CLAIM: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),
     " AND token = ?1 ->> 'token' AND worker = CAST(unhex(?1 ->> 'worker') AS TEXT) AND claim_expires_at >= ?1 ->> 'now')"
 );
+/// Replies with the step's value or `open`. A missing step gives no row, so only then does a later `INSERT` run.
 const READ: &str = concat!(
     "SELECT iif(value IS NULL, 'open', 'value:' || hex(value)) FROM esker_job_steps WHERE",
     the_step!(),
@@ -74,13 +84,16 @@ const READ: &str = concat!(
 );
 const INSERT: &str = "INSERT INTO esker_add_step \
      VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now', ?1 ->> 'order', ?1 ->> 'is_answer')";
-/// Like `STORED`, but adds the job's serial key to the reply, if the job has one.
+/// Like `STORED`, but adds the job's serial key to the reply, if the job has one. That key limits how many of the
+/// jobs that share it run at once.
 const SERIAL_KEY: &str = "SELECT 'stored:' || hex(serial_key) FROM esker_job_keys WHERE job_id = ?1 ->> 'job' AND serial_key IS NOT NULL";
+/// Always returns a row, which reports success.
 const STORED: &str = "SELECT 'stored' WHERE ?1 IS NOT NULL";
 /// Records new jobs as the children of the step.
 const ADOPT: &str = "INSERT INTO esker_job_children (child_id, job_id, name) \
      SELECT value, ?1 ->> 'job', ?1 ->> 'name' FROM json_each(?1, '$.children')";
-/// Refuses a signal if the step is closed, or if the job has ended, unless it died because it could not read this step.
+/// Refuses a signal if the job has ended, or if the step has a value or children or is past its deadline. A step
+/// whose value the handler could not decode still takes a signal as a correction, even in a dead job.
 const IS_TOO_LATE: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),
@@ -93,7 +106,7 @@ const IS_TOO_LATE: &str = concat!(
     ")"
 );
 const SIGNAL: &str = "INSERT INTO esker_store_signal VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now')";
-/// Refuses the action unless the job is live or dead.
+/// Refuses the action unless the job is live (unfinished) or dead (failed for good, and kept for repair).
 const IS_GONE: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),
@@ -124,7 +137,7 @@ const STORE_ANSWER: &str = concat!(
     the_step!(),
     " AND ended IS NULL), deadline <= ?1 ->> 'now')"
 );
-/// Records the order in which the handler gets the value.
+/// Records the position at which the handler gets the value. `is_answer` is true if this call passes the value to it.
 const NUMBER_ANSWER: &str = concat!(
     "UPDATE esker_job_steps SET begin_order = ifnull(begin_order, ?1 ->> 'order'), answer_order = ifnull(answer_order, ?1 ->> 'order'), \
      is_unreadable = 0 WHERE",
@@ -144,7 +157,7 @@ const SLEEP: &str = concat!(
     awaited_steps!(),
     "), ?1 ->> 'now')) WHERE id = ?1 ->> 'job'"
 );
-/// Makes the job compete again with the other jobs of its tenant, if it has one.
+/// Makes the job compete again with the other jobs of its tenant (the customer that it runs for), if it has one.
 const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1 ->> 'job')";
 /// Ends the sleep at once if an awaited step already has its answer.
 const WAKE_JOB: &str = concat!(
@@ -155,7 +168,10 @@ const WAKE_JOB: &str = concat!(
 const WAKE_QUEUE: &str =
     "INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_queue:' || (?1 ->> 'queue'))";
 
+// The remaining statements belong to no action, and take ordinary parameters.
+
 const END: &str = "INSERT INTO esker_end_steps VALUES (?1, ?2, ?3)";
+/// Selects the steps of job `?1` in queue `?2` whose names come after `?3`. `queue_id_of!` finds a job's queue.
 const PAGE: &str = concat!(
     "SELECT name, created_at, value, deadline, has_children, answered_at, begin_order, answer_order, signal_order, timer, is_unreadable \
      FROM esker_job_steps WHERE job_id = ?1 AND name > ?3 AND ",
@@ -163,6 +179,8 @@ const PAGE: &str = concat!(
     " = ?2 ORDER BY name"
 );
 const JOB_EXISTS: &str = concat!("SELECT ", queue_id_of!("?1"), " IS NOT NULL");
+/// Selects up to `?5` children of step `?3` of job `?1` in queue `?2`, with ids above `?4`. The unary `+` keeps SQLite
+/// from scanning the children of all jobs in id order to avoid a sort.
 const CHILD_PAGE: &str = concat!(
     "SELECT child_id, (SELECT name FROM esker_queues WHERE id = ",
     queue_id_of!("child_id"),
@@ -177,11 +195,12 @@ const RESET: [&str; 3] = [
     "DELETE FROM esker_job_children WHERE job_id = ?1 AND name = ?2",
     concat!(reopen!(), " job_id = ?1 AND name = ?2"),
 ];
+/// Counts a step's children that are done, dead, cancelled and unfinished.
 const CHILDREN: &str = "SELECT count(*) FILTER (WHERE ended = 'done'), count(*) FILTER (WHERE ended = 'dead'), \
      count(*) FILTER (WHERE ended = 'cancelled'), count(*) - count(ended) FROM esker_job_children WHERE job_id = ?1 AND name = ?2";
 
 /// The statements of a call, in order. The first statement that returns a row ends the call, and that row is
-/// the answer.
+/// the reply.
 pub(crate) fn statements(call: &StepCall) -> esker_coord_api::Result<&'static [&'static str]> {
     Ok(match call.action {
         StepAction::Read => &[READ],
@@ -206,7 +225,7 @@ pub(crate) fn statements(call: &StepCall) -> esker_coord_api::Result<&'static [&
     })
 }
 
-/// Runs the [`statements`] of a call.
+/// Runs the [`statements`] of a call, and returns the reply. `None` means that the step does not exist.
 pub(crate) fn run(
     conn: &Connection,
     statements: &[&str],
@@ -240,7 +259,7 @@ pub(crate) fn job_exists(conn: &Connection, job: i64) -> Result<bool, Error> {
         .query_one([job], |row| row.get(0))?)
 }
 
-/// The steps of a job whose names come after this one.
+/// Returns the steps of a job whose names come after `after`. `Budget` ends the page after a few megabytes of values.
 pub(crate) fn page(conn: &Connection, queue: &Name, job: i64, after: &str) -> Result<Vec<Step>, Error> {
     let mut find = conn.prepare_cached(PAGE)?;
     let steps = find.query_map(params![job, find_queue(conn, queue)?, after], |row| {
@@ -317,7 +336,7 @@ pub(crate) fn children(
         .collect::<rusqlite::Result<_>>()?)
 }
 
-/// Changes the steps of a job that was redriven from one of them (CP-10).
+/// Deletes and reopens the steps that `reset` lists, so that a dead job can run again from an earlier step (CP-10).
 pub(crate) fn reset(conn: &Connection, job: i64, reset: &StepReset) -> rusqlite::Result<()> {
     for (sql, names) in RESET
         .into_iter()

@@ -16,7 +16,8 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (servers, database) = rest.split_once('/').unwrap_or((rest, ""));
 
-    // A further `@` means that a password was cut at the wrong place. Later errors would show the rest of it.
+    // A further `@` suggests that the password has an `@`, and was cut there. Later errors would show the rest of it.
+    // An `@` is accepted only in the value of a known parameter, and in a database name without a `/`.
     let has_stray_at =
         |pair: &str| pair.contains('@') && !pair.split_once('=').is_some_and(|(name, _)| is_known(name));
     if servers.contains('@')
@@ -44,7 +45,8 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
         .map(|(name, value)| Ok((name.to_owned(), decode(value)?)))
         .collect::<Result<Vec<_>, Error>>()?;
 
-    // The index at which the query's parameters begin. They replace the parts above, and never extend their lists.
+    // The index at which the query's parameters begin. A `host` or `port` among them overrides the one from the URL's
+    // server list, and is not appended to it.
     let from_query = parameters.len();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, raw) = pair

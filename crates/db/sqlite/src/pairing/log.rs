@@ -1,6 +1,7 @@
 //! Reads a write-ahead log as SQLite's recovery does. The format is that of <https://sqlite.org/fileformat2.html#walformat>.
 //!
-//! SQLite has no locks on the log, so its descriptor may be closed.
+//! Closing any descriptor of a file drops the process's POSIX locks on that file. SQLite holds none on the log, so it
+//! is safe to open and close the log here.
 //!
 //! A log is a header followed by *frames*, each of which holds one version of a page. All fields are big-endian.
 //!

@@ -1,5 +1,5 @@
-//! The mark: bytes after the last page of the database file. Only their number matters, so finding them needs no
-//! descriptor of the file.
+//! The mark: extra bytes after the last page of the database file, which show that the file is incomplete without its
+//! write-ahead log. Only their number matters, so the file's size reveals them, and the file need not be opened.
 //!
 //! SQLite ignores them, because it takes the number of pages from the log or the file's header. It truncates them
 //! when a checkpoint has copied the whole log.
@@ -31,7 +31,8 @@ pub(crate) fn is_in(size: u64) -> bool {
     size % SMALLEST_PAGE == 1
 }
 
-/// Returns `true` if the file has the mark of 513 bytes, which is added only after its commit.
+/// Returns `true` if the file has the mark of 513 bytes. That mark is added only after a commit has reached the log,
+/// so unlike the mark of 1 byte it proves that there was one.
 pub(super) fn follows_commit(size: u64, page_size: u64) -> bool {
     size % page_size == LENGTH
 }

@@ -1,9 +1,14 @@
-//! The stamp: one row of `esker_schema`, named `log stamp ID PREVIOUS SALT`. It shows whether a write-ahead log
-//! continues a database file (see `pairing.rs`). Older releases ignore it.
+//! The stamp, which shows whether a write-ahead log belongs to a database file (see `pairing.rs`).
 //!
-//! `PREVIOUS` is the id of the stamp that this one replaces. `SALT` is the random number in the header of the log
-//! in which the stamp was made. So a plain search of the log's pages finds the stamps that were made there. It finds
-//! neither a restored stamp, nor an imitation in stored content, whose author cannot know the salt.
+//! SQLite applies any log that it finds beside a file, even one from another store or another moment, which silently
+//! damages the data. A log *continues* a file if it holds the commits that follow the file's state.
+//!
+//! The stamp is one row of `esker_schema`, named `log stamp ID PREVIOUS SALT`. Older releases ignore it.
+//!
+//! `ID` is random, and `PREVIOUS` is the id of the stamp that this one replaces. `SALT` is the random number in the
+//! header of the log in which the stamp was made. So a byte search of a log's pages for stamps with its salt finds
+//! exactly those that were made in it. It skips a stamp that a restored backup has brought, and an imitation in stored
+//! content, whose author cannot know the salt.
 //!
 //! Each of the log's *frames* holds one version of a page, and a *checkpoint* copies them to the database file. Stamps
 //! form a chain, and reach the file only through the log. So a log that continues a file either made the file's stamp,
@@ -22,7 +27,7 @@ const READ: &str = "SELECT component, version FROM esker_schema WHERE component 
 const DELETE: &str = "DELETE FROM esker_schema WHERE component GLOB 'log stamp *'";
 const INSERT: &str = "INSERT INTO esker_schema (component, version) VALUES (?1, ?2)";
 
-/// The id of a file that has never been stamped.
+/// Stands for the stamp's id if a file has never been stamped.
 const UNSTAMPED: u64 = 0;
 
 #[derive(Clone, Copy)]
@@ -33,7 +38,7 @@ struct Stamp {
 }
 
 impl Stamp {
-    /// Parses the start of these bytes.
+    /// Parses a stamp's name at the start of these bytes, and ignores what follows it.
     fn parse(bytes: &[u8]) -> Option<Self> {
         let fields = bytes.strip_prefix(PREFIX.as_bytes())?;
         let field = |index: usize| {
@@ -69,7 +74,7 @@ fn made_in(page: &[u8], salt: u64) -> impl Iterator<Item = Stamp> {
         .filter(move |stamp| stamp.salt == salt)
 }
 
-/// The id of the stored stamp, or `None` if its row is damaged.
+/// The id of the stored stamp: `UNSTAMPED` if there is no row, and `None` if the row is damaged.
 fn read(conn: &Connection) -> rusqlite::Result<Option<u64>> {
     let id = conn.query_row(READ, [], |row| {
         let repeated = row.get::<_, i64>(1)?.cast_unsigned();
@@ -82,7 +87,7 @@ fn read(conn: &Connection) -> rusqlite::Result<Option<u64>> {
 /// Makes a stamp as the last change of the open transaction. Returns the salt of the log that gets the commit.
 pub(crate) fn add(conn: &Connection, database: &Path) -> rusqlite::Result<Option<u64>> {
     let mut stamp = Stamp {
-        // All such ids take eight bytes, so the row never needs more space.
+        // SQLite stores every integer in this range in eight bytes, so the row never needs more space.
         id: fastrand::u64(1 << 62..1 << 63),
         previous: read(conn)?.unwrap_or(UNSTAMPED),
         salt: 0,
@@ -94,7 +99,7 @@ pub(crate) fn add(conn: &Connection, database: &Path) -> rusqlite::Result<Option
     conn.cache_flush()?;
     let salt = log::salt(database);
 
-    // The page that changes here becomes the commit's last frame.
+    // The second write has the real salt. The stamp's page becomes the commit's last frame.
     stamp.salt = salt.unwrap_or(0);
     stamp.store(conn)?;
     Ok(salt)
@@ -106,10 +111,11 @@ pub(crate) fn commit(conn: &Connection, database: &Path) -> Result<(), Error> {
         add(&tx, database)?;
         tx.commit()
     });
+    // If the cause is a failed flush to the disk, report it as such.
     committed.map_err(|cause| checkpoint::failed_flush(&cause, database).unwrap_or_else(|| cause.into()))
 }
 
-/// Returns `true` if this frame of the log has one of the log's stamps.
+/// Returns `true` if this frame of the log has a stamp that was made in this log.
 pub(super) fn is_in_frame(database: &Path, frame: u32) -> bool {
     LogReader::open(database).is_some_and(|log| {
         let salt = log.salt;
@@ -132,7 +138,8 @@ pub(super) fn contradicts_log(database: &Path) -> bool {
         return false;
     };
 
-    // If the store is in use after all, a checkpoint or a restart may have come between the reads.
+    // Another process may be using the store, and may have run a checkpoint or restarted the log between the reads. So
+    // the proof counts only if the file's evidence and the log's salt are still the same afterwards.
     excludes(&mut log, file).unwrap_or(false)
         && of_file_alone(database) == Some(file)
         && log::salt(database) == Some(log.salt)
@@ -167,11 +174,12 @@ fn schema_version_in(first_page: &[u8]) -> Option<i32> {
 /// has stamps of which none makes or replaces the file's stamp.
 fn excludes(log: &mut LogReader, file: FileEvidence) -> io::Result<bool> {
     let salt = log.salt;
-    // These describe the commits so far: the ids of their stamps, the pages that held stamps, the pages of commits that
-    // made no new stamp, the database's smallest size in pages, and the highest `schema_version`.
+    // The ids of the stamps in the log's commits so far, and the pages that held them.
     let mut stamp_ids = HashSet::new();
     let mut pages_with_stamps = HashSet::new();
+    // The pages that were written by commits without a new stamp.
     let mut pages_of_other_commits = HashSet::<u32>::new();
+    // The database's smallest size in pages after any commit, and the highest `schema_version` of any commit.
     let mut smallest_size = u32::MAX;
     let mut committed_version = None;
 
@@ -185,6 +193,7 @@ fn excludes(log: &mut LogReader, file: FileEvidence) -> io::Result<bool> {
         }
         pages.push(frame.page_number);
         stamps.extend(made_in(frame.page, salt).map(|stamp| (frame.page_number, stamp)));
+        // Only the last frame of a commit has a size.
         let Some(size) = frame.commit_size else { continue };
 
         let stamps_before = stamp_ids.len();
@@ -204,14 +213,15 @@ fn excludes(log: &mut LogReader, file: FileEvidence) -> io::Result<bool> {
         committed_version = committed_version.max(schema_version);
     }
 
-    // A log from before an upgrade may have no stamp, and would put the old tables' pages into the new ones.
+    // A log from before a migration may have no stamp. Applying it would overwrite the new tables with old pages.
     if committed_version.is_some_and(|version| version < file.schema_version) {
         return Ok(true);
     }
 
-    // The log's stamps do not match the file's. That is proof only if no commit without a stamp has rewritten or cut
-    // off their pages. Another program may have replaced or removed the row, for example by restoring a backup into the
-    // open store.
+    // None of the log's stamps matches the file's. There is one harmless explanation: another program has replaced or
+    // removed the row through this log, for example by restoring a backup into the open store. Its commit has no new
+    // stamp, and has rewritten the row's page or truncated the database before that page. So the mismatch is proof only
+    // if neither has happened to any page with a stamp.
     let is_undisturbed = |page: &u32| *page <= smallest_size && !pages_of_other_commits.contains(page);
     Ok(!stamp_ids.is_empty() && pages_with_stamps.iter().all(is_undisturbed))
 }

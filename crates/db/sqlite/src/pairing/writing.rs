@@ -1,17 +1,22 @@
 //! Decides when the writer adds the mark and the stamps, which keep a file and its log together (see `pairing.rs`).
 //!
-//! The *mark* says that the file needs its log, and is added after the first commit that follows a complete
-//! checkpoint. A *stamp* says which log that is. It is made in a handle's first commit to each log
-//! ([`CommitEvidence`]), and before each checkpoint ([`stamp_before_checkpoint`]).
+//! The *log* is SQLite's write-ahead log, and a *checkpoint* copies it to the database file. A checkpoint is *complete*
+//! if it copies every commit. The next commit may then *restart* the log, which makes it a new log with a new *salt*:
+//! the random number in its header.
+//!
+//! SQLite does not notice that a file's log is missing, and applies any log that it finds. Either mistake silently
+//! loses commits. So the *writer*, the thread that commits, leaves evidence that the next open examines:
+//!
+//! - The *mark* is extra bytes at the end of the file, and says that the file needs its log. It is added after the
+//!   first commit that follows a complete checkpoint. SQLite truncates it at the next complete checkpoint.
+//! - A *stamp* is a row with a random id, which says which log belongs to the file. It is made in a writer's first
+//!   commit to each log ([`CommitEvidence`]), and before each checkpoint ([`stamp_before_checkpoint`]).
 //!
 //! The *data version* is SQLite's counter of other connections' commits. While it stays the same, no other process
 //! has written, so what this writer knows about the log still holds.
 //!
-//! The *log* is SQLite's write-ahead log, and a *checkpoint* copies it to the database file. After a complete
-//! checkpoint, the next commit may *restart* the log, which gives it a new *salt*: the random number in its header. The
-//! mark is extra bytes at the end of the file, and a stamp is a row.
-//!
-//! For each transaction, the writer calls `before_begin`, `after_begin` and `commit`, in that order.
+//! For each transaction, the writer calls `before_begin`, `after_begin` and `commit`, in that order. `Shared` is the
+//! state that all threads of an open database share.
 
 use std::{
     cell::Cell,
@@ -36,7 +41,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Adds the mark and a stamp to those of a writer's commits that need them.
 #[derive(Default)]
 pub(crate) struct CommitEvidence {
-    /// The data version at which the database file had every commit, and no mark.
+    /// The data version at which `before_begin` found the file with every commit and without the mark. If the
+    /// transaction begins at the same version, its commit is the first after a complete checkpoint.
     complete_at: Option<i64>,
     /// The earliest time for the next attempt, if the log could not be copied completely.
     retry_at: Option<Instant>,
@@ -59,7 +65,8 @@ impl CommitEvidence {
             return;
         }
 
-        // After a complete checkpoint, any commit may have restarted the log.
+        // A missing mark may mean that a checkpoint was complete. The log may restart then, so `commit` must read the
+        // salt again.
         self.stamped_at = None;
         let version = data_version(&db.conn).ok();
         let now = Instant::now();
@@ -94,7 +101,8 @@ impl CommitEvidence {
 
         let database = &shared.location.path;
         // The first commit after a complete checkpoint always gets a stamp and the mark. A later one needs a stamp only
-        // if this writer has made none in the present log.
+        // if this writer has made none in the present log. The log is the stamped one if no other connection has
+        // committed since, or else if its salt is the same.
         let follows_checkpoint = self.complete_at == Some(version);
         let is_stamped = !follows_checkpoint
             && (self.stamped_at == Some(version)
@@ -105,7 +113,8 @@ impl CommitEvidence {
             stamp::add(conn, database)?
         };
 
-        // If a checkpoint copied this commit before the mark is added, nothing would remove the mark again.
+        // If a checkpoint copied this commit before the mark is added, nothing would remove the mark again. So the mark
+        // is added only while checkpoints are blocked.
         let blocker = follows_checkpoint.then(|| block_checkpoints(shared)).flatten();
         commit()?;
         self.stamped_log = stamped_log;
@@ -147,38 +156,44 @@ impl Stamper {
         }
     }
 
-    /// The number of rows that the connection has changed, without these stamps.
+    /// The number of rows that the connection has changed, without these stamps. It grows only with real writes.
     pub(crate) fn other_changes(&self, conn: &Connection) -> u64 {
         conn.total_changes() - self.changes.get()
     }
 }
 
-/// Ends the log with a stamp, unless it has one there. Returns `false` if that fails, for example because another
-/// process has the write lock. The checkpoint may still run then: it only leaves less evidence.
+/// Commits a stamp, unless the log's last commit has one. An earlier copy of the same log lacks that stamp, so an open
+/// can refuse such a copy.
+///
+/// Returns `false` if that fails, for example because another process has the write lock. The checkpoint may still run
+/// then: it only leaves less evidence.
 pub(crate) fn stamp_before_checkpoint(db: &WriterConnection, shared: &Shared) -> bool {
     let WriterConnection { conn, stamper, .. } = db;
     let database = &shared.location.path;
+    // This pair changes with each commit of any connection, except for this function's stamps.
     let state = (data_version(conn).ok(), stamper.other_changes(conn));
     // Somebody has committed since the last stamp, but the log is empty. A log that was truncated no longer shows
-    // whether it had later commits, so a stamp is made in any case.
+    // whether it had later commits, so a stamp is made in any case. `progress` begins with the log's length in pages.
     let was_truncated = stamper.stamped_at.get() != state && matches!(checkpoint::progress(conn), Ok((0, _)));
 
     if was_truncated || is_stamp_due(conn, database) {
+        // Write nothing if the files were replaced or removed.
         if shared.check_files().is_err() {
             return false;
         }
 
-        // The stamp does not wait for the write lock. The writer's connection rolls back any commit that was not
-        // allowed first.
+        // The stamp does not wait for the write lock. The connection turns a commit into a rollback unless `may_commit`
+        // is set, which `allow_commit` does.
         db.busy_timeout.set(Duration::ZERO);
         db.allow_commit();
         let committed = shared.stop_on_failed_flush(stamp::commit(conn, database));
         db.may_commit.store(false, Relaxed);
         db.busy_timeout.set(shared.options.busy_timeout);
 
-        // `logged` tells the writer that a commit needs a flush. Nobody waits for this commit, so it must not cause one
-        // (DB-31).
+        // `logged` tells the writer that a commit must be synced to disk. Nobody waits for this commit, so it must not
+        // cause a sync (DB-31).
         db.logged.store(false, Relaxed);
+        // Count the stamp's rows, so that `other_changes` stays at `state.1`.
         stamper.changes.set(conn.total_changes() - state.1);
         if committed.is_err() {
             return false;

@@ -1,7 +1,7 @@
 //! Copies a long log to the database file while the writer goes on. The writer's own checkpoint then has only the rest to copy.
 //!
 //! The writer thread starts a copier during a bulk load, shortly before the write-ahead log reaches its limit
-//! (`wal.rs`).
+//! (`wal.rs`). A *checkpoint* copies the log to the database file, and a *passive* one waits for no reader or writer.
 
 use std::{
     sync::Arc,
@@ -36,6 +36,8 @@ impl Drop for Copier {
     }
 }
 
+/// Opens a separate connection, and starts the thread that checkpoints with it. The thread returns `true` if the
+/// database file then has every commit.
 fn spawn(shared: &Arc<Shared>) -> Result<JoinHandle<bool>, Error> {
     let conn = connect(
         &shared.location,

@@ -1,14 +1,19 @@
 //! Checkpoints the write-ahead log for other programs that write to the file and leave checkpoints to Esker (DB-18).
 //!
-//! The writer thread polls for their commits, because the watcher thread runs only if somebody listens for wakes. It
-//! acts only well above the configured limit of the log, so that another Esker process restarts its own log
-//! undisturbed.
+//! A *checkpoint* copies the log's *frames*, each a version of one page, to the database file. A passive checkpoint
+//! waits for nobody. To *reset* the log is to checkpoint all of it in a mode that waits for readers: `RESTART` makes
+//! the next commit overwrite the log from its beginning, and `TRUNCATE` also empties its file.
 //!
-//! To *reset* the log is to restart or truncate it. This file extends `Checkpoints` (`wal.rs`), whose `limit` is that
-//! configured limit, and whose `warn_at` is the size at which the next warning is due. Both are in pages.
+//! Esker's writer thread polls for the commits of other programs. (The thread that watches for commits cannot serve,
+//! because it runs only while a task listens for them.) The writer acts only well above the configured limit of the
+//! log, so that another Esker process restarts its own log undisturbed.
 //!
-//! A restart keeps the log's file, because a commit that extends it takes about twice as long to flush. Only
-//! a file that has grown too large all the same is truncated: other programs set no `journal_size_limit`.
+//! This file extends the writer's `Checkpoints` (`wal.rs`), whose `limit` is that configured limit, and whose `warn_at`
+//! is the size at which the next warning is due. Both are in pages.
+//!
+//! A restart is preferred, because a commit that extends the log's file takes about twice as long to flush as one that
+//! overwrites it. A file that has grown too large is truncated, because other programs set no `journal_size_limit` that
+//! would shrink it.
 
 use std::time::{Duration, Instant};
 
@@ -31,13 +36,15 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Tracks commits made by other connections.
 pub(super) struct OtherWriters {
+    /// The time of the next poll.
     poll_at: Instant,
     interval: Duration,
     /// SQLite's counter of other connections' commits, at the last poll.
     data_version: Option<i64>,
-    /// Another connection has committed, and the log has not been found small enough since.
+    /// True from another connection's commit until a poll finds that the log needs no reset.
     is_pending: bool,
-    /// The number of frames that were in the database file after the last failed reset. `None` after a successful one.
+    /// The number of frames that had been copied to the database file at the last failed reset. It shows whether the
+    /// next attempt makes progress. `None` after a successful reset.
     copied: Option<i32>,
 }
 
@@ -79,8 +86,10 @@ impl OtherWriters {
             stamp_before_checkpoint(db, shared);
         }
 
+        // First copy as much as possible without blocking anybody. `frames` is the length of the log.
         let (frames, copied) = checkpoint(CheckpointMode::PASSIVE)?;
-        // Without progress, a long read is in the way, and waiting for it would only block writers (DB-03).
+        // If no frame was copied since the last attempt, a long read is in the way. Waiting for it would only block
+        // writers (DB-03). So give up if frames remain, and otherwise try the reset without waiting.
         let is_stuck = self.copied.replace(copied) == Some(copied);
         if is_stuck && copied < frames {
             return Err(Error::Busy);
@@ -101,6 +110,7 @@ impl Checkpoints {
     pub(super) fn run_for_others(&mut self, db: &WriterConnection, shared: &Shared) {
         if self.others.poll(db) {
             self.others.is_pending = true;
+            // This schedules a checkpoint for when the store becomes idle.
             self.note_commit();
         }
         if !self.others.is_pending {
@@ -108,12 +118,14 @@ impl Checkpoints {
         }
 
         let pages = size(&log_path(&shared.location.path)) / u64::from(PAGE_SIZE);
+        // `check_files` fails if the store's files were replaced or removed, or could not be flushed. No checkpoint may
+        // run then.
         let Some(mode) = self.due_reset(db, pages).filter(|_| shared.check_files().is_ok()) else {
             self.others.is_pending = false;
             return;
         };
 
-        let copied = self.others.copied;
+        let copied_before = self.others.copied;
         let reset = self.others.reset(db, shared, mode);
         // Postpone the next poll, so that this handle's own writes get a turn even after a slow checkpoint.
         self.others.poll_at = Instant::now() + self.others.interval;
@@ -121,8 +133,8 @@ impl Checkpoints {
             Ok(()) => self.note_restart(shared),
             Err(error) => {
                 shared.counters.checkpoints_held_up.increment();
-                // Warn only if this attempt has made no progress.
-                if self.others.copied == copied && pages >= self.warn_at {
+                // Warn only if this attempt has made no progress, and again only when the log has doubled.
+                if self.others.copied == copied_before && pages >= self.warn_at {
                     self.warn_at = 2 * pages;
                     warn(&error, pages, shared);
                 }

@@ -1,4 +1,5 @@
-//! The requests of `doctor`. They follow no redirect, so they reach only the server that they are for.
+//! The HTTP and WebSocket requests with which `esker doctor` tests a running relay. They follow no redirect, so they
+//! reach only the server that they are for.
 
 use std::{
     net::{IpAddr, SocketAddr},

@@ -1,4 +1,7 @@
 //! Checks the relay on its own port: whether it runs, has this configuration, and can store events.
+//!
+//! These are checks of `esker doctor`. Each gives a `Finding`: a status, a message and perhaps a remedy. `listen` is
+//! the relay's configured address, in which `reachable` replaces a wildcard such as `0.0.0.0` by the loopback address.
 
 use std::net::SocketAddr;
 
@@ -66,6 +69,7 @@ pub(super) async fn check(
     let address = reachable(listen);
     let has_url = url.is_some();
     let server = server(address, url);
+    // The command line with which the user can start this relay.
     let start = package::start(config.file());
     let answer = match server.document().await {
         Ok(answer) => answer,

@@ -1,4 +1,9 @@
-//! Checks the relay as its clients reach it, through the public URL and the reverse proxy (RELAY-75).
+//! The part of `esker doctor` that checks the relay as its clients reach it, through the public URL and the reverse
+//! proxy (RELAY-75).
+//!
+//! Each `Check` yields one `Finding`: ok, skipped, a warning or a problem, which may have a remedy for the operator.
+//! "The proxy" is the reverse proxy in front of the relay. `outbound.proxy` is another one, such as Tor, through which
+//! this machine makes its own connections. `is_proxied` always refers to `outbound.proxy`.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -174,6 +179,7 @@ async fn websocket(server: &Server) -> Finding {
 
 /// Checks that the proxy passes on the `Host` header and the client's address.
 async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
+    // The relay's endpoint `/proxyz` reports what it has seen of this request. `from` is this client's own address.
     let seen = server
         .proxy_check()
         .await

@@ -1,7 +1,8 @@
 //! Warns of events that their old relay kept from strangers, and that this one may serve to them (RELAY-83).
 //!
 //! haven and nostr-rs-relay are other relay programs. A *room* is a NIP-29 group that this relay hosts. A *stranger* is
-//! a client that is not an allowed author.
+//! a client that is not an *allowed author*, a key that the operators have admitted. In a warning, "it" is the source
+//! of the events.
 
 use std::{collections::BTreeSet, sync::Arc};
 

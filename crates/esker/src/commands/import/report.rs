@@ -35,7 +35,7 @@ struct ImportCounts {
     /// Events that left the store, because an event of this import replaced or deleted them. Some were stored by it, too.
     #[serde(serialize_with = "load")]
     removed: Arc<AtomicU64>,
-    /// Events of which a newer version is stored.
+    /// Events that were not stored, because the store has a newer version of them.
     replaced: u64,
     /// Events that were already stored.
     duplicates: u64,
@@ -52,7 +52,9 @@ struct ImportCounts {
 /// The report of an import. Refused lines are shown at once.
 pub(super) struct Report {
     counts: ImportCounts,
+    /// The file of `--rejects`, which gets every refused line.
     rejects: Option<Output>,
+    /// Finds the warnings about imported events that were private on their old relay, but may be public on this one.
     privacy: Privacy,
     /// True if replies whose missing parent may be in a private room (a NIP-29 group) are *held*: only their author can
     /// read them until the parent arrives (RELAY-154).
@@ -72,7 +74,7 @@ fn load<S: Serializer>(count: &AtomicU64, serializer: S) -> Result<S::Ok, S::Err
 const MAX_REFUSALS_SHOWN: u64 = 10;
 
 impl Report {
-    /// Begins a report that also writes refused lines to the file `rejects`.
+    /// Begins a report that also writes refused lines to the file `rejects`. It never overwrites an existing file.
     pub(super) fn new(rejects: Option<&Path>, privacy: Privacy, bar: ProgressBar) -> anyhow::Result<Self> {
         let rejects = rejects
             .map(|path| {
@@ -94,8 +96,8 @@ impl Report {
     pub(super) fn count_removals(&self) -> Observer {
         let removed = Arc::clone(&self.counts.removed);
         Arc::new(move |changes| {
-            // Two kinds of removal do not count. Those of other processes come without their event. And an event that moves
-            // into a room is erased and stored again.
+            // Removals by other processes do not count, and can be told by their missing event. Nor do erasures count,
+            // because the store assigns a stored event to a room by erasing it and storing it again.
             let count = changes
                 .iter()
                 .filter(|change| matches!(change, Change::Removed(removal) if removal.event.is_some() && removal.reason != Reason::Erased));

@@ -7,6 +7,7 @@ use crate::{commands::admin::reachable, public_url::PublicUrl};
 /// A proxy on the relay's machine.
 pub(super) struct Proxy<'a> {
     url: &'a PublicUrl,
+    /// The address at which the proxy connects to the relay.
     relay: SocketAddr,
     /// The header for the client's address, unless it is `X-Forwarded-For`.
     header: Option<&'a str>,

@@ -13,7 +13,7 @@ use esker_nostr::PublicKey;
 use super::{LostSettings, Purpose, shown, start_service};
 use crate::{exit::Usage, output::printable, public_url::PublicUrl, secrets::Stderr};
 
-/// Succeeds if the user agrees to replace the file.
+/// Succeeds if the user agrees to replace the configuration file. `losses` has the settings that would be lost.
 pub(super) fn confirm_replacing(path: &Path, losses: &LostSettings) -> anyhow::Result<()> {
     let mut effect =
         "A new file keeps its `store`, `listen`, `[tls]` and `[media]`, and a copy of the old one stays beside it.".to_owned();
@@ -48,13 +48,13 @@ pub(super) fn purpose() -> anyhow::Result<Purpose> {
     })
 }
 
-/// `known` is the value in the existing file, if any.
+/// Asks for the relay's public URL.
 pub(super) fn url(known: &str) -> anyhow::Result<PublicUrl> {
     let question = "Public URL, such as wss://relay.example.com";
     required(question, known, "--url wss://relay.example.com", super::url)
 }
 
-/// `known` is the value in the existing file, if any.
+/// Asks for the operator's public key.
 pub(super) fn operator(known: &str) -> anyhow::Result<PublicKey> {
     required("Your public key (npub1…)", known, "--operator npub1…", super::key)
 }
@@ -76,7 +76,7 @@ pub(super) fn name(known: &str) -> anyhow::Result<String> {
 }
 
 /// Asks for consent to the certificate authority's terms. If another program has the port, it is probably the relay's
-/// reverse proxy, so the default is no.
+/// reverse proxy, so the default is no. `directory` is the URL of the authority's ACME server.
 pub(super) fn acme(url: &PublicUrl, directory: &str) -> anyhow::Result<bool> {
     let authority = if directory.contains(".letsencrypt.org/") {
         "Let's Encrypt (terms: https://letsencrypt.org/repository/)".to_owned()

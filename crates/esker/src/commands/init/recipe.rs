@@ -1,8 +1,9 @@
 //! The purposes of a relay, and the configuration for each. `docs/relay/recipes.md` shows the same.
 //!
-//! `esker init` collects the operator's choices in a `Recipe`, and writes its text. `before` is always the
-//! configuration of the file that is replaced, with the flags applied. A key is *chosen* if the user has set it there,
-//! so that it does not have its default.
+//! `esker init` collects the operator's choices in a `Recipe`, and writes a configuration file from it. `before` is
+//! always the configuration of the file that is replaced, with the command-line flags applied. A configuration key is
+//! *chosen* if the user has set it there, so that it does not have its default. `before.origins` records where such
+//! keys were set.
 
 use std::net::SocketAddr;
 
@@ -53,7 +54,7 @@ pub(super) struct Recipe {
     /// The other allowed authors.
     pub(super) members: Vec<PublicKey>,
     pub(super) name: String,
-    /// True if the operator has accepted the terms of the certificate authority.
+    /// True if the relay gets its certificate over ACME. The operator has accepted the certificate authority's terms.
     pub(super) acme: bool,
     /// True if the operator has chosen `media.by_link = "all"`.
     pub(super) shares_files_by_link: bool,
@@ -175,13 +176,15 @@ creators = "allowed"
 }
 
 impl Recipe {
-    /// Returns `true` if only members can read the relay's files, and `media.by_link` is not set.
+    /// Returns `true` if the operator still has to decide whether anyone with a file's link may read it
+    /// (`media.by_link`). The question arises for a relay with uploads that only members may read.
     pub(super) fn needs_by_link_choice(&self, before: &Config) -> bool {
         let has_files = before.media.enabled || self.turns_media_on(before);
         has_files && self.purpose.has_members() && !before.chosen().any(|key| key == "media.by_link")
     }
 
-    /// Returns `true` if the new file turns on uploads. An existing choice of `media.enabled` is kept.
+    /// Returns `true` if the new file turns on uploads, which it does for a relay with members on SQLite. An existing
+    /// choice of `media.enabled` is kept.
     fn turns_media_on(&self, before: &Config) -> bool {
         let is_new = !before.chosen().any(|key| key == "media.enabled");
         self.purpose.has_members() && is_file(&before.store) && is_new && cfg!(feature = "media")
@@ -195,6 +198,7 @@ impl Recipe {
         }
         if self.needs_by_link_choice(before) {
             lines += "# Let anyone with the link read a file. Otherwise pictures show only in clients that sign in for them.\n";
+            // If the operator has not agreed, the line is written commented out.
             if !self.shares_files_by_link {
                 lines += "# ";
             }
@@ -203,7 +207,8 @@ impl Recipe {
         lines
     }
 
-    /// The configuration file. `before` has the values that are kept.
+    /// Returns the text of the new configuration file. `before` has the values that are kept, and `listen` applies only
+    /// if `before` has chosen none.
     pub(super) fn to_toml(&self, before: &Config, store: &str, listen: SocketAddr) -> String {
         let mut text = format!(
             "# The configuration of this relay: {}.\n# `esker config --reference` describes every key.\n\n",
@@ -240,6 +245,7 @@ impl Recipe {
             text += &if origins.proxy_trusted.is_chosen() {
                 assignment("trusted", &before.proxy.trusted.text)
             } else {
+                // Assume a proxy on this machine. `reachable` turns `0.0.0.0` or `::` into the loopback address.
                 assignment("trusted", &reachable(listen).ip().to_string())
             };
             if origins.proxy_header.is_chosen() {
@@ -285,6 +291,7 @@ fn is_file(store: &str) -> bool {
 /// Returns an empty text if the section has no line.
 fn section(before: &Config, name: &str, lines: &str, replaced: &[&str]) -> String {
     let mut text = lines.to_owned();
+    // `listed` has every key, as `section.key`. `origin` is `None` for a key that has its default.
     for (key, value, origin) in before.listed() {
         if let Some(key) = key
             .strip_prefix(&format!("{name}."))

@@ -110,6 +110,7 @@ pub(super) fn text(
 fn tls_steps(config: &Config, url: &PublicUrl) -> Vec<String> {
     let mut steps = Vec::new();
     if config.tls.acme {
+        // `chosen` lists the keys that the user has set. The host name is checked only for the default authority.
         let has_own_authority = config.chosen().any(|key| key == "tls.acme_directory");
         if !has_own_authority
             && let Some(remedy) = acme_checks::check_name(url).and_then(|finding| finding.remedy)

@@ -1,9 +1,15 @@
-//! The report of a restore or a merge: what it has carried over from the other store, and what is lost.
+//! Prints the report of `esker restore`: what it has carried over, and what is lost. The command has two modes.
 //!
-//! A restore replaces the store with a backup, and *carries over* the previous store's later decisions, such as bans. A
-//! *merge* keeps the store, and adds the events of a backup that it lacks. A *grant* is a membership or a role, and a
-//! *room* is a NIP-29 group. The *quarantine* keeps the events that a ban hides. Offsets and lock fences *jump ahead*
-//! after a restore, so that no value is used twice.
+//! - A *restore* replaces the store with a backup. It *carries over* the decisions, such as bans, that the previous
+//!   store has recorded since the backup. The store's counters (log offsets, and the fencing tokens of locks) then
+//!   *jump ahead*, so that no value is used twice.
+//! - A *merge* keeps the store, and adds the events that it lacks from a backup, the *source*.
+//!
+//! A *grant* is a membership or a role. Grants from after the backup are carried over only with `--with-grants`. A
+//! *room* is a NIP-29 group. The *quarantine* keeps the events that a ban hides.
+//!
+//! The report goes to standard output, and its warnings to standard error. The exit status is `Exit::Partly` if
+//! something was damaged, unreadable or withheld.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +38,7 @@ const DRY_RUN: &str = "dry run: nothing was changed; this would be the result";
 const DRY_RUN_ON_POSTGRES: &str = "dry run: nothing was changed, except that the offsets and fences of a restored database \
     jump ahead when it is first opened; this would be the result";
 
+/// Returns the first line of a dry run. A store without a file is a PostgreSQL database.
 fn dry_run_heading(config: &Config) -> &'static str {
     if crate::store::file(config).is_some() {
         DRY_RUN
@@ -71,10 +78,10 @@ fn counts_to_json(counts: &BTreeMap<&str, u64>) -> Value {
         .collect()
 }
 
-/// Warns of the backup's access rules that the relay lacks.
+/// Warns of the limits on reading and writing that the backup records, and that the configuration lacks.
 fn warn_of_access(missing: &[AccessRule], config: &Config) {
-    // `missing` has the rules that the relay may lack. The relay's library sees neither plugins nor private kinds, so
-    // drop those that the configuration does have.
+    // `missing` comes from the relay's library, which sees neither plugins nor private kinds, and so may report them
+    // wrongly. Keep only the rules that the configuration really lacks.
     let mut missing = missing.to_vec();
     missing.retain(|rule| match rule {
         AccessRule::ReadPlugin => config.policy.read_plugin.is_none(),
@@ -92,7 +99,7 @@ fn warn_of_access(missing: &[AccessRule], config: &Config) {
     }
 }
 
-/// Lists what was carried over, what was not, and the later members.
+/// Lists the counts of what was carried over, those of what was not (under `lost_heading`), and the later grants.
 fn state_lines(carried: &Carried, lost_heading: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for (heading, counts) in [("carried over:", &carried.kept), (lost_heading, &carried.lost)] {
@@ -132,6 +139,7 @@ fn grant_lines(grants: &LaterGrants) -> Vec<String> {
         ));
     }
 
+    // A ban, a removal or a request to vanish rules out these grants.
     if grants.refused > 0 {
         lines.push(format!(
             "memberships and roles that stay withdrawn: {}",
@@ -142,6 +150,8 @@ fn grant_lines(grants: &LaterGrants) -> Vec<String> {
 }
 
 /// Prints the report of a merge. `files` is the number of uploaded files that it has brought back.
+///
+/// `merged.merged` counts the events that have come back, and `merged.state` reports on everything other than events.
 pub(super) fn print_merge(
     merged: &Merged,
     files: u64,
@@ -169,7 +179,7 @@ pub(super) fn print_merge(
             .try_for_each(output::line)?;
     }
 
-    // Held replies stay hidden until their missing parent arrives, because it may be in a private room.
+    // A reply is held, or hidden, until its missing parent arrives, because the parent may be in a private room.
     if let Some(note) = crate::commands::room::replies::held_note(merged.held) {
         eprintln!("{note}");
     }
@@ -231,7 +241,7 @@ pub(super) fn print_restore(
             printable(&with_sources(reason))
         );
     }
-    // Nothing was carried over. That is harmless only for a job database, which has no such decisions.
+    // Warn if nothing was carried over, unless the store has only jobs, and thus no bans or deletions.
     if report.carried.is_none() && !report.has_only_jobs {
         eprintln!(
             "warning: bans, deletions, requests to vanish and withdrawn rights since the backup are undone; repeat those that you \
@@ -246,6 +256,7 @@ pub(super) fn print_restore(
     Ok(if is_complete { Exit::Done } else { Exit::Partly })
 }
 
+/// The text of a restore's report. `report.aside` is the path to which the previous store was moved.
 fn restore_lines(report: &RestoreReport, config: &Config) -> Vec<String> {
     let restored = report.events.map_or_else(
         || "the store is restored".to_owned(),

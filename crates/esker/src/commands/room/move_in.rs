@@ -53,6 +53,7 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
     }
     let keys = key_file::read_optional(args.key_file.as_deref()).map_err(Usage)?;
     let folder = tempfile::tempdir()?;
+    // The queries of the temporary store get practically no time limit.
     let options = esker_events_api::Options {
         query_budget: std::time::Duration::from_hours(24),
         ..Default::default()
@@ -80,6 +81,7 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
         })
         .await?;
 
+        // The move is only partly done if answers may be missing, or if events were held back.
         if held_back == 0 {
             return Ok(if has_all_answers { exit } else { Exit::Partly });
         }
@@ -102,10 +104,10 @@ async fn try_move(relay: &Administration, source: &dyn EventStore, args: &MoveIn
     let filters = Administration::filters_of_room(&args.id);
     let found = source.query(filters[..1].into()).await?;
     let events = found.into_iter().flat_map(Event::from_canonical);
-    let state = MemoryStore::open(esker_events_api::Options::default());
-    state.insert_batch(events.map(Arc::new).collect()).await;
+    let lists = MemoryStore::open(esker_events_api::Options::default());
+    lists.insert_batch(events.map(Arc::new).collect()).await;
 
-    relay.move_in(&state, &args.id, args.relay_key).await?;
+    relay.move_in(&lists, &args.id, args.relay_key).await?;
     Ok(())
 }
 

@@ -100,7 +100,8 @@ pub(super) async fn discard(settings: &Settings, selection: &HeldReplySelection)
     Ok(output::result(settings.json, json!({ "deleted": count }), text)?)
 }
 
-/// Releases or reassigns the held replies whose parents a command has just stored. Returns a note about those still held.
+/// Handles the held replies whose parents a command has just stored: each becomes public, or joins its parent's room.
+/// Returns a note about those still held.
 pub(crate) async fn settle(store: &dyn EventStore) -> anyhow::Result<Option<String>> {
     Ok(held_note(held::settle(store).await?))
 }

@@ -13,7 +13,7 @@ use crate::{
     filters, key_file,
 };
 
-/// The hook of one table, without the signing key from its `key_file`.
+/// Converts one `[[hook]]` table to a hook, without the signing key from its `key_file`.
 pub(crate) fn of(config: &Config, table: &sections::Hook) -> Hook {
     // Loading the configuration has validated the filter, so the default below is never used.
     let parsed = filters::parse(&[&table.filter])

@@ -108,6 +108,7 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
             sections::Direction::Up => Direction::Up,
             sections::Direction::Both => Direction::Both,
         },
+        // `apply` lets the filter match the additional tags that the store indexes. One text parses to one filter.
         filter: config.indexes().apply(
             filters::parse(&[&table.filter])
                 .expect("the check of the key has accepted it")

@@ -1,4 +1,9 @@
-//! SIGHUP: a running relay reloads its configuration. Keys that need a restart keep their values.
+//! SIGHUP: a running relay reloads its configuration. Settings that need a restart keep their values.
+//!
+//! A store is only as private as the most open relay that serves it. So each relay holds a *mark*, a name that other
+//! processes on the machine can see until it is dropped. The mark names the store, and says how open the relay is to
+//! strangers. *Peers* are the other processes that serve the same store. A reload can change how open the relay is, and
+//! so replaces the mark.
 
 use std::net::SocketAddr;
 
@@ -10,9 +15,10 @@ use crate::{
     system::Hangups,
 };
 
-/// Starts a task that reloads the configuration at each signal. `started` is the configuration at the start.
+/// Starts a task that reloads the configuration at each SIGHUP, and that holds this relay's mark ([`peers`]).
 ///
-/// The task also holds this relay's mark, which tells other processes how open the relay is ([`peers`]).
+/// `started` is the configuration at the start, and `sources` says where to read it again. `address` is the relay's
+/// listening address.
 pub(super) fn on_hangup(
     started: Config,
     sources: Sources,
@@ -35,27 +41,26 @@ pub(super) fn on_hangup(
                 }
             };
 
-            let mut configured = policies::rules(&new);
+            let mut new_rules = policies::rules(&new);
             // The list of values in force, which the console shows.
-            configured.configured = effective::values(&started, &new);
-            if let Err(error) = relay.update(|rules| *rules = configured).await {
+            new_rules.configured = effective::values(&started, &new);
+            if let Err(error) = relay.update(|rules| *rules = new_rules).await {
                 let error = esker_coord::engine::with_sources(&error);
                 tracing::error!(%error, "cannot apply the new configuration; keeping the current one");
                 continue;
             }
 
-            // Replace the mark, which names the store and says how open the relay is. A new `store` needs a restart,
-            // so the mark takes it from `started`. The keys for readers and writers are already in force, so it takes
-            // those from `new`.
-            let mut effective = started.clone();
-            effective.policy.readers = new.policy.readers;
-            effective.policy.writers = new.policy.writers;
-            effective
+            // The new mark must describe what is in force. A new `store` needs a restart, so the mark takes it from
+            // `started`. The settings for readers and writers have just been applied, so it takes those from `new`.
+            let mut announced = started.clone();
+            announced.policy.readers = new.policy.readers;
+            announced.policy.writers = new.policy.writers;
+            announced
                 .policy
                 .allowed_authors
                 .clone_from(&new.policy.allowed_authors);
-            drop(std::mem::replace(&mut mark, peers::mark(&effective, address)));
-            warn_of_peers(&effective);
+            drop(std::mem::replace(&mut mark, peers::mark(&announced, address)));
+            warn_of_peers(&announced);
 
             warn_of_wide_groups(&new);
             report(&started, &current, &new);
@@ -65,7 +70,8 @@ pub(super) fn on_hangup(
     Ok(())
 }
 
-/// Logs each group that lets everybody on a follow list read a closed relay or upload files.
+/// Logs each configured group of authors that lets everybody on a follow list upload files, or read a relay that limits
+/// its readers.
 fn warn_of_wide_groups(config: &Config) {
     for (warning, remedy) in config.wide_group_warnings() {
         tracing::warn!("{warning}; {remedy}");
@@ -80,7 +86,8 @@ fn warn_of_peers(config: &Config) {
     }
 }
 
-/// Logs what a reload has changed, and what still differs from the configuration that the relay started with.
+/// Logs the settings that this reload has changed since `before`, and those that differ from `started` but need a
+/// restart. `is_reloaded` is true for a setting that a reload applies.
 fn report(started: &Config, before: &Config, new: &Config) {
     let mut changed = before.differences(new);
     changed.retain(|name| is_reloaded(name));

@@ -31,7 +31,8 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// Reads the certificates' files, and listens. A `[[host]]` without `[tls]` takes that of the main relay.
+    /// Reads the certificates' files, and listens. `others` are the configurations of the `[[host]]` relays. One
+    /// without `[tls]` takes that of the main relay.
     pub(super) async fn open(main: &Config, others: &[&Config]) -> anyhow::Result<Self> {
         if !main.tls.is_on() {
             if let Some(file) = others
@@ -48,6 +49,8 @@ impl Tls {
             return Ok(Self::default());
         }
 
+        // Processes may share a port only if they serve the same store. `setting` completes the error message that
+        // says where to choose another port.
         let store = store::configured(main)?;
         let url = main.public_url().context("`[tls]` needs `relay.url`")?;
         let listen = async |address: &str| {
@@ -134,9 +137,8 @@ impl Tls {
 
     /// Hands the ports to the server, and reloads the certificates on SIGHUP.
     ///
-    /// Returns the ports' marks, which the caller must keep while the server runs.
-    ///
-    /// A mark tells other processes with the same store that they may share the port.
+    /// Returns the ports' *marks*, which the caller must keep while the server runs. A mark is a named socket that
+    /// tells other processes with the same store that they may share the port.
     pub(super) fn serve(self, server: &mut Server) -> anyhow::Result<impl Sized + use<>> {
         let Some(encrypted) = self.encrypted else {
             return Ok(None);

@@ -18,6 +18,7 @@ use crate::{output, progress, table};
 
 /// Shows the progress on a terminal, and the list of a dry run.
 pub(super) struct Report {
+    /// True if the output is JSON.
     json: bool,
     bar: ProgressBar,
     /// The number of events that a dry run has listed as missing: first here, and second at the other relay.
@@ -112,6 +113,7 @@ impl Report {
             ("received".to_owned(), figures.received),
             ("stored".to_owned(), figures.stored),
         ];
+        // `not_stored` counts the received events that the store did not keep, by its reason.
         let named = |(reason, count): (&String, &u64)| (output::printable(reason), *count);
         rows.extend(figures.not_stored.iter().map(named));
         rows.push(("invalid".to_owned(), figures.invalid));

@@ -1,10 +1,15 @@
 //! The rules that decide which events a sync may store and send (RELAY-115, 194).
 //!
-//! A sync must not publish what either relay keeps private. A [`Screen`] accepts or refuses each event in one direction.
+//! `esker sync` exchanges events between the local store and *the other relay*. *This relay* is the one that serves the
+//! local store. A sync must not publish what either relay keeps private. A [`Screen`] is a callback that accepts or
+//! refuses each event in one direction.
 //!
-//! A *room* is a NIP-29 group. A *stranger* is a client that is not known to be an allowed author. "This relay" is
-//! the one that serves the local store. `Privacy` recognises downloaded events that the other relay keeps from
-//! strangers, and words a warning about them.
+//! A *room* is a NIP-29 group. A *stranger* is a client that is not known to be an allowed author. `Privacy` recognises
+//! downloaded events that the other relay keeps from strangers, and words a warning about them.
+//!
+//! A downloaded event that may belong to a private room is protected in one of two ways. A reply without its parent is
+//! *held*: it is stored, but only its author can read it until the parent arrives. An event that would be *exposed*,
+//! because strangers could read it in the local store, is *declined*: it is not stored.
 
 use std::sync::Arc;
 
@@ -37,7 +42,7 @@ pub(super) struct SyncRules {
     pub(super) down: Screen,
     /// Decides about each event before it is sent.
     pub(super) up: Screen,
-    /// Decides which downloaded replies are hidden, and which events of private rooms are declined.
+    /// Decides which downloaded events are held or declined. With `None`, none are.
     pub(super) hold_rule: Option<HoldRule>,
 }
 
@@ -75,6 +80,7 @@ impl SyncRules {
     ) -> anyhow::Result<(OpenStore, Self)> {
         let sends = args.direction != Direction::Down;
         let only_reads = args.dry_run || args.direction == Direction::Up;
+        // With a key, the sync authenticates to the other relay, which may then send private events.
         let has_key = args.auth || args.key_file.is_some();
         // By default, every event is stored and sent. The cases below restrict that.
         let mut rules = Self {
@@ -99,6 +105,7 @@ impl SyncRules {
             } else {
                 Access::Change
             };
+            // `relay` applies this relay's stored settings and rooms.
             let relay;
             (store, relay) = administration::open_for(config, access).await?;
 

@@ -1,7 +1,7 @@
 //! The behaviour of the other relay that its file does not spell out. It is kept, or listed as a difference (RELAY-226).
 //!
 //! This is the last step of `esker import-config`, which translates a configuration of strfry or nostr-rs-relay. In a
-//! `Translator`, `relay` has the tables of the other relay, `values` is Esker's configuration so far, and
+//! `Translator`, `relay` describes the other relay's settings, `values` is Esker's configuration so far, and
 //! `differences` are the messages for the user about what the result does not keep.
 
 use esker_relay::internal::Url;
@@ -32,6 +32,7 @@ impl Translator<'_> {
                 .set_text("limits.limit_default", &limit, origin, &mut self.differences);
         }
 
+        // `entries` are the settings in the file. Some differences apply only if the file lacks a setting.
         for (name, difference) in relay.if_absent {
             if entries.iter().all(|entry| entry.name != *name) {
                 self.list(&format!("without `{name}`, {difference}"));
@@ -57,6 +58,7 @@ impl Translator<'_> {
             return self.list(&difference);
         };
 
+        // `pages` is the URL as HTTP, without its path.
         if url.pages().to_string().ends_with("//nostr.example.com") {
             self.list("`relay.url` is the placeholder of the sample file; clients can authenticate only once it is the relay's public URL");
         }

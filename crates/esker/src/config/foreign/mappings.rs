@@ -4,30 +4,30 @@
 //! *key* is one in Esker's. A *difference* or *remark* is a message that tells the user what the translation does not
 //! keep.
 
-/// What a foreign value becomes in Esker.
+/// What the value of a setting becomes in Esker. A variant's first field is Esker's key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mapping {
     /// It is the value of this key.
     Key(&'static str),
     /// Its valid entries are the list in this key.
     List(&'static str),
-    /// Like `List`, for an allow list. An empty list would restrict nothing in Esker, so if there is no valid entry,
-    /// the pair names another key and the value with which it denies access.
+    /// Like `List`, for an allow list. An empty list would restrict nothing in Esker. So if the setting has no valid
+    /// entry, the pair `(key, value)` is set instead, which denies access.
     Allowed(&'static str, (&'static str, &'static str)),
     /// It is the limit in this key, after a multiplication by the factor. The factor is in thousandths, so 1 converts
     /// microseconds to milliseconds.
     Limit(&'static str, i64),
-    /// Like `Limit`, but 0 means no limit.
+    /// Like `Limit`, but the other relay takes 0 as no limit. Esker then keeps its default, and lists a difference.
     OptionalLimit(&'static str, i64),
     /// The header in which a proxy names its client.
     ProxyHeader,
-    /// It gives this key the first value if it is off, and the second if it is on. `None` leaves the key unchanged.
+    /// An on/off setting, as `(key, value if off, value if on)`. `None` leaves the key unchanged.
     Switch(&'static str, Option<&'static str>, Option<&'static str>),
-    /// A restriction on writers that Esker lacks.
+    /// A restriction on writers that Esker lacks. If it is on, only allowed authors may write.
     WriteRestriction,
     /// It sets no key. `ForeignRelay::remarks` may have a message about it.
     Remark,
-    /// It is one of [`ForeignRelay::dependent`].
+    /// It is one of [`ForeignRelay::dependent`], which `foreign.rs` translates with code of its own.
     Dependent,
     /// Esker needs no such setting.
     Nothing,
@@ -47,23 +47,27 @@ pub(super) struct ForeignRelay {
     pub(super) name: &'static str,
     /// The mapping of each setting. A name that ends with a dot stands for a whole section. The first match applies.
     mappings: &'static [(&'static str, Mapping)],
-    /// Its other settings and sections, which have no equivalent.
+    /// The relay's remaining settings and sections, which have no equivalent. They are listed so that its files can be
+    /// told from those of an unknown relay.
     others: &'static [&'static str],
-    /// The settings with its address, its port and its operator's key. Their translation depends on other values.
+    /// The names of the settings for the address, the port and the operator's public key, in this order. Their
+    /// translation depends on other values.
     pub(super) dependent: [&'static str; 3],
     /// The setting with its public URL.
     pub(super) url: &'static str,
-    /// The defaults that differ from Esker's, and that clients notice.
+    /// `(setting, default)` for the defaults that differ from Esker's, and that clients notice. If the file lacks the
+    /// setting, its default is translated instead.
     pub(super) defaults: &'static [(&'static str, &'static str)],
-    /// Esker's keys, each with the value that matches behaviour for which this relay has no setting.
+    /// `(key, value)` pairs that every translation sets, to match behaviour that this relay cannot configure.
     pub(super) fixed: &'static [(&'static str, &'static str)],
-    /// The differences to list if the file lacks a setting.
+    /// `(setting, difference)`: the difference is listed if the file lacks the setting.
     pub(super) if_absent: &'static [(&'static str, &'static str)],
     /// The differences to list for every file.
     pub(super) always: &'static [&'static str],
     /// The sections whose values count only with `enabled = true`.
     pub(super) optional: &'static [&'static str],
-    /// The differences to list for a setting: always (`None`), or only if it is on (`Some(true)`) or off.
+    /// `(setting, when, difference)`: the difference is listed after the setting's name. `when` is `None` for any
+    /// value, `Some(true)` if the setting must be on, and `Some(false)` if it must be off.
     pub(super) remarks: &'static [(&'static str, Option<bool>, &'static str)],
 }
 
@@ -73,6 +77,7 @@ impl ForeignRelay {
         self.mapping_of(name).is_some() || self.others.iter().any(|known| is_named(known, name))
     }
 
+    /// Returns the mapping of a setting, or `None` if it is unknown or has no equivalent.
     pub(super) fn mapping_of(&self, name: &str) -> Option<Mapping> {
         let found = self.mappings.iter().find(|(known, _)| is_named(known, name));
         found

@@ -1,9 +1,12 @@
 //! Translates the streams of strfry's router to mirrors.
 //!
-//! This is part of `esker import-config`. The router copies events between relays. Each of its *streams* has a
-//! direction, a filter, plugins and several URLs, and arrives here as entries named `streams.NAME.FIELD`. Esker's
-//! equivalent is one `[[mirror]]` table for each URL. `Translator::differences` collects the messages about what is
-//! not kept, and `unneeded` the settings that Esker does not need.
+//! This is part of `esker import-config`. strfry is another Nostr relay, and its router copies events between relays.
+//! Each of the router's *streams* has a direction, a filter, plugins and several URLs, and arrives as entries named
+//! `streams.NAME.FIELD`. Esker's equivalent is a *mirror*: one `[[mirror]]` table for each URL.
+//!
+//! A `Translator` builds Esker's configuration in `values`. It collects a message for the user in `differences` for
+//! whatever is not kept, and the names of the settings that Esker does not need in `unneeded`. An entry's `origin` is
+//! its file and line.
 
 use serde_json::Value as Json;
 
@@ -19,6 +22,7 @@ const FIELDS: [(&str, &str); 4] = [
 ];
 
 impl Translator<'_> {
+    /// Translates all entries of a router's configuration file.
     pub(super) fn translate_router(&mut self, entries: &[Entry]) {
         for entry in entries {
             match entry
@@ -43,6 +47,7 @@ impl Translator<'_> {
             return;
         };
 
+        // The settings that all mirrors of this stream share, starting from the defaults.
         let mut mirror = Values::of(&table.keys);
         let earlier_differences = self.differences.0.len();
         // The router never authenticates.
@@ -65,6 +70,7 @@ impl Translator<'_> {
             );
         }
 
+        // `urls` is an array, or a single URL.
         for url in urls
             .value
             .as_array()

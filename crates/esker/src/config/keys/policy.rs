@@ -5,9 +5,9 @@
 //! key that SIGHUP applies without a restart. `rules` stands for the relay's `Rules`: a key can take its default from
 //! there, and `=>` names the field to which `apply_to` copies the key's value.
 //!
-//! An *allowed author* is a key that a list, a group or an operator allows. The *quarantine* hides removed events for
-//! a while, so that they can be restored. A *sudden removal* is one that ageing does not explain, so that a setting
-//! or the clock may be wrong.
+//! An *allowed author* is a public key that a list, a group or an operator allows. The *quarantine* hides removed
+//! events for a while, so that they can be restored. In a *sudden removal*, many events become due for deletion at
+//! once, which suggests that a setting or the clock is wrong.
 
 use esker_nostr::PublicKey;
 use esker_relay::Rules;

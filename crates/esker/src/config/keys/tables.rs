@@ -1,4 +1,4 @@
-//! The tables that a file may have several times, such as `[[mirror]]`.
+//! The TOML tables that the configuration file may have several times, such as `[[mirror]]`.
 //!
 //! `section!` (in `config/sections.rs`) declares each key together with a struct field. The doc comment is the key's
 //! help. The constructor after `=` takes the default, and then the accepted values or a check.
@@ -23,7 +23,7 @@ pub(crate) struct Table {
     pub(crate) is_reloaded: bool,
 }
 
-/// Every such table, in the order of the reference.
+/// Every such table, in the order of the configuration reference.
 pub(crate) static TABLES: LazyLock<Vec<Table>> = LazyLock::new(|| {
     vec![
         Table {
@@ -121,7 +121,7 @@ pub(crate) enum Permission {
     #[serde(rename = "")]
     Unset,
     Allow,
-    /// They may write, but are not allowed authors.
+    /// They may publish their own events. Unlike `Allow`, this does not let them read a closed relay or upload files.
     Only,
     Deny,
 }

@@ -1,10 +1,17 @@
 //! Looks up the stored events that an event answers, or that were deleted in a room (STORE-A01, A03).
 //!
-//! An *answer* is a reply, a reaction, a zap or a report. The events that it names are its *parents*.
+//! A *room* is a NIP-29 group, and an event's *audience* is the room that the store has assigned to it. An *answer* is
+//! a reply, a reaction, a zap or a report, and the events that it names are its *parents*. An answer inherits the room
+//! of a parent, even of a removed one, so that the answers to a private event stay private. A reply is *held* (hidden)
+//! while a parent is missing and may be private.
 //!
-//! A *room* is a NIP-29 group, and an event's *audience* is the room that the store has assigned to it. An answer
-//! inherits the room of a parent, even of a removed one. A reply is *held* (hidden) while a parent is missing and may
-//! be private. `Targets` is a set of ids and addresses, and an *offset* is a position in the store's change log.
+//! - `Answered` describes the parents of an incoming event, so that the relay can decide whether to accept it.
+//! - `PendingMoves` lists stored events that still need their audience. To *move* an event is to store it again with
+//!   another audience.
+//!
+//! An answer names a parent by id in an `e` tag, or by *address* (kind, author and `d` value) in an `a` tag. `E` and
+//! `A` do the same for the root of a thread. `Targets` is a set of such ids and addresses. An *offset* is a position in
+//! the store's change log.
 
 use esker_nostr::{Event, EventFields, EventId, Filter, kind};
 
@@ -35,10 +42,12 @@ pub struct Answered {
 impl Answered {
     /// Looks up the events that `event` answers.
     pub async fn by(store: &dyn Audiences, event: &Event) -> Result<Self, Error> {
+        // `missing` begins with all parents, and `take_stored` removes those that the store has.
         let mut missing = targets([event]);
         let (stored, as_of) = take_stored(store, &mut missing).await?;
 
-        // A removed parent still passes on its room, while the change log has the removal.
+        // `remembered` is the room that a stored parent passes on to its answers. A removed parent still passes on its
+        // room, as long as the change log has the removal.
         let mut rooms: Vec<_> = stored
             .iter()
             .filter_map(super::remembered)
@@ -53,7 +62,8 @@ impl Answered {
 
         let is_deleted = rooms.is_empty() && is_deleted(store, event, &missing).await?;
 
-        // The lookup matters only for a reply that a missing parent would hold.
+        // A parent that was public when it was deleted does not count as missing. That matters only for a reply that
+        // could be held: one whose `k` or `K` tag says that a parent has a kind that rooms use.
         if !missing.ids.is_empty() && super::held::names_room_kind(event) {
             let public = store.removed_in_public(missing.ids.clone()).await?;
             missing.ids.retain(|id| !public.contains(id));
@@ -74,7 +84,8 @@ impl Answered {
 pub struct PendingMoves {
     /// The events that name a room themselves, or the held replies whose parents have arrived.
     pub(super) ids: Vec<EventId>,
-    /// Tags that name a parent, such as a deleted one, each with the room that the parent's answers get.
+    /// Pairs of a tag (name and value) and a room: the answers that have the tag get the room. The tag names their
+    /// parent, such as a deleted one.
     pub(super) parents: Vec<((char, String), String)>,
     /// The held replies among `ids` that become public.
     pub(super) released: Vec<EventId>,
@@ -85,8 +96,8 @@ impl PendingMoves {
     /// deleted in a room.
     pub async fn among(store: &dyn Audiences, events: &[&Event]) -> Result<Self, Error> {
         let mut lacking = Self::default();
+        // `own` is the room that an event's tags name, and `Event::room` is the audience that it already has.
         for (event, room) in events.iter().filter_map(|event| Some((event, own(event)?))) {
-            // `own` is the room that the event's tags name, and `Event::room` is the audience that it already has.
             lacking.ids.extend(event.room().is_none().then(|| event.id()));
 
             // If the event is a deletion, its targets that are no longer stored pass its room on to their answers.
@@ -98,7 +109,7 @@ impl PendingMoves {
         Ok(lacking)
     }
 
-    /// Returns the ids of the events to move. Their answers follow them.
+    /// Returns the ids of the events to move. Their answers are moved with them.
     pub fn ids(&self) -> &[EventId] {
         &self.ids
     }
@@ -125,7 +136,8 @@ fn tags_of(Targets { ids, addresses }: &Targets) -> Vec<(char, String)> {
     by_id.chain(by_address).collect()
 }
 
-/// Returns the ids and addresses that a deletion names. An address counts only if it is the author's own.
+/// Returns the ids and addresses that a deletion names, and none for an event of another kind. An address counts only
+/// if it is the author's own.
 fn deleted_by(event: &Event) -> Targets {
     let mut targets = Targets::default();
     let tags = event.tags().take_while(|_| DELETIONS.contains(&event.kind()));
@@ -144,8 +156,9 @@ fn deleted_by(event: &Event) -> Targets {
 
 /// Returns `true` if an event of a room deletes one of an answer's `missing` parents.
 ///
-/// Anybody can ask to delete any id. A deletion request therefore counts only if its author has written the
-/// answer, or is named in the answer's tags. A moderator's deletion always counts.
+/// Anybody can ask to delete any id, and the author of a missing parent is unknown. A deletion request therefore counts
+/// only if its author may be the parent's: the author has written the answer, or is named in the answer's tags. A
+/// moderator's deletion always counts.
 async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) -> Result<bool, Error> {
     // One filter for the missing ids and one for the missing addresses, each only if it has values. The limit bounds
     // the work, because anybody can send such requests.
@@ -160,7 +173,7 @@ async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) ->
         Some(Filter::default().kinds(DELETIONS).tag(name, values).limit(20))
     });
 
-    // Look only among the events of rooms, and not among the public ones.
+    // Look among the events of all rooms. `false` leaves out the public events.
     let (deletions, _) = read(store, filters.collect(), &Reach::new(false, Among::Everything)).await?;
 
     Ok(deletions.iter().any(|deletion| {
@@ -169,6 +182,7 @@ async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) ->
             || answer
                 .tags()
                 .any(|tag| tag.elements().any(|element| element.contains(&author)));
+        // The filters also match a deletion that names somebody else's address, which `deleted_by` leaves out.
         (deletion.kind() == DELETE_EVENT || is_named)
             && tags_of(&deleted_by(deletion))
                 .iter()
@@ -203,8 +217,8 @@ pub(super) async fn take_stored(
     Ok((stored, as_of))
 }
 
-/// Reads the events that some filters find, with their audiences. Also returns the newest offset that the
-/// read includes.
+/// Reads the events that some filters find, with their audiences. `reach` says whether to look among the public
+/// events, and in which rooms. Also returns the newest offset that the read includes, or 0 without a filter.
 pub async fn read(
     store: &dyn Audiences,
     filters: Vec<Filter>,

@@ -1,11 +1,22 @@
-//! Assigns the events of a batch to their rooms, or audiences (STORE-A01 to A03, A06).
+//! Decides to which room each event of an inserted batch belongs (STORE-A01 to A03, A06).
 //!
-//! An event either names its room, or inherits it from a *target*: an event that it answers with a reply,
-//! reaction, zap or report. An answer can arrive before its target, so a new event can also move stored
-//! answers, and their answers, into its room. An event's *references* are the tags by which answers can name
-//! it. A *marked* reply asks to be [held](super::held) if a target is missing.
+//! A *room* is a NIP-29 group, which may be private. A store records an event's room as its *audience*, and an event
+//! without one is *public*. `Event::room` returns that audience, while `own` returns the room that the tags name.
 //!
-//! [`Assignment`] does no I/O. An engine drives it in the transaction of the insert:
+//! An event either names its room, or inherits it from a *target* (or parent): an event that it *answers* with a reply,
+//! reaction, zap or report. An answer can arrive before its target. Such an answer is *early*, and the room's rules
+//! have not checked it. So a new event can also *move* stored answers, and their answers, into its room.
+//!
+//! A reply whose target is missing may belong to a private room. A caller can *mark* a reply, which asks the store to
+//! [hold](super::held) it in that case: to hide it under the reserved audience `HELD`. The mark is that same audience,
+//! so `is_held` means "marked" for an event of the batch, and "held" for a stored one. A held reply that becomes public
+//! is *released*. An event is *unassigned* if it is public or held, so that it can still get a room.
+//!
+//! A *reference* is a tag by which an answer names a target, as a name and a value: `('e', id)` or `('a', address)`, or
+//! the same in upper case. `references(event)` returns those that can name the event, and `parent_references(event)`
+//! those with which it names its own targets. An *offset* is a position in the store's change log.
+//!
+//! [`Assignment`] does no I/O. An engine (a database backend) drives it in the transaction of the insert:
 //!
 //! 1. [`Assignment::new`] assigns the rooms that the batch's events name themselves.
 //! 2. The engine looks up the [`targets`](Assignment::targets), and passes them to
@@ -15,11 +26,6 @@
 //! 4. It looks up the stored events with the [`next_answer_tags`](Assignment::next_answer_tags), and passes
 //!    them to `plan_moves` too. This repeats, one level of replies at a time, until no tag is left.
 //! 5. [`finish`](Assignment::finish) returns the stored events to move, and the batch with its audiences.
-//!
-//! A room is a NIP-29 group. A *held* reply is hidden under the reserved audience `HELD`. A caller marks a reply with
-//! that same audience, so `is_held` means "marked" for an event of the batch, and "held" for a stored one. An answer
-//! is *early* if it arrived before its target, so that the room's rules have not checked it. An *offset* is a
-//! position in the store's change log.
 //!
 //! # Invariants
 //!
@@ -50,10 +56,12 @@ const DONE: i64 = i64::MAX;
 /// The audiences of one batch, and the moves of stored events that the batch causes.
 #[derive(Default)]
 pub struct Assignment {
+    /// The events to insert. Each is replaced by a copy when its audience changes. The batch is empty if the engine
+    /// only carries out `PendingMoves`.
     batch: Vec<Arc<Event>>,
     /// The indexes of the batch's events that have no room yet, by the ids and addresses that they answer.
     batch_answers: HashMap<String, Vec<usize>>,
-    /// The room of each id and address that is known to have one.
+    /// The room of each id and address that is known to have one. It is `HELD` for a reply that this batch holds.
     rooms: HashMap<String, String>,
     /// The references that have got a room, and whose stored answers the engine has not looked up yet.
     unvisited: Vec<(char, String)>,
@@ -88,8 +96,10 @@ impl Assignment {
         batch.iter().any(|event| event.room().is_some())
     }
 
-    /// Begins with the audiences that the events name or bring from another store, and with the rooms in
-    /// `lacking`.
+    /// Assigns the rooms that the batch's events name, or bring from another store.
+    ///
+    /// `lacking` describes stored events that lack their audience. This takes from it the held replies to release, and
+    /// the targets whose rooms are known.
     pub fn new(batch: &[Arc<Event>], lacking: &PendingMoves) -> Self {
         let mut assignment = Self {
             batch: batch.to_vec(),
@@ -112,6 +122,7 @@ impl Assignment {
         // Assign the rooms that events bring or name, and pass them on to their answers.
         for (index, event) in batch.iter().enumerate() {
             if let Some(room) = event.room().or_else(|| own(event)).filter(|_| !is_held(event)) {
+                // `false`: the event does not inherit this room, so this does not make it early.
                 let references = assignment.assign_one(index, room, false);
                 assignment.propagate(references, room);
             }
@@ -143,9 +154,10 @@ impl Assignment {
         self.present.is_some()
     }
 
-    /// Adds the stored targets, and the rooms of the removed targets, in any order. Their answers in the
-    /// batch inherit those rooms.
+    /// Takes the result of looking up `targets`: the stored events, and the id and former room of each target that was
+    /// deleted from a room, in any order. Their answers in the batch inherit those rooms.
     pub fn add_targets(&mut self, stored: &[Arc<Event>], removed: Vec<(EventId, String)>) {
+        // Note for `decide_holds` which targets are held, and which are present.
         for event in stored {
             if is_held(event) {
                 self.held_targets.extend(references(event));
@@ -154,6 +166,7 @@ impl Assignment {
             }
         }
 
+        // Pair the id and the address of each target that has a room with that room.
         let of_stored = stored.iter().filter(|event| !is_held(event));
         let of_stored = of_stored.filter_map(|event| Some((event, event.room()?)));
         let of_stored = of_stored.flat_map(|(event, room)| {
@@ -191,11 +204,12 @@ impl Assignment {
         take(&mut self.unvisited)
     }
 
-    /// Returns the first indexed time at which to look for the stored answers with a tag of this name.
+    /// Returns the lowest indexed time at which to look for the stored answers with a tag of this name.
     ///
-    /// Held replies are in the rooms' half of the index, so a search by id covers both halves. For an
-    /// address, that half also has all answers to earlier versions. Those held replies are therefore left to
-    /// [`settle`](super::held::settle).
+    /// An index has two *halves*: events with an audience, including held replies, are indexed under times below those
+    /// of all public events. A search by id (`e`, `E`) covers both halves, so that it finds held replies. A search by
+    /// address covers only the public half, because the other one also has all answers to earlier versions of the
+    /// target. The held replies that it misses are left to [`settle`](super::held::settle), which runs later.
     pub fn answers_since(name: char) -> i64 {
         let half = if matches!(name, 'e' | 'E') {
             Half::Whole
@@ -211,7 +225,8 @@ impl Assignment {
     fn decide_holds(&mut self) {
         let mut references = Vec::new();
         if let Some(mut present) = self.present.take() {
-            // A duplicate leaves the stored reply as it is, so it must not hold that reply's answers.
+            // A marked reply that is stored already, and not held, is a duplicate and changes nothing. Remove its mark,
+            // or the answers to the stored reply would be held.
             for event in &mut self.batch {
                 if is_held(event) && present.has(event) {
                     *event = Arc::new(event.to_public());
@@ -222,6 +237,8 @@ impl Assignment {
             for event in &self.batch {
                 present.add(event);
             }
+
+            // A marked reply becomes public if all of its targets are present.
             for event in self.batch.iter_mut().filter(|event| is_held(event)) {
                 *event = Arc::new(if present.has_all_of(event) {
                     event.to_public()
@@ -233,7 +250,7 @@ impl Assignment {
             }
         }
 
-        // The batch's answers to stored, held replies are held too.
+        // The batch's answers to stored, held replies are held too, and count as early.
         for (_, value) in take(&mut self.held_targets) {
             references.extend(self.assign_answers(&value, HELD, true));
         }
@@ -258,12 +275,13 @@ impl Assignment {
                 // The event gets a room or becomes held. A reply that is held already and would stay so does not
                 // move.
                 Some(room) if !was_held || room != HELD => {
-                    // An early answer was stored before its target, so the room's rules could not refuse it.
-                    // Without a batch, the target was already stored, so the answer is not early.
+                    // A held reply is always early. Another event is early if it inherits the room because of this
+                    // batch, since it was stored before its target. With an empty batch, no target is new.
                     let is_early = was_held || own(&from).is_none() && !self.batch.is_empty();
 
-                    // Hooks skip an event that they have seen at its former offset. They have not seen a held
-                    // reply.
+                    // A move stores the event at a new offset. Hooks, which turn new events into jobs, use the former
+                    // offset to skip an event that they have seen. They do not see held replies, so the offset of a
+                    // held reply does not count.
                     let former_offset = if was_held {
                         from.former_offset()
                     } else {
@@ -283,7 +301,8 @@ impl Assignment {
     /// Returns the stored events to move, and the batch with its audiences. The moves must be applied first.
     pub fn finish(mut self) -> (Vec<Moved>, Vec<Arc<Event>>) {
         for event in self.batch.iter_mut().filter(|event| event.room().is_none()) {
-            // A deletion request belongs to a room only if all of its targets do.
+            // `withdrawn` returns the references of a deletion request, and none for other events. The request belongs
+            // to a room only if all the events that it deletes are in that same room.
             let rooms: Vec<_> = withdrawn(event).map(|(_, value)| self.rooms.get(value)).collect();
             if let [Some(room), ..] = rooms[..]
                 && room != HELD
@@ -296,14 +315,16 @@ impl Assignment {
         (self.moved.into_values().collect(), self.batch)
     }
 
-    /// Sets the audience of one event of the batch, and returns that event's references.
+    /// Sets the audience of one event of the batch, and returns that event's references. An event that another store
+    /// has recorded as early stays early.
     fn assign_one(&mut self, index: usize, room: &str, is_early: bool) -> Vec<(char, String)> {
         let is_early = is_early || Canonical::new(self.batch[index].stored()).is_early();
         self.batch[index] = Arc::new(self.batch[index].with_audience(room, None, is_early));
         references(&self.batch[index])
     }
 
-    /// Sets the audience of the batch's events that answer an id or an address, and returns their references.
+    /// Sets the audience of the batch's unassigned events that answer the id or address `value`, and returns their
+    /// references.
     fn assign_answers(&mut self, value: &str, room: &str, is_early: bool) -> Vec<(char, String)> {
         let mut references = Vec::new();
         for index in self.batch_answers.remove(value).unwrap_or_default() {
@@ -314,8 +335,8 @@ impl Assignment {
         references
     }
 
-    /// Passes a room on from some references to their answers in the batch, at any depth. It also queues each
-    /// reference for the lookup of its stored answers.
+    /// Passes a room on from some references to their answers in the batch, at any depth. Those answers count as
+    /// early. It also queues each reference for the lookup of its stored answers.
     fn propagate(&mut self, mut references: Vec<(char, String)>, room: &str) {
         while let Some((name, value)) = references.pop() {
             references.extend(self.assign_answers(&value, room, true));
@@ -343,13 +364,15 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
         return Ok(true);
     }
 
-    // New events get their audiences from here on, so the scan can stop at the present end of the log.
+    // This call moves nothing, but makes the store assign audiences to new events. So the scan can stop at the present
+    // end of the log.
     audiences.assign(PendingMoves::default()).await?;
     let end = log.end().await?;
     // `done` is the offset that the scan has reached. If it is beyond the log's end, it is not valid for this log,
     // and the scan starts again.
     done = if done > end.offset() { 0 } else { done };
 
+    // Read the log from `done` on. Only accepted events matter, so the log may have forgotten old removals.
     let limits = PageLimits {
         events: 2_000,
         bytes: 4 << 20,
@@ -389,6 +412,7 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
     }
 
     if has_moved {
+        // Compact the public half of the indexes, which the moved events have left.
         audiences.tidy().await?;
     }
     log.save_state(PROGRESS_KEY.into(), Some(DONE.to_be_bytes().into()))

@@ -1,13 +1,17 @@
-//! Held replies: answers that wait for a missing parent, which may belong to a private room (STORE-A06).
+//! Hides replies whose parent is missing, because that parent may belong to a private room (STORE-A06).
 //!
-//! A caller [marks](mark) a reply before it inserts it. The commit then gives the reply its parent's room,
-//! makes it public, or keeps the reserved audience [`HELD`]. The commit of a public event does not look for
-//! answers, so that it costs no lookup. [`settle`] releases the replies to such a parent later.
+//! A *room* is a NIP-29 group. An event's *audience* is the room that the store has assigned to it, and a public event
+//! has none. `Event::room` returns the audience, and `own` returns the room that an event's tags name. A *reply*, or
+//! *answer*, is any event that refers to others, its *parents*, and inherits their room. Reactions, zaps and reports
+//! are replies too.
 //!
-//! A *room* is a NIP-29 group, and an event's *audience* is the room that the store has assigned to it. An *answer*
-//! is a reply, a reaction, a zap or a report, and the events that it names are its *parents*. Only its author can
-//! read a held reply. `Event::room` returns the assigned audience, and `own` the room that an event's tags name. A
-//! *move* stores an event again with another audience.
+//! A caller [marks](mark) a reply before it inserts it, by giving it the reserved audience [`HELD`]. The commit gives
+//! the reply its parent's room, or makes it public if all parents are public. If a parent is missing instead, the reply
+//! keeps that audience: it is *held*, and only its author can read it.
+//!
+//! When a public parent arrives later, its commit does not look for held replies, because every public event would pay
+//! for that lookup. [`settle`] finds those replies afterwards, and *moves* them: it stores them again with their final
+//! audience. To *release* a reply is to move it to the public events.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -36,12 +40,13 @@ const ROOM_KINDS: [&str; 4] = ["9", "10", "11", "12"];
 const IDS_AT_ONCE: usize = 500;
 const ADDRESSES_AT_ONCE: usize = 50;
 
-/// Returns `true` for a reply that is held or marked.
+/// Returns `true` for a reply that is held or marked. An event whose own tags name a room is never held, even if they
+/// name `HELD`.
 pub fn is_held(event: &Event) -> bool {
     event.room() == Some(HELD) && own(event).is_none()
 }
 
-/// Returns `true` for an event that can still get a room.
+/// Returns `true` for an event that can still get a room, because it is public or held.
 pub fn is_unassigned(event: &Event) -> bool {
     event.room().is_none() || is_held(event)
 }
@@ -58,7 +63,7 @@ pub fn mark(event: Arc<Event>) -> Arc<Event> {
     if event.room().is_some() || !is_reply(&event) {
         return event;
     }
-    // The reply has no former offset, and is not yet known to have arrived before its parent.
+    // `None`: the reply was not stored before. `false`: it is not yet known to have arrived before its parent.
     Arc::new(event.with_audience(HELD, None, false))
 }
 
@@ -76,7 +81,7 @@ pub fn mark_by_kind(event: Arc<Event>) -> Arc<Event> {
 pub(super) struct Parents {
     ids: HashSet<EventId>,
     addresses: HashSet<Address>,
-    /// The events that were public when they were removed.
+    /// The events that were public when they were removed. They count as present, so no reply waits for them.
     removed: HashSet<EventId>,
 }
 
@@ -167,7 +172,8 @@ pub async fn release(store: &dyn EventStore, ids: Vec<EventId>) -> Result<(), Er
 /// Moves all held replies whose parents have arrived, and then their own answers. Returns the number of
 /// replies that stay held.
 pub async fn settle(store: &dyn EventStore) -> Result<u64, Error> {
-    // Each pass frees one more level of replies, so the work ends when a pass finds no fewer than the last.
+    // A moved reply may be the parent of other held replies, which the next pass then moves. If a pass finds no fewer
+    // replies than the previous one, that one has moved nothing, and the work is done.
     let mut before = u64::MAX;
     loop {
         let found = settle_once(store).await?;
@@ -216,6 +222,8 @@ async fn known_parents(store: &dyn Audiences, replies: &[Event]) -> Result<Known
                 .split_off(rest.addresses.len().saturating_sub(ADDRESSES_AT_ONCE)),
         };
 
+        // `take_stored` removes the events that it finds from `part`, so the remaining ids are not stored. Its second
+        // result, the offset of the read, is not needed.
         parents.stored.extend(take_stored(store, &mut part).await?.0);
         if !part.ids.is_empty() {
             let removed = store.removed_in_public(part.ids).await?;
@@ -227,13 +235,17 @@ async fn known_parents(store: &dyn Audiences, replies: &[Event]) -> Result<Known
 
 /// Selects the replies that can stop waiting: those with a parent in a room, and those whose parents are all
 /// public.
+///
+/// In the result, `ids` has all of these replies, and `released` those that become public. `parents` maps each tag that
+/// names a parent in a room to that room.
 fn due_moves(replies: &[Event], parents: KnownParents) -> PendingMoves {
     let mut moves = PendingMoves::default();
     let mut public = Parents::default();
     public.add_removed(parents.removed_in_public);
 
-    // Sort the parents that are not held themselves: the public ones, and the ids and addresses of those in rooms.
-    // `remembered` is the room that a parent passes on, and `references` are the tags that can name it.
+    // Divide the parents that are not held themselves into `public` and `in_rooms`, which has ids and addresses as tag
+    // values. `remembered` returns the room that a parent passes on to its replies. `references` returns the tags, each
+    // a name and a value, with which a reply can name the parent.
     let mut in_rooms = HashSet::new();
     for parent in parents.stored.iter().filter(|parent| parent.room() != Some(HELD)) {
         let Some(room) = remembered(parent) else {

@@ -1,9 +1,15 @@
 //! The check of one stored event.
 //!
-//! An engine (a store's implementation) creates an `Examined` for each row of its table of events. It then fills in
-//! `rows`, and passes the result of `forbidden` to `forbid`. `check::compare` reports the problems, and compares the
-//! rows with the index tables. An event's *owner* is the key that may delete it, and `Facts` looks up the stored
-//! requests and versions.
+//! `esker check` verifies a store. For each row of its table of events, the store's implementation does this:
+//!
+//! 1. It calls `Examined::new`, which checks the event itself.
+//! 2. It fills in `Examined::rows` with the index rows that the event should have.
+//! 3. It calls `forbidden` to learn whether the event should have been removed, and passes the result to `forbid`.
+//!
+//! `check::compare` then reports the problems, and compares the rows with the index tables.
+//!
+//! An event's *owner* is the key that may delete it: its author, or the recipient of a gift wrap. `Facts` looks up the
+//! stored deletion requests (NIP-09), requests to vanish (NIP-62), and versions of replaceable events.
 
 use bytes::Bytes;
 use esker_nostr::{Event, EventError, EventFields, EventId, kind};
@@ -18,16 +24,19 @@ pub struct Examined {
     pub seq: i64,
     /// The event, unless its JSON is damaged.
     pub event: Option<Event>,
-    /// The columns beside the JSON in the event's own row of the table of events, as they are stored.
+    /// The columns that are stored next to the JSON in the event's own row. They have the form of an index row, so that
+    /// they can be compared like one.
     pub own: IndexRow,
-    /// The index rows that the event should have, and the right value of `own`. `None` if its JSON is damaged.
+    /// The rows that the event should have, computed from its JSON: its index rows, and the expected value of `own`.
+    /// `None` if the JSON is damaged.
     pub rows: Option<Vec<IndexRow>>,
-    /// The disagreements so far.
+    /// The problems found so far, each with the part of the store that it concerns and a message for the operator.
     pub problems: Vec<(Part, String)>,
 }
 
 impl Examined {
-    /// Checks the JSON of an event, its id, and its signature. For damaged JSON, pass no bytes.
+    /// Checks an event's JSON and id, and its signature if `check` asks for that. If the JSON is known to be damaged,
+    /// pass empty bytes.
     pub fn new(own: IndexRow, json: Bytes, check: Check) -> Self {
         let seq = own.seq;
         let event = Event::from_canonical(json).ok();
@@ -59,7 +68,7 @@ impl Examined {
         }
     }
 
-    /// Notes an event that should not be stored, if there is one (see [`forbidden`]).
+    /// Adds the result of [`forbidden`] to the problems. `None` adds nothing.
     pub fn forbid(&mut self, forbidden: Option<(EventId, Reason)>) {
         let Some((id, reason)) = forbidden else { return };
         let why = match reason {
@@ -84,8 +93,10 @@ fn invalidity(event: &Event, signatures: bool) -> Option<EventError> {
     }
 }
 
-/// Returns an event that the rules of [`decide`](crate::decide) exclude, with the reason. That is `event` itself if
-/// it was deleted, has vanished or is superseded, or else an older version that is still stored at its address.
+/// Returns the id of a stored event that the insertion rules ([`decide`](crate::decide)) exclude, with the reason.
+///
+/// That is `event` itself if a deletion request or a request to vanish covers it, or if a newer version is stored. If
+/// an older version is still stored at its address, it is that older version.
 pub fn forbidden<F: Facts>(event: &Event, facts: &mut F) -> Result<Option<(EventId, Reason)>, F::Error> {
     let id = event.id();
     let owner = event.owner();
@@ -99,6 +110,7 @@ pub fn forbidden<F: Facts>(event: &Event, facts: &mut F) -> Result<Option<(Event
     }
 
     let address = Address::of(event);
+    // Only the owner's deletion requests count, so `owner` is passed as both the request's author and the owner.
     // Whether deletion requests can themselves be deleted is a setting that may have changed. `false` assumes that
     // they cannot, so that no stored request is reported as deleted.
     if deletion::may_reach(owner, owner, event.kind(), false)
@@ -108,6 +120,7 @@ pub fn forbidden<F: Facts>(event: &Event, facts: &mut F) -> Result<Option<(Event
         return Ok(Some((id, Reason::Deleted)));
     }
 
+    // An address keeps only one version. A position is an event's `created_at` and id, which decide the newer of two.
     let Some(address) = address else { return Ok(None) };
     let own = position(event);
     let other = facts.version(&address)?.filter(|version| *version != own);

@@ -1,12 +1,19 @@
 //! Counts and index-only results for a reader with a guard (STORE-A04).
 //!
-//! A guard needs whole events, which are slow to read. If it hides no public event, the query is split: the
-//! public half comes from the indexes alone, and only the events of rooms pass through the guard.
-//!
 //! A *guard* is a test that hides events from a reader. An event's *audience* is the room (NIP-29 group) that it
 //! belongs to, and an event without one is *public*. Each index has two *halves*, one for public events and one for
-//! those of rooms. An *outline* is a query's result without the events' text. Both halves are read as of the same
-//! *offset* (`as_of`) in the change log, which the first read of the public half fixes.
+//! those of rooms.
+//!
+//! A guard needs whole events, which are slow to read. If it hides no public event, the query is *split*: the
+//! public half comes from the indexes alone, and only the events of rooms pass through the guard.
+//!
+//! An *outline* is a query's result without the events' text. It has each event's *offset*, its place in the store's
+//! change log. Its `Detail` can add the distinct authors, or each event's *position*: the time and id by which results
+//! are sorted.
+//!
+//! A result is read in parts, and each call returns the query for the next part. That query's `SplitCursor` holds the
+//! progress of both halves. Both are read as of the same offset (`as_of`), which the first read of the public half
+//! fixes.
 
 use std::collections::VecDeque;
 
@@ -67,8 +74,10 @@ impl<'s> SplitReader<'s> {
         Self::new(store, guard, has_begun).filter(|_| suits || has_begun)
     }
 
-    /// Reads the next events of rooms, unless the guard knows that there are none.
+    /// Reads the next page of the visible events of rooms. Returns `None` if the reader may see no room that the
+    /// filters could match.
     async fn of_rooms(self, query: Query, as_of: i64) -> Result<Option<Page>, Error> {
+        // The guard must know every change up to `as_of`, such as a new member, before it judges these events.
         self.guard.catch_up(as_of).await?;
         if !self.reaches_rooms(&query) {
             return Ok(None);
@@ -115,8 +124,9 @@ impl<'s> SplitReader<'s> {
         let mut outline = Outline::new(&query.filters, detail);
 
         if let Some(public) = cursor.public.take(&query) {
-            // Public positions may have to wait in the cursor for those of the rooms. An outline normally has up to
-            // `Outline::PAGES` pages of events, so the limit is divided by that number to keep the cursor small.
+            // The store reads up to `Outline::PAGES` times `limits.events` events for one part of an outline, but the
+            // rooms' half advances by only one page. The surplus of public positions would wait in the cursor. So if
+            // they may have to wait, the limit is divided by that factor, which keeps the cursor small.
             let may_wait =
                 detail == Detail::Positions && cursor.rooms.query.is_some() && self.reaches_rooms(&query);
             let events = query
@@ -145,6 +155,8 @@ impl<'s> SplitReader<'s> {
             cursor.rooms.add(part, &mut outline);
         }
 
+        // Merge the waiting positions as far as their order is certain. `outline.positions` is an `Option`, which is
+        // `Some` whenever positions wait.
         while let Some((position, offset)) = cursor.next() {
             outline
                 .positions
@@ -156,8 +168,9 @@ impl<'s> SplitReader<'s> {
         Ok(outline)
     }
 
-    /// Answers one step of a reconciliation (NIP-77). The public events are covered by the store's precomputed sums of
-    /// ids, but each step must read all visible events of rooms. Returns `None` if those are more than `most`.
+    /// Answers one message of a reconciliation (NIP-77), in which two sides compare their sets of events by sums of
+    /// ids. The store has precomputed sums for the public events, but each step must read the times and ids (`items`)
+    /// of all visible events of rooms. Returns `None` if those are more than `most`.
     pub(super) async fn reconcile(self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
         let mut items = Vec::new();
         let mut pager = Pager::new(Query::new([step.filter()]));
@@ -175,6 +188,7 @@ impl<'s> SplitReader<'s> {
 }
 
 impl SplitCursor {
+    /// The query's cursor, or `None` if the query is new or has not begun split.
     fn of(query: &Query) -> Option<&Self> {
         query.cursor.as_ref()?.state().ok()
     }
@@ -193,6 +207,8 @@ impl SplitCursor {
 
     /// The query that continues, unless both halves have ended.
     fn suspend(self, query: Query) -> Option<Query> {
+        // `spent` is a query's working time so far. Each half has continued from the whole query's (see `take`), so the
+        // larger value counts.
         let rests = [&self.public, &self.rooms];
         let spent = rests
             .iter()
@@ -206,7 +222,8 @@ impl SplitCursor {
         })
     }
 
-    /// Takes the next event in merged order. Returns `None` at the end, or if a half must read on first.
+    /// Takes the next position and offset in merged order. Returns `None` at the end, or if a half has nothing waiting
+    /// but has not ended, because its next event might come first.
     fn next(&mut self) -> Option<(Position, i64)> {
         match (self.public.waiting.front(), self.rooms.waiting.front()) {
             (Some(public), Some(of_room)) if public < of_room => self.public.waiting.pop_front(),
@@ -232,7 +249,8 @@ impl HalfProgress {
         Some(Query { spent, ..query })
     }
 
-    /// Adds the next part of this half. Only results with positions are ordered, and so buffered for merging.
+    /// Takes in the next part of this half. A part with positions must be ordered, so it waits to be merged. Other
+    /// offsets, and the authors, go directly into `whole`, the outline that the caller gets.
     fn add(&mut self, part: Outline, whole: &mut Outline) {
         self.query = part.next;
         match part.positions {

@@ -4,9 +4,13 @@
 //! store's change log, so it must catch up to a change's *offset*, its position in that log, before it judges the
 //! change.
 //!
-//! If the guard hides only events of rooms, a `SplitReader` answers counts, outlines (results without the events' text)
-//! and reconciliations (NIP-77). It takes the other events from the indexes alone. Otherwise every matching event is
-//! read and tested.
+//! Counts, outlines (results without the events' text) and reconciliations (NIP-77) have a fast path for a guard that
+//! hides only events of rooms. A `SplitReader` then takes the public events from the indexes alone, and reads and tests
+//! only the events of rooms. Where no `SplitReader` suits, as for a filter with a limit or a search, every matching
+//! event is read and tested.
+//!
+//! An *observer* is a callback that the store calls with new changes. A `Position` is an event's place in the order of
+//! a result, whereas a `LogPosition` is a place in the change log.
 
 use std::{
     fmt,
@@ -23,8 +27,8 @@ use crate::{
 };
 
 /// A store whose results, counts, log and observers lack the events that a guard hides. Counts and
-/// reconciliations read every event that it may hide, because an index does not know the guard. Writes and
-/// statistics are those of the store itself.
+/// reconciliations read every event that the guard may hide, because an index does not know the guard. Writes,
+/// statistics and `contains` go to the store unfiltered.
 pub struct Guarded {
     store: Arc<dyn EventStore>,
     guard: Arc<dyn Guard>,
@@ -49,8 +53,11 @@ impl Guarded {
         }
     }
 
-    /// Answers a step of a reconciliation with the store's precomputed sums of ids. Returns `None` if the sums cannot
-    /// be used for this reader, or if the reader sees more than `most` events of rooms, which each step reads.
+    /// Answers one message of a reconciliation, which compares ranges of events by the sums of their ids. The store has
+    /// precomputed sums for the public events, but each step must read the visible events of rooms.
+    ///
+    /// Returns `None` if the sums cannot be used for this reader, or if the reader sees more than `most` events of
+    /// rooms.
     #[doc(hidden)]
     pub async fn reconcile_by_sums(&self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
         // `false` says that this continues no earlier query.
@@ -128,6 +135,7 @@ impl EventStore for Guarded {
         Box::pin(async move {
             match self.reconcile_by_sums(step.clone(), usize::MAX).await? {
                 Some(answer) => Ok(answer),
+                // Without sums, read the position of every visible event.
                 None => step.with_all_positions(self).await,
             }
         })
@@ -227,7 +235,8 @@ impl ChangeLog for Guarded {
         Box::pin(async move {
             let mut found = Vec::new();
             let mut left = bytes.max(1);
-            // Hidden events do not count against the bytes.
+            // The store stops once the events' JSON reaches `left` bytes. Hidden events must not count against that
+            // limit, so ask again for the offsets after the last event read. An empty part drops all offsets.
             while left > 0 && !offsets.is_empty() {
                 let mut part = self.store.log().accepted_at(offsets.clone(), left).await?;
                 let last = part.last().and_then(Change::offset).unwrap_or(i64::MAX);

@@ -1,17 +1,22 @@
 //! The grammar of a search, which is that of SQLite's FTS5 and `-word` (STORE-S04).
 //! Every text is a search. An operator without operands is an ordinary word, and a lone quote or parenthesis is ignored.
 //!
-//! [`parse`] splits the text into tokens, and first removes or demotes those that would be syntax errors. So the
-//! recursive descent that follows cannot fail.
+//! [`parse`] splits the text into tokens. It removes the parentheses that would be syntax errors, and turns such
+//! operators into ordinary words. So the recursive descent that follows cannot fail.
 //!
 //! From the loosest binding to the tightest, a search has `OR`, then `AND` (also implied by white space), then `NOT` or
 //! `-`. An operand is a word, a `"phrase"`, words joined by `+` into a phrase, a prefix such as `piz*`, a `^phrase` at
 //! the start of the text, or `NEAR(a b, 5)`. An *extension* (NIP-50) is an option such as `language:en`, and yields no
 //! token.
+//!
+//! The result is an `Expression`: a tree of `All`, `Any` and `Not`, whose leaves are `Pattern`s. A `Pattern` has one
+//! phrase, which may be a single word, or the several phrases of a `NEAR`. Its `is_first` stands for `^`. The parsing
+//! functions consume tokens from the front of `rest`, and return `None` for a part without words, which adds no
+//! condition.
 
 use super::{Expression, Pattern, Word, is_extension, words};
 
-/// The distance of a `NEAR` without a number.
+/// The most words between the phrases of a `NEAR` that has no number.
 const DEFAULT_DISTANCE: u32 = 10;
 
 /// The deepest nesting of parentheses. Deeper ones are ignored.
@@ -23,6 +28,7 @@ enum Token<'s> {
     Close,
     And,
     Or,
+    /// The word `NOT`. Like `AND` and `OR`, it is an operator only in capitals.
     Not,
     /// A `-` before a word, which excludes it.
     Minus,
@@ -48,7 +54,8 @@ impl Token<'_> {
         )
     }
 
-    /// The token as one phrase, if it has words.
+    /// Returns a `Text` or `Phrase` as one phrase, if it has words. Each part of a text between `+` signs may end in a
+    /// prefix, as in `e*+f`.
     fn to_phrase(&self) -> Option<Pattern> {
         match self {
             Self::Text(text) => Pattern::phrase(
@@ -116,6 +123,7 @@ fn tokenise(text: &str) -> Vec<Token<'_>> {
 /// Appends a token, or joins it with a `^` or a `+` before it.
 fn push<'s>(tokens: &mut Vec<Token<'s>>, token: Token<'s>) {
     match &mut tokens[..] {
+        // `^a` becomes one phrase that must be at the start of the text.
         [.., last @ Token::Caret] if let Some(phrase) = token.to_phrase() => {
             *last = Token::Phrase(Pattern {
                 is_first: true,
@@ -132,6 +140,7 @@ fn push<'s>(tokens: &mut Vec<Token<'s>>, token: Token<'s>) {
             let Token::Phrase(phrase) = before else {
                 return tokens.push(token);
             };
+            // Outside `NEAR`, a pattern has exactly one phrase. Append the new words to it, and drop the `+`.
             phrase.phrases[0].extend(more.phrases.into_iter().flatten());
             tokens.pop();
         }
@@ -169,6 +178,7 @@ fn first_token(text: &str, after_space: bool) -> (Option<Token<'_>>, usize) {
         // A `+` that touches only the next word is ordinary text.
         b'+' if !after_space || text[1..].starts_with(char::is_whitespace) => (Some(Token::Plus), 1),
         b'N' if let Some((pattern, length)) = near(text) => (Some(Token::Near(pattern)), length),
+        // Any number of dashes before an operand is one `Minus`. Dashes that stand alone are ignored.
         b'-' if after_space => {
             let after = text.trim_start_matches('-');
             let excludes = after.starts_with(|character: char| !character.is_whitespace());
@@ -205,8 +215,10 @@ fn near(text: &str) -> Option<(Pattern, usize)> {
         is_quoted ^= character == '"';
         !is_quoted && matches!(character, '(' | ')')
     })?;
+    // The group is all of the text except what follows its closing parenthesis.
     let length = text.len() - rest[end..].strip_prefix(')')?.len();
 
+    // A number after the last comma is the distance.
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let (inside, distance) = match rest[..end].rsplit_once(',') {
         Some((inside, number)) if is_number(number.trim()) => {
@@ -217,8 +229,8 @@ fn near(text: &str) -> Option<(Pattern, usize)> {
 
     let mut phrases = Vec::new();
     for token in tokenise(inside) {
-        // Only phrases are allowed inside. An operand that is no phrase is skipped. An operator or `^` spoils the
-        // group.
+        // Only phrases are allowed inside. An operand without words is skipped. With an operator or a `^`, the group is
+        // not well-formed.
         match token.to_phrase() {
             Some(phrase) if !phrase.is_first => phrases.extend(phrase.phrases),
             None if token.is_operand() => {}
@@ -241,6 +253,8 @@ fn remove_stray_parentheses(tokens: &mut Vec<Token<'_>>) {
     let mut open: Vec<(usize, bool)> = Vec::new();
 
     for (at, token) in tokens.iter().enumerate() {
+        // `has_content` is true if this token gives the enclosing parentheses some content. A nested group does so only
+        // if it has content itself, so `(())` is removed entirely.
         let has_content = match token {
             Token::Open => {
                 open.push((at, false));
@@ -264,6 +278,7 @@ fn remove_stray_parentheses(tokens: &mut Vec<Token<'_>>) {
         }
     }
 
+    // The parentheses that are still open have no partner.
     for (opened, _) in open {
         kept[opened] = false;
     }
@@ -271,7 +286,7 @@ fn remove_stray_parentheses(tokens: &mut Vec<Token<'_>>) {
     tokens.retain(|_| kept.next() == Some(true));
 }
 
-/// Turns each operator that lacks an operand into an ordinary word.
+/// Turns each operator that lacks an operand into an ordinary word. A lone `-` becomes an empty text.
 fn demote_stray_operators(tokens: &mut [Token<'_>]) {
     for at in 0..tokens.len() {
         let has_right_operand = tokens
@@ -301,7 +316,8 @@ fn alternatives(rest: &mut &[Token<'_>]) -> Option<Expression> {
     }
 }
 
-/// Parses terms and groups that must all match, up to the next `OR` or closing parenthesis.
+/// Parses the parts that must all match, up to the next `OR` or closing parenthesis. A *part* is an operand or a group
+/// in parentheses.
 fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
     let mut found = Vec::new();
     // True if a negation applies to the next part.
@@ -324,7 +340,7 @@ fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
                 combine(operands.iter().filter_map(operand).collect(), Expression::All)
             }
             Token::And | Token::Not | Token::Minus => {
-                // Two negations cancel each other.
+                // `NOT` and `-` negate the next part, and two negations cancel each other. `AND` changes nothing.
                 is_excluded ^= *token != Token::And;
                 follows_part = false;
                 continue;
@@ -365,9 +381,11 @@ fn operand(token: &Token<'_>) -> Option<Expression> {
     }
 }
 
-/// Parses a text without white space. Its words form a phrase, as in `e-mail`. A final star makes the last word a
-/// prefix that may occur anywhere, so `foo-ba*` means `foo AND ba*`. If a `+` joins the words, the prefix stays part of
-/// the phrase. In `c++*`, the `+` joins nothing.
+/// Parses a text without white space:
+///
+/// - Its words form a phrase, as in `e-mail`.
+/// - A final star makes the last word a prefix that may occur anywhere, so `foo-ba*` means `foo AND ba*`.
+/// - If a `+` joins the words, as in `foo+ba*`, the prefix stays part of the phrase. In `c++*`, the `+` joins nothing.
 fn plain(text: &str) -> Option<Expression> {
     if text.contains('+') && !text.ends_with("+*") {
         return Token::Text(text).to_phrase().map(Expression::Pattern);

@@ -1,4 +1,8 @@
-//! Conditions on the positions of words in a text: phrases, `^` and `NEAR` (STORE-S04).
+//! The parts of a full-text search that depend on the positions of words in a text (STORE-S04).
+//!
+//! The phrase `"a b"` matches adjacent words, and `^a` matches only at the start of the text. `NEAR(a "b c", 5)`
+//! matches its phrases in any order, with at most 5 words between the first and the last. A word's *position* is its
+//! index in the text, counted in words from 0.
 
 use super::Words;
 
@@ -7,7 +11,7 @@ use super::Words;
 pub struct Word {
     /// The word in lower case and without accents, as it is indexed.
     pub text: String,
-    /// True if any word that begins with it will do.
+    /// True for a prefix such as `a*`, which matches any word that begins with `text`.
     pub is_prefix: bool,
 }
 
@@ -17,7 +21,7 @@ impl AsRef<str> for Word {
     }
 }
 
-/// One phrase, or several that are near each other. None is empty.
+/// One phrase, or several that must be near each other. Each phrase has at least one word.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern {
     /// The phrases, each a sequence of adjacent words. Only a `NEAR` has more than one.
@@ -57,7 +61,7 @@ impl Pattern {
             Some([word]) if word.is_prefix => text.has_prefix(&word.text),
             Some(words) if !words.iter().any(|word| word.is_prefix) => text.has_phrase(words),
             _ => {
-                // A cheap test first: each word must at least begin some word of the text.
+                // A cheap test first: each word must begin some word of the text. Then one occurrence is enough.
                 self.words().all(|word| text.has_prefix(&word.text))
                     && self.count(|word| text.positions(word), 1) > 0
             }
@@ -67,8 +71,12 @@ impl Pattern {
     /// Counts the pattern's occurrences in a text, up to `most`. `positions` returns the ascending positions of
     /// a word in that text, counted from 0.
     ///
-    /// Each phrase has a cursor over the positions at which it starts. A pass advances the cursors that are too
-    /// far behind the latest one. If no cursor overtakes that one, all phrases are near each other.
+    /// Each phrase has a cursor over the positions at which it starts. `latest_start` is the highest position of any
+    /// cursor. A pass advances each cursor that is too far before `latest_start`. If a cursor thereby passes
+    /// `latest_start`, another pass is needed. Otherwise all phrases are near each other.
+    ///
+    /// Take `NEAR(a b, 1)`, with `a` at 0 and 4, and `b` at 6. The first pass raises `latest_start` to 6. The second
+    /// advances `a` to 4 and leaves `latest_start` unchanged, so it counts an occurrence.
     pub fn count(&self, mut positions: impl FnMut(&Word) -> Vec<u32>, most: u8) -> u8 {
         let mut cursors: Vec<_> = self
             .phrases
@@ -112,6 +120,7 @@ impl Pattern {
             if starts.is_empty() {
                 break;
             }
+            // Keep the starts that have this word `offset` positions later. Both lists ascend, so one scan is enough.
             let mut cursor = positions(word).into_iter().peekable();
             starts.retain(|start| {
                 while cursor.next_if(|position| *position < start + offset).is_some() {}

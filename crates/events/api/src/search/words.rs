@@ -207,7 +207,8 @@ impl Words {
         following.next().is_some_and(|(word, _)| word.starts_with(prefix))
     }
 
-    /// The positions at which the text has a word, counted from 0.
+    /// The positions, counted in words from 0, at which the text has `word`. If `word` is a prefix, all words that
+    /// begin with it match.
     pub(super) fn positions(&self, word: &Word) -> Vec<u32> {
         let following = self
             .letters

@@ -1,5 +1,8 @@
 //! A sliding buffer over the text of an import, in which the splitter looks for events.
 //!
+//! The *splitter* finds the events in a text, however they are laid out. A *wrapper* is a JSON object or array that is
+//! not an event, but may contain some.
+//!
 //! The buffer grows only to hold one *entry*, a JSON value that may be an event. Methods that may read more input take
 //! the `sink`, the receiver of the entries, and flush it first, so that entries do not wait while the input pauses.
 
@@ -29,6 +32,7 @@ pub(super) struct Window<R> {
     /// The line of the next unread byte, counted from 1.
     line: u64,
     is_at_line_start: bool,
+    /// The total of the bytes that were consumed, or were parsed without success. It only grows.
     work: u64,
 }
 
@@ -66,13 +70,14 @@ impl<R: Read> Window<R> {
         self.is_at_line_start
     }
 
-    /// The number of bytes that were skipped, or were parsed without success. The splitter uses it to bound its effort.
+    /// The number of bytes that were consumed, or were parsed without success. The splitter gives up if this grows too
+    /// much without an event.
     pub(super) fn work(&self) -> u64 {
         self.work
     }
 
-    /// The range of the next bytes. It stays valid until more input is read, which never happens inside a value
-    /// that was parsed whole.
+    /// The buffer's range of the next `length` bytes, to pass to `text`. It stays valid until more input is read, which
+    /// never happens inside a value that was parsed whole.
     pub(super) fn next(&self, length: usize) -> Range<usize> {
         self.at..self.at + length
     }
@@ -96,7 +101,8 @@ impl<R: Read> Window<R> {
         self.end -= self.at;
         self.at = 0;
 
-        // A long value is parsed again after each read. Doubling its buffer keeps the total work linear.
+        // Read until the buffer has `wanted` bytes. Usually one more byte is enough, so that a slow input is not waited
+        // for. But a long value is parsed again after each read, and doubling its text keeps the total work linear.
         let wanted = if self.end > CHUNK {
             (2 * self.end).min(ENTRY_MAX + 1)
         } else {
@@ -126,7 +132,8 @@ impl<R: Read> Window<R> {
         Ok(self.rest().first().copied())
     }
 
-    /// Returns up to `most` of the next bytes, and stops before the end of the line or a `}`.
+    /// Returns up to `most` of the next bytes without consuming them. The result stops before a newline or a `}`, so
+    /// that this does not wait for input beyond the current line or object.
     pub(super) fn ahead(&mut self, most: usize, sink: &mut impl EntrySink) -> io::Result<&[u8]> {
         let end = |text: &[u8]| {
             text.iter()
@@ -149,6 +156,7 @@ impl<R: Read> Window<R> {
                 None => None,
             };
 
+            // Decide whether the value is malformed, or only incomplete so far.
             let length = text.len() as u64;
             let is_full = text.len() == ENTRY_MAX;
             // Converts the line and column of an error to an offset in `text`.
@@ -172,6 +180,8 @@ impl<R: Read> Window<R> {
                         message.split(" at line ").next().unwrap_or_default().to_owned(),
                     ));
                 }
+                // The value is incomplete. Parse it again with more input, unless it is too long or the input has
+                // ended.
                 None if is_full => Parsed::TooLong,
                 None if self.read(sink)? => continue,
                 None => Parsed::Cut,
@@ -181,7 +191,8 @@ impl<R: Read> Window<R> {
         }
     }
 
-    /// Returns `true` if the next object has the key `content` before any other object, as an event does and a wrapper does not.
+    /// Guesses whether the object at the next byte is an event and not a wrapper, if it is too long to parse. Returns
+    /// `true` if `"content"` occurs before the first nested `{`.
     pub(super) fn begins_like_event(&self) -> bool {
         let own = self.rest()[1..]
             .split(|byte| *byte == b'{')
@@ -201,7 +212,8 @@ impl<R: Read> Window<R> {
         self.work += length as u64;
     }
 
-    /// Skips the next byte. Unless that byte is a newline, skips on until `is_end` accepts a byte.
+    /// Skips at least one byte, and stops before the next byte that `is_end` accepts, or at the end of the buffer. If
+    /// the first byte is a newline, only that is skipped. The buffer must have unread text.
     pub(super) fn skip_to(&mut self, is_end: impl Fn(u8) -> bool) {
         let others = self.rest()[1..].iter().take_while(|byte| !is_end(**byte));
         self.skip(
@@ -215,6 +227,7 @@ impl<R: Read> Window<R> {
 
     /// Skips the rest of the line, or about `most` bytes of it.
     pub(super) fn skip_line(&mut self, sink: &mut impl EntrySink, most: usize) -> io::Result<()> {
+        // `work` grows by each skipped byte, so it serves as the counter.
         let end = self.work + most as u64;
         while self.work < end && self.peek(sink)?.is_some_and(|byte| byte != b'\n') {
             self.skip_to(|byte| byte == b'\n');

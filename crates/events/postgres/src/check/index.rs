@@ -1,13 +1,23 @@
-//! Reads and repairs the events and the index tables for `esker_events_api::check`, which compares them.
+//! The PostgreSQL side of the store's consistency check. `esker_events_api::check` drives the check, and uses this
+//! implementation of `Tables` to read and repair the events and the index tables.
 //!
-//! The check derives the index rows that each event should have from its JSON. It first finds suspects in snapshots,
-//! which block nobody. It then examines each suspect again in one transaction, because a write may have come in
-//! between. A repair holds the write lock during that transaction.
+//! The check derives the rows that each event should have from its JSON, and compares them with the stored rows:
 //!
-//! `seq` is an event's offset in the change log. A *request* is a request to delete or vanish, and a request to vanish
-//! is *honoured* if it names this relay or all relays. Only then does it have an index row. The table `event_lists` has
-//! one row, or *list*, for all tags of a replaceable event, with an *entry* for each tag. A *mark* is a short hash of
-//! the author. `begin` starts a snapshot if its flag is `false`, and otherwise a transaction with the write lock.
+//! 1. `events` and `rows` read everything in snapshots, which block nobody. A difference is only a suspicion, because a
+//!    write may have come between two snapshots.
+//! 2. `incomplete` and `extra` examine each suspect again in one transaction, and repair it if asked to.
+//!
+//! `begin(writer, false)` starts a snapshot. With `true`, it starts a transaction with the write lock, which `end`
+//! commits.
+//!
+//! `seq` is an event's offset in the change log. An `IndexRow` has a table's number, a `seq` and up to seven other
+//! columns. An event's *own row* presents the derived columns of the table `events` in that form, so that they are
+//! compared like an index row.
+//!
+//! A *request* is a request to delete (NIP-09) or to vanish (NIP-62). A request to vanish is *honoured* if it names
+//! this relay or all relays, and only then has an index row. The table `event_lists` has one row, or *list*, for all
+//! tags of a replaceable event, with an *entry* for each tag. `Secret` is the key of the store's hashes, and
+//! `IndexStates` tells which tags with long names are indexed.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -34,26 +44,33 @@ use crate::{
     writing::{Writer, facts, stored::intact},
 };
 
-/// The number of a pseudo-table, whose row for each event has the columns that `events` stores beside the JSON. The
-/// event's entries in `event_lists` appear in that row as their sum.
+/// The table number of the events' own rows. It follows the numbers of the real index tables.
+///
+/// The columns are `time`, `id_order` (the tie-break by id), `author`, `kind`, `expires`, `address`, and the sum of the
+/// entries of the event's list, which serves as the list's checksum.
 const EVENT_COLUMNS: usize = rows::TABLES.len();
 
 const NEWEST: &str = "SELECT last_offset FROM {schema}.event_log";
 
-/// The columns of the events `e` that [`event_columns`] reads.
-/// The last one is true if the list has another time, id or kind than its event.
+/// The columns of an event `e` and its list `l`, which [`event_columns`] reads by position:
+///
+/// - 0 to 6: `seq`, and the first six columns of the own row.
+/// - 7 and 10: the list's `entries` and `pubkey`.
+/// - 8 and 12: the JSON and its checksum, which `intact` compares.
+/// - 9 and 11: `mark`, a short hash of the author, and `id_rest`, the bytes of the id that `id_order` lacks.
+/// - 13: true if the list has another time, id or kind than its event.
 const COLUMNS: &str = "e.seq, e.time, e.id_order, author, e.kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
     entries, json, mark, pubkey, id_rest, checksum, ((l.time, l.id_order, l.kind) <> (e.time, e.id_order, e.kind)) IS TRUE";
 /// Joins each event `e` with its list `l`, if it has one. `OFFSET 0` keeps it a lookup for each event.
 const WITH_LISTS: &str =
     "LEFT JOIN LATERAL (SELECT * FROM {schema}.event_lists l WHERE l.seq = e.seq OFFSET 0) l ON true";
 
-/// The next events, at most 250 and about 4 MiB.
+/// The events after the offset `$1`, at most 250 and about 4 MiB. `before` is the size of the earlier ones.
 const NEXT: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) \
     - octet_length(json) AS before FROM (SELECT * FROM {schema}.events WHERE seq > $1 ORDER BY seq LIMIT 250) e) e \
     WHERE before < 4194304";
 
-/// Those of the offsets `$1` whose events were set aside as damaged.
+/// Those of the offsets `$1` whose events were *set aside*: moved to `damaged_events` because they are damaged.
 const SET_ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
 
 /// Rewrites the derived columns of the event `$1`, and deletes its list, which the caller inserts again.
@@ -61,7 +78,7 @@ const SET_EVENT_COLUMNS: &str = "WITH lists AS (DELETE FROM {schema}.event_lists
     UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
     expires = nullif($6, 0), address = nullif($7, 0), mark = $8, id_rest = $9 WHERE seq = $1";
 
-/// The tables during one check.
+/// The tables during one check. The `Writer` has the store's database, options and secret.
 pub(super) struct CheckedTables<'w>(pub(super) &'w Writer);
 
 impl Tables for CheckedTables<'_> {
@@ -78,7 +95,7 @@ impl Tables for CheckedTables<'_> {
 
     async fn rows(&self, table: usize, after: Option<IndexRow>) -> Result<Vec<IndexRow>, Error> {
         if table == EVENT_COLUMNS {
-            // They were read with the events.
+            // The own rows were read with the events.
             return Ok(Vec::new());
         }
         let read = async {
@@ -100,6 +117,8 @@ impl Tables for CheckedTables<'_> {
         self.remove_extra(rows, repair).await.map_err(error)
     }
 
+    /// Checks a part of the sums of ids that the store keeps for reconciliations (NIP-77), from `start` on. Returns the
+    /// problems, and the start of the next part.
     async fn sums(&self, start: RunStart, repair: bool) -> Result<(Vec<String>, Option<RunStart>), Error> {
         let check = async {
             let mut transaction = begin(self.0, repair).await?;
@@ -112,7 +131,7 @@ impl Tables for CheckedTables<'_> {
 }
 
 impl CheckedTables<'_> {
-    /// The rows that an event should have. The last one is that of [`EVENT_COLUMNS`].
+    /// The rows that an event should have: its index rows, and last its own row.
     fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
         let Key { time, id_order, .. } = Key::of(event, seq);
         let secret = self.0.secret;
@@ -135,8 +154,8 @@ impl CheckedTables<'_> {
         rows
     }
 
-    /// Reads the next events after an offset, with the rows that each should have, and whether a stored request or
-    /// a newer version forbids it.
+    /// Reads the next events after an offset, with the rows that each should have. It also reports an event that should
+    /// not be stored at all, because a stored request or a newer version forbids it.
     async fn examine(&self, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
         let Writer { options, secret, .. } = self.0;
         let mut snapshot = begin(self.0, false).await?;
@@ -148,6 +167,7 @@ impl CheckedTables<'_> {
             .map(|row| {
                 Examined::new(
                     event_columns(row, *secret),
+                    // Missing or damaged JSON becomes empty, so the `Examined` has no `event`.
                     intact(row, &self.0.damage).unwrap_or_default(),
                     check,
                 )
@@ -159,8 +179,8 @@ impl CheckedTables<'_> {
             .filter_map(|examined| examined.event.clone())
             .map(Arc::new)
             .collect();
-        // Fetch the stored requests and versions that concern these events. The ignored second result has the requests
-        // that are known only from index rows.
+        // Fetch the *facts*: the stored requests and versions that concern these events. `None` says that the query has
+        // not been run yet. The ignored second result has the requests that are known only from index rows.
         let (mut stored, _) = facts::fetch(&mut snapshot, &events, self.0, None).await?;
         snapshot.rollback().await?;
 
@@ -178,7 +198,8 @@ impl CheckedTables<'_> {
         Ok(examined)
     }
 
-    /// Finds the rows that these events lack, and with `repair` inserts them.
+    /// Returns each of these events that is stored and intact, with the rows that it lacks. A wrong own row counts as
+    /// lacking. With `repair`, it also writes those rows.
     async fn complete(&self, seqs: &[i64], repair: bool) -> Result<Vec<Incomplete>, DatabaseError> {
         let mut transaction = begin(self.0, repair).await?;
         let indexes = crate::indexes::read(&mut transaction).await?;
@@ -189,7 +210,7 @@ impl CheckedTables<'_> {
             // The relay may have had another URL when a request to vanish arrived. So its row is required only if the
             // request names all relays.
             let mut rows = self.rows(&indexes, &event, found.seq, vanish::names_all_relays(&event));
-            // The last row has the expected columns of the event itself. It is kept only if the stored ones differ.
+            // The last row is the expected own row. It is kept only if it differs from the stored one, `found`.
             let own = rows.pop().filter(|own| *own != found);
             if repair && let Some(own) = &own {
                 repair_event_columns(&mut transaction, own, &event, self.0.secret).await?;
@@ -228,32 +249,35 @@ impl CheckedTables<'_> {
         let indexes = crate::indexes::read(&mut transaction).await?;
         let seqs: Vec<_> = rows.iter().map(|row| row.seq).collect();
         let stored = stored(&mut transaction, &seqs, self.0).await?;
-        let mut own: HashMap<i64, Vec<IndexRow>> = HashMap::new();
+
+        // The rows that each stored event needs. The steps below drop from `rows` all that are not extra.
+        let mut needed: HashMap<i64, Vec<IndexRow>> = HashMap::new();
         for (seq, (_, event)) in &stored {
             // Any request to vanish may have been honoured under an earlier URL, so its row is never extra.
-            own.insert(
+            needed.insert(
                 *seq,
                 self.rows(&indexes, event, *seq, event.kind() == kind::VANISH),
             );
         }
 
-        // Their events may have been removed since these rows were read.
+        // A row may have been removed with its event since the snapshot.
         let gone = missing(&mut transaction, &rows).await?;
         rows.retain(|row| !gone.contains(row));
 
-        // A damaged request that was set aside must still keep its targets out.
+        // A damaged request that was set aside keeps its rows, so that the events that it deleted cannot be stored
+        // again.
         let aside = transaction.query(SET_ASIDE, &[(&seqs, Type::INT8_ARRAY)]).await?;
         rows.retain(|row| {
             row.table != rows::REQUESTS || aside.iter().all(|aside| aside.get::<_, i64>(0) != row.seq)
         });
 
-        // An event needs each of its rows once, so a duplicate is extra.
+        // A row without an event is extra. Any other row uses up one match in `needed`, so a duplicate is extra too.
         rows.retain(|row| {
-            let Some(own) = own.get_mut(&row.seq) else {
+            let Some(needed) = needed.get_mut(&row.seq) else {
                 return true;
             };
-            let found = own.iter().position(|own| own == row);
-            found.map(|found| own.swap_remove(found)).is_none()
+            let found = needed.iter().position(|needed| needed == row);
+            found.map(|found| needed.swap_remove(found)).is_none()
         });
 
         if repair {
@@ -266,7 +290,7 @@ impl CheckedTables<'_> {
     }
 }
 
-/// The stored events with these sequence numbers, each with its own columns, but without those whose JSON is damaged.
+/// Reads the events with these offsets, each with its stored own row, by `seq`. Damaged events are left out.
 async fn stored(
     transaction: &mut HeldTransaction,
     seqs: &[i64],
@@ -335,10 +359,10 @@ async fn repair_event_columns(
     run(transaction, list.as_slice(), &parameters).await
 }
 
-/// The stored columns of an event, as a row of [`EVENT_COLUMNS`].
+/// Builds an event's stored own row from a result of `COLUMNS`.
 ///
-/// The author's mark, the list and the rest of the id have no column in that row, so a wrong one is reported as a
-/// wrong sum of the list. Events from older releases may lack parts of them.
+/// The own row has no column for `mark`, `id_rest` or the details of the list. So this function compares those with the
+/// JSON itself, and reports any mismatch as a wrong sum of the list.
 fn event_columns(row: &Row, secret: Secret) -> IndexRow {
     let [time, id_order, author, kind, expires, address] = [1, 2, 3, 4, 5, 6].map(|column| row.get(column));
     let entries = row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default();
@@ -347,8 +371,8 @@ fn event_columns(row: &Row, secret: Secret) -> IndexRow {
     let id_rest: Option<&[u8]> = row.get(11);
     let list_has_other_key: bool = row.get(13);
 
-    // A null column comes from an older release, and is not compared. An older list has no `pubkey`, and its entries
-    // must fit into 32 bits.
+    // A null column comes from an older release, and is not compared. A list with a `pubkey` must have exactly the
+    // event's author and entries. A list without one is from an older release, which stored only 32 bits of each entry.
     let is_wrong = |event: Event| {
         mark.is_some_and(|mark| mark != rows::mark(event.pubkey(), secret))
             || pubkey.is_some_and(|key| key != event.pubkey().0 || entries != lists::entries(&event, secret))

@@ -1,13 +1,21 @@
 //! Answers scans from the [head cache](crate::heads), and loads the heads that are missing or too short.
 //!
-//! A *path* is the range of an index under one value and kind, and its *head* is its newest rows. Each statement
-//! here also returns the store's version. The cache's answer is used only once the cache has reached that version.
+//! A query reads an index with a *scan*. A `HeadRequest` is a scan that asks for the newest `limit` events of some
+//! *values* (ids, authors or tags) and kinds. A *path* is the range of the index under one value and kind, so 100
+//! authors and 2 kinds make 200 paths. A path's *head* is its newest rows. The cache merges heads to answer a request.
 //!
-//! A *version* is a generation and the newest offset of the change log. The *generation* changes whenever rows may have
+//! A `Key` identifies the event of a row. Its `SortKey` is the part that orders results, and greater means newer. A
+//! head is complete above its `end`, and the path may have more rows at or below it. The `end` `EXHAUSTED` is the
+//! lowest sort key, and means that the head has all rows. A head's *depth* is the number of keys that are read for it.
+//!
+//! Other processes write too, so every statement in this file also returns the store's *version*: a generation, and the
+//! newest *offset* (position) in the change log. The cache *follows* that log to learn which heads are stale, and its
+//! answer is used only once it has reached the server's version. The *generation* changes whenever rows may have
 //! changed without an entry in the log, as after a repair or a crash. It comes from the unlogged table `event_era`,
-//! which a crash empties. The cache *follows* the log to learn which heads are stale.
+//! which a crash empties.
 //!
-//! `HeadIndex::Lists` is the index of the tags of replaceable events. An event's *text* is its JSON.
+//! `Writer` is the state of the open store, including its caches. `Source` runs a query's statements, on the primary or
+//! on a replica. `HeadIndex::Lists` is the index of the tags of replaceable events. An event's *text* is its JSON.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -31,13 +39,14 @@ use crate::{
 /// Begins a generation with a random number, unless one exists.
 const BEGIN_GENERATION: &str = "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT DO NOTHING";
 
-/// Three statements suffice to load all heads. The fourth is for those that writes invalidate meanwhile.
+/// The most statements that `keys` runs. Three suffice to load all heads, and the fourth reloads the heads that writes
+/// have invalidated meanwhile.
 const MAX_STATEMENTS: usize = 4;
 
 /// Most tags have few rows, such as the reactions to a note. With at least this many unknown paths, the
 /// loader first tries one search per tag, for all kinds together.
 const MANY_PATHS: usize = 32;
-/// A tag with this many rows needs a search for each kind after all.
+/// The most rows that such a search reads. A tag with fewer rows is *rare*. Any other needs a search for each kind.
 const RARE_TAG_ROWS: usize = 32;
 
 /// The most rows that one statement may read for heads.
@@ -46,8 +55,9 @@ const MAX_ROWS: usize = 100_000;
 /// The most keys of a head.
 const MAX_DEPTH: usize = 1_100;
 
-/// The most bytes of text that one statement for heads may bring along, and the most for one event.
+/// The most bytes of text that one statement for heads may fetch.
 const MAX_TEXT_BYTES: usize = 2 << 20;
+/// The most bytes of one text that is fetched with its head.
 const LONGEST_TEXT: usize = 128 << 10;
 
 /// The most changes that a query reads from the log itself. If the cache is further behind, the query
@@ -56,6 +66,9 @@ const MAX_CHANGES: i64 = 64;
 
 /// Returns the newest offset that the answer includes, and the keys for each request. Returns `None` if the
 /// server should run the scans instead.
+///
+/// Each round loads the heads that the cache lacks, lets the cache catch up with the server, and asks the cache again.
+/// Even without a cache miss, one round is needed to learn the server's version.
 pub(super) async fn keys(
     writer: &Writer,
     source: &mut Source<'_>,
@@ -67,8 +80,10 @@ pub(super) async fn keys(
         let Some(reads) = HeadRead::plan(requests, &found, statement == 0) else {
             break;
         };
+        // `now` is the server's current version.
         let Some(now) = read(writer, source, &reads).await? else {
-            // A read-only role cannot begin a generation, and bypasses the cache until another role has.
+            // No generation exists, so begin one for later queries. The server refuses that for a read-only role, which
+            // bypasses the cache until another role has begun one.
             let _refused = writer.database.write(BEGIN_GENERATION, &[]).await;
             break;
         };
@@ -118,10 +133,13 @@ async fn catch_up(writer: &Writer, now: StoreVersion) {
     }
 }
 
-/// Some heads of one index to read: at most `depth` keys of each, and none below `end`.
+/// One part of a statement, which loads the missing heads of one request.
 struct HeadRead<'p> {
+    /// The paths whose heads are read. They belong to one index, and those of one value are adjacent.
     paths: &'p [Path],
+    /// The most keys to read for each path. In `HeadIndex::Lists`, this limits all paths together.
     depth: usize,
+    /// Keys below this bound are not needed.
     end: SortKey,
     /// True if one search reads all kinds of a tag.
     is_by_tag: bool,
@@ -130,7 +148,8 @@ struct HeadRead<'p> {
 }
 
 impl<'p> HeadRead<'p> {
-    /// Plans the reads that fill the cache misses. Returns `None` if they would be too large.
+    /// Plans the reads that fill the cache misses. Returns `None` if they would be too large, or if the cache does not
+    /// suit a request.
     ///
     /// `found` has the cache's answer to each request. `is_first` is true for the first statement of `keys`.
     fn plan(
@@ -147,7 +166,7 @@ impl<'p> HeadRead<'p> {
             reads.push(match found {
                 Ok(_) => continue,
                 Err(CacheMiss::Unsuited) => return None,
-                // These paths have no valid head. The `end` `EXHAUSTED` is the lowest sort key, and so sets no bound.
+                // `Unknown` paths have no valid head. Those of lists share one search, which needs the whole limit.
                 Err(CacheMiss::Unknown(paths)) if request.index == HeadIndex::Lists => Self {
                     paths,
                     depth: request.limit,
@@ -165,18 +184,20 @@ impl<'p> HeadRead<'p> {
                     };
                     Self {
                         paths,
-                        // Most paths give less than four times their share.
+                        // Most paths contribute less than four times their even share. For example, 200 paths and a
+                        // limit of 500 give a depth of 10. A head that proves too short is read again in a later round.
                         depth: (4 * request.limit / sharing.max(1)).max(2).min(request.limit),
                         end: EXHAUSTED,
                         is_by_tag: has_kinds_of_tags && is_first && paths.len() >= MANY_PATHS,
                         has_texts: request.wants_every_event,
                     }
                 }
+                // `Short` heads are valid, but may lack keys of the result. They need at most `depth` keys each.
                 Err(CacheMiss::Short { depth, .. }) if *depth > MAX_DEPTH => return None,
                 Err(CacheMiss::Short { paths, depth, end }) => Self {
                     paths,
-                    // These heads end too early. Each gets its share of `MAX_ROWS`, and the next statement reads the
-                    // few that need their whole depth.
+                    // Each head gets an even share of `MAX_ROWS`, but at least `RARE_TAG_ROWS` keys. The next statement
+                    // reads the few heads that need their whole depth.
                     depth: (MAX_ROWS / requests.len() / paths.len())
                         .max(RARE_TAG_ROWS)
                         .min(*depth),
@@ -202,6 +223,7 @@ impl<'p> HeadRead<'p> {
             .is_some_and(|path| path.index == HeadIndex::Lists)
     }
 
+    /// Returns the SQL of this read, and adds its parameters. It leaves out texts of more than `longest_text` bytes.
     fn statement(&self, longest_text: usize, parameters: &mut Parameters<'_>) -> String {
         if self.is_by_tag {
             head_statements::of_tags(
@@ -231,7 +253,8 @@ impl<'p> HeadRead<'p> {
             found[usize::try_from(number - 1).unwrap_or_default()].push((key, kinds.next()));
         }
 
-        // All tags of lists share their search, and so its end.
+        // In the index of lists, one search serves all paths, so their heads have the same end. If that search was cut
+        // off at `depth`, the end is the oldest key that it has found for any path.
         let shared_end = self.is_of_lists().then(|| {
             let all: BTreeSet<Key> = read_keys(row, 4).collect();
             all.first()
@@ -239,9 +262,10 @@ impl<'p> HeadRead<'p> {
                 .map_or(self.end, |key| sort_key(*key).max(self.end))
         });
 
-        // Builds a path's head from the keys of its search. If the search reached `depth`, the path may have more rows
-        // from its last key on. Otherwise the head is complete down to `self.end`.
+        // Builds a path's head from the keys of its search. If the search was cut off at `depth`, the head ends at its
+        // oldest key. Otherwise the head is complete down to `self.end`.
         let head = |path: &Path, found: &[(Key, Option<i32>)]| {
+            // A search by tag finds all kinds, so keep only the path's kind, if it has one.
             let own = found.iter().filter(|(_, kind)| {
                 kind.zip(path.kind)
                     .is_none_or(|(kind, own)| kind == i32::from(own))
@@ -258,6 +282,7 @@ impl<'p> HeadRead<'p> {
             (path.kind, Head { read, keys, end })
         };
 
+        // The searches are in the order of the paths. The cache stores all heads of one value together.
         let mut found = found.iter();
         for paths in self.by_value() {
             let own = if self.is_by_tag {
@@ -286,17 +311,20 @@ async fn read(
 ) -> Result<Option<StoreVersion>, Error> {
     let mut parameters = Parameters::default();
 
-    // `primary` returns `Some` if a replica will run the statement. A replica cannot read the generation, so the
-    // primary's value is passed as a parameter. Without reads, the primary's version is the whole answer.
+    // Choose the SQL expression for the generation. `primary` returns `None` if the primary will run the statement. If
+    // a replica will, it returns the primary's generation and offset, because a replica cannot read an unlogged table.
     let generation = match source.primary().await? {
+        // Only the version is needed, and concurrent queries share one statement for it.
         None if reads.is_empty() => return writer.version_requests.submit(VersionRequest).await,
         None => GENERATION.to_owned(),
         Some((Some(generation), _)) if !reads.is_empty() => parameters.bigint(generation),
+        // There is no head to read, or no generation, so the primary's version is the whole answer.
         Some((generation, offset)) => {
             return Ok(generation.map(|generation| StoreVersion { generation, offset }));
         }
     };
 
+    // Each path of these reads has at most one event, so the paths share `MAX_TEXT_BYTES` evenly.
     let with_texts = reads.iter().filter(|read| read.has_texts);
     let texts: usize = with_texts.map(|read| read.paths.len()).sum();
     let longest_text = LONGEST_TEXT.min(MAX_TEXT_BYTES / texts.max(1));
@@ -332,7 +360,7 @@ async fn read(
     Ok(Some(now))
 }
 
-/// Puts the texts in a row of the server's answer into the event cache, where the query finds them next.
+/// Puts the texts in a row of the server's answer into the event cache `recent`, where the query finds them next.
 ///
 /// A text that fails its checksum is recorded in `damage` and skipped.
 fn keep_texts(Writer { recent, damage, .. }: &Writer, row: &Row) {

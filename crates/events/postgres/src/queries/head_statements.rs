@@ -1,13 +1,20 @@
-//! The statements that read [heads](crate::heads). Each returns one row of arrays: the three parts of the
-//! keys, the number of the search that found each key, and its kind if a search covers several.
-//! The last three arrays may have the events' texts, expirations and checksums.
+//! Builds the SQL statements that fill the query cache of [heads](crate::heads).
 //!
-//! A *path* is the range of an index under one value (an id, author or tag) and kind, and its *head* is its newest
-//! rows. A *key* is an event's `time`, its `id_order` (the tie-break by id) and its `seq` (its offset in the change
-//! log). A *text* is an event's JSON. A *list* is the one row that holds all tags of a replaceable event.
+//! A *path* is the range of an index under one value (a 64-bit number for an id, author or tag) and one kind or any.
+//! Its *head* is its newest rows. A *key* is an event's `time`, its `id_order` (the tie-break by id) and its `seq` (its
+//! offset in the change log). A greater key is newer, and a `SortKey` is a key without its `seq`. A *text* is an
+//! event's JSON. A *list* is the one row of `event_lists` that holds all tags of a replaceable event.
 //!
-//! In the SQL, `p` is a search (a path or a tag, numbered from 1), `x` a row of the table, and `w` a row that was
-//! found.
+//! One statement runs many *searches*, one for each path or tag, numbered from 1. It returns a single row of eight
+//! parallel arrays, with an element for each event found. The arrays that it does not fill are null.
+//!
+//! - 1 to 3: the parts of the key.
+//! - 4: the number of the search that found the event.
+//! - 5: the kind, which only `of_tags` fills.
+//! - 6 to 8: the text, expiration and checksum, which only `of_paths` may fill.
+//!
+//! In the SQL, `p` is a search, `x` a row of the table, and `w` a row that was found. The methods of `Parameters` bind
+//! a value and return its placeholder, such as `$3`.
 
 use super::index_scan::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
 use crate::{
@@ -16,12 +23,16 @@ use crate::{
     rows::WITH_ID,
 };
 
+/// The first four arrays of a result.
 const KEYS: &str = "array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number)";
+/// The last three arrays of a result without texts.
 const NO_TEXTS: &str = "NULL::bytea[], NULL::bigint[], NULL::int[]";
 const NEWEST_FIRST: &str = "ORDER BY time DESC, id_order DESC";
 
-/// Selects at most `depth` keys of each path, and none below `end`. The paths belong to one index, and either
-/// all or none of them have a kind. With `longest_text`, ids and authors with a kind also get the texts up to that length.
+/// Selects the newest `depth` keys of each path, and none older than `end`.
+///
+/// The paths belong to one index, and either all or none of them have a kind. With `longest_text`, the result also has
+/// the texts of up to that many bytes. That works only for ids, and for authors with a kind.
 pub(super) fn of_paths(
     paths: &[Path],
     depth: usize,
@@ -29,8 +40,8 @@ pub(super) fn of_paths(
     longest_text: Option<usize>,
     parameters: &mut Parameters<'_>,
 ) -> String {
-    // `leading` is the index's first column. Ids need neither it nor a condition, because the subquery `WITH_ID`
-    // already selects the events with the id `p.value`.
+    // `leading` is the index's first column, and `condition` says that the row `x` is on the path `p`. Ids need
+    // neither, because the subquery `WITH_ID` already selects the events with the id `p.value`.
     let (table, leading, condition) = match paths.first().map(|path| path.index) {
         Some(HeadIndex::Authors) => (EVENTS, "author", BY_AUTHOR),
         Some(HeadIndex::Tags) => (TAGS, "tag", BY_TAG),
@@ -47,11 +58,15 @@ pub(super) fn of_paths(
         );
         (", x.json, x.expires, x.checksum", texts)
     });
+
+    // The subquery for the head of one path `p`.
     let rows = format!(
         "SELECT x.time, x.id_order, x.seq{text_columns} FROM {table} x WHERE {condition} \
          AND (x.time, x.id_order) >= ({time}, {id_order}) ORDER BY x.time DESC, x.id_order DESC LIMIT {depth}"
     );
 
+    // An id, or a value with a kind, is one sorted range of the index, so `rows` runs once for each path. Ids ignore
+    // `p.kind`.
     if leading.is_empty() || paths.iter().any(|path| path.kind.is_some()) {
         let kinds = parameters.kinds(paths.iter().map(|path| path.kind.unwrap_or_default()));
         return format!(
@@ -59,9 +74,12 @@ pub(super) fn of_paths(
         );
     }
 
-    // Without a kind, a skip scan first finds the kinds under each value, each with its `newest` time. Only the `depth`
-    // kinds with the newest rows can contribute, so only those are read. `KINDS_PRESENT` expects the value as
-    // `l.value`.
+    // The index sorts by kind before time, so a path without a kind is a merge of one range for each kind:
+    //
+    // 1. The skip scan `KINDS_PRESENT` finds the kinds under the value `l.value`, each with its `newest` time.
+    // 2. Only the `depth` kinds with the newest rows can contribute, including ties. They become an inner `p`, which
+    //    shadows the outer one, so that `rows` reads each of them.
+    // 3. The newest `depth` of all those rows are kept.
     let kinds = KINDS_PRESENT.replace("TABLE", table).replace("LEADING", leading);
     format!(
         "SELECT {KEYS}, NULL::int[], {NO_TEXTS} FROM unnest({values}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\
@@ -70,7 +88,8 @@ pub(super) fn of_paths(
     )
 }
 
-/// At most `depth` rows of each tag, of any kind and in no order.
+/// Selects at most `depth` rows of each tag, of any kind and not necessarily the newest. This reads a rare tag in one
+/// search: if fewer than `depth` rows come back, they are all of its rows.
 pub(super) fn of_tags(tags: Vec<i64>, depth: usize, parameters: &mut Parameters<'_>) -> String {
     format!(
         "SELECT {KEYS}, array_agg(w.kind), {NO_TEXTS} FROM unnest({}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\
@@ -79,11 +98,10 @@ pub(super) fn of_tags(tags: Vec<i64>, depth: usize, parameters: &mut Parameters<
     )
 }
 
-/// Selects the newest `depth` events with any of the tags in their lists, once for each tag that they have. A
-/// search of that index is expensive even if it finds nothing, so all tags share one. The `||` makes the
-/// server fetch a long list once, and not for each tag.
+/// Selects the newest `depth` replaceable events whose lists have any of the paths' tags, back to the time of `end`. An
+/// event appears once for each of those tags that it has.
 ///
-/// `OFFSET 0` keeps the planner from inlining that subquery. The final join finds out which of the tags each event has.
+/// A search of the lists' index is expensive even if it finds nothing, so all tags share one.
 pub(super) fn of_lists(
     paths: &[Path],
     depth: usize,
@@ -95,6 +113,11 @@ pub(super) fn of_lists(
     // `top` is the upper bound of both the time and the `id_order`, so the search starts at the newest event.
     let [top, since] = [i64::MAX, end.0].map(|number| parameters.bigint(number));
     let depth = parameters.size(depth);
+
+    // 1. For each replaceable kind `k` in the store, the SQL function `events_with_list` finds the newest events.
+    // 2. `e` fetches the list of each event. Appending an empty array with `||` makes the server fetch a long list
+    //    once, and not for each tag. `OFFSET 0` keeps the planner from inlining that subquery.
+    // 3. The final join finds which of the tags each list has. `list_entries` gives a tag's stored forms.
     format!(
         "SELECT {KEYS}, NULL::int[], {NO_TEXTS} FROM (SELECT k.kind, w.* FROM ({REPLACEABLE}) k CROSS JOIN LATERAL \
          {{schema}}.events_with_list(k.kind, {tags}, {top}, {top}, {since}, {depth}) AS w (time, id_order, seq) {NEWEST_FIRST} LIMIT {depth}) w \

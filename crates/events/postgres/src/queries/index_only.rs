@@ -1,13 +1,18 @@
-//! Answers one filter from index rows, for counts and other index-only results ([`Outline`]). An event is
-//! read only if its row does not prove that it matches (STORE-C03).
+//! Answers one filter from index rows, without reading most of its events (STORE-C03). This serves counts and other
+//! results that need only an [`Outline`]: the offsets of the matching events, and optionally their ids or authors.
 //!
-//! Index keys are hashes, so a row *proves* a match only if it also settles the author, and its kind is not private. A
-//! row's *sort key* is its event's time and the first 8 bytes of its id. Its `seq` is the event's *offset* in the
-//! change log.
+//! An index row is *proven* if the row alone shows that its event matches the filter and is visible to the reader. The
+//! event of an unproven row is fetched and compared with the filter. For example, the row of a *private* kind is
+//! unproven, because only the event's author and recipients may see it.
+//!
+//! A row's *sort key* is its event's time and the first 8 bytes of its id. A `Key` is a sort key with the event's
+//! *offset* (`seq`) in the change log. Only whole ids can order two events with the same sort key, so this file stops
+//! before such a pair, and leaves it to an ordinary query, which reads whole events.
 //!
 //! `self.progress` is the query's cursor: the position `after` which it continues, the events `remaining` under each
 //! filter's limit, and the offset `as_of` above which events are ignored. An index has one *half* for public events and
-//! one for the events of rooms (NIP-29 groups). `Half::Whole` assumes that the store has no rooms.
+//! one for the events of rooms (NIP-29 groups). `Half::Whole` assumes that the store has no rooms. A *plan* is a set of
+//! index scans that together find all matches of a filter.
 
 use esker_db_postgres::Error;
 use esker_events_api::{
@@ -32,12 +37,14 @@ pub(super) const MAX_EXPIRED: usize = 10_000;
 /// The most statements with which one part of a result fetches events.
 const MAX_READS: usize = 16;
 
-/// The offsets of the [rest of the id](rows::id_rest) and of the author in canonical JSON.
+/// The arguments of SQL's `substring` for the id's last 24 bytes, as hex digits in an event's canonical JSON. That JSON
+/// begins with the id and the author, so both are at fixed places.
 const ID_REST: &str = "FROM 24 FOR 48";
+/// The same for the author's 32 bytes.
 const AUTHOR: &str = "FROM 84 FOR 64";
 
-/// A key, with `Some` if the row proves a match. The bytes are what the result needs besides: the rest of the
-/// id, the author, or nothing.
+/// A row's `Key`, and its *proof*, which is `None` for an unproven row. A proof has the bytes that the outline needs
+/// besides the `Key`: the rest of the id, the author, or none.
 type IndexRow = (Key, Option<Vec<u8>>);
 
 /// The next rows of a filter.
@@ -84,6 +91,7 @@ impl QueryExecutor<'_> {
                 }
             } else {
                 if texts.len() == 0 {
+                    // End this part of the result if it has used up its statements or the query's time budget.
                     if reads == MAX_READS || source.is_spent() {
                         return Ok(Some(true));
                     }
@@ -105,6 +113,7 @@ impl QueryExecutor<'_> {
                 }
             }
 
+            // Move the cursor past this row, and count the event towards the limit if it was added.
             self.progress.after = Some(key.position());
             self.progress.remaining[0] -= (outline.offsets.len() - before) as u64;
             if self.progress.remaining[0] == 0 {
@@ -133,8 +142,8 @@ impl QueryExecutor<'_> {
             return None;
         }
 
-        // Only whole ids tell which events with the last sort key were returned already. So the cursor must lie between
-        // two sort keys, at the last position that its key can stand for.
+        // The cursor must lie between two sort keys, which means at the last position that its own sort key can stand
+        // for. Otherwise only whole ids could tell which events with that sort key were returned already.
         let after = self.progress.after;
         let is_between = after.is_none_or(|after| Key::after(after).position() == after);
         let range = Range::after(after, filter.since, filter.until).filter(|_| is_between)?;
@@ -146,7 +155,8 @@ impl QueryExecutor<'_> {
         ))
     }
 
-    /// A query for the offsets of expired events, with one more than [`MAX_EXPIRED`] at most.
+    /// A query for the offsets of expired events. It returns at most [`MAX_EXPIRED`] plus one, and the extra offset
+    /// shows that the list is incomplete. Without `expired_by`, the time is `NULL`, which selects no event.
     pub(super) fn expired(&self, parameters: &mut Parameters<'_>) -> String {
         let now = self
             .expired_by
@@ -154,7 +164,8 @@ impl QueryExecutor<'_> {
         format!("SELECT seq FROM {{schema}}.events WHERE expires <= {now} LIMIT {MAX_EXPIRED} + 1")
     }
 
-    /// Reads the next rows of the [only scan](Self::single_scan).
+    /// Reads the next rows of the [only scan](Self::single_scan). Returns `None` if the caller must read whole events
+    /// instead.
     async fn read_index_rows(
         &mut self,
         source: &mut Source<'_>,
@@ -171,6 +182,8 @@ impl QueryExecutor<'_> {
         let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
         let mut parameters = Parameters::default();
         let (private, unseen) = private_kinds(filter);
+        // `proofs` is a query for the scan's rows. Its column `is_match` is true if the row alone shows that the event
+        // meets the scan's condition. Some scans have no such query.
         let Some(proofs) = scan.proofs(
             range,
             limit,
@@ -222,7 +235,8 @@ impl QueryExecutor<'_> {
     }
 }
 
-/// The scan of a filter that has at most one condition beside kinds and times.
+/// Returns the one scan that covers all conditions of a filter. The filter may have authors or one tag condition, but
+/// not both, besides kinds and times.
 fn single_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
     let conditions = usize::from(filter.authors.is_some()) + filter.tags.len();
 
@@ -242,8 +256,8 @@ fn single_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
     (filter.limit.is_none() || !matches!(scan, IndexScan::Lists(..))).then_some(scan)
 }
 
-/// Returns the kinds whose rows cannot prove that the reader may see the event, and the kinds that are hidden
-/// from the reader altogether.
+/// Returns the private kinds, whose rows cannot prove that the reader may see the event, and the kinds that are hidden
+/// from the reader altogether. A reader without public keys sees no private event. Without a reader, none is private.
 pub(super) fn private_kinds(filter: &Filter) -> (&[u16], &[u16]) {
     match &filter.reader {
         Some(reader) if reader.keys.is_empty() => (&reader.private_kinds, &reader.private_kinds),
@@ -252,7 +266,10 @@ pub(super) fn private_kinds(filter: &Filter) -> (&[u16], &[u16]) {
     }
 }
 
-/// Each author's index key, combined with the check value that a row of that author has.
+/// Returns the values with which a scan proves a row's author: each author's index value XOR that author's *mark*.
+///
+/// The index value is only the first 64 bits of the public key, which two authors can share. So each row also stores a
+/// mark, a check value that is derived from the author and the store's `secret`.
 pub(super) fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
     let authors = filter.authors.iter().flat_map(|authors| authors.iter());
     authors
@@ -260,7 +277,8 @@ pub(super) fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
         .collect()
 }
 
-/// An expression for the bytes that an outline needs of the event of a row `w`.
+/// An SQL expression for the bytes of the proof of a row `w`. They come from the index row if it has them, and
+/// otherwise from the hex digits in the event's JSON.
 fn needed(outline: &Outline) -> String {
     let field = |range_in_json: &str| {
         format!(
@@ -274,8 +292,10 @@ fn needed(outline: &Outline) -> String {
     }
 }
 
-/// Sorts the rows, and truncates them at the first two that share a sort key, which only whole ids can order.
-/// If a limit cut the rows, the last may be one of such a pair. Returns `true` if there may be more.
+/// Sorts the rows, newest first, and keeps those whose order is certain. Returns `true` if it has dropped the rest.
+///
+/// It drops everything from the first two rows that share a sort key, which only whole ids can order. `is_cut` says
+/// that the scan has reached its limit. Then the last row is dropped too, as an unread row may share its sort key.
 fn order(rows: &mut Vec<IndexRow>, is_cut: bool) -> bool {
     rows.sort_unstable_by_key(|(key, _)| std::cmp::Reverse(*key));
     rows.dedup_by_key(|(key, _)| *key);

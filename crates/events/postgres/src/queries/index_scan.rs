@@ -6,10 +6,21 @@
 //! The statements leave the planner no choice of index: every path is a lateral subquery with a limit, and
 //! only one index has its columns and its order. `query_plans.rs` tests this.
 //!
-//! The values in an index are 64-bit keys, which different authors or tags may share. An author's *mark* is a check
-//! value that tells such authors apart. Rows are ordered by their *sort key*: `time`, and then `id_order`, which is
-//! made from the id's first 64 bits. `seq` is the event's offset in the change log. A replaceable event keeps all its
-//! tags in one row, its *list*.
+//! An index does not store ids, authors, tags or addresses, but 64-bit *keys* that are derived from them, and that may
+//! collide. So a row is only a candidate until its event is read. An author's *mark* is a check value that tells apart
+//! authors with the same key.
+//!
+//! Rows are ordered by their *sort key*, descending: `time`, and then `id_order`. That is the id's first 64 bits,
+//! inverted, so that lower ids come first. `seq` identifies the event: it is the event's offset in the change log. A
+//! replaceable event keeps all its tags in one row, its *list*, instead of one row for each tag.
+//!
+//! An `IndexScan` builds these queries:
+//!
+//! - `newest` finds the newest rows. `feed` is an alternative to it for many authors.
+//! - `count` counts rows up to a limit.
+//! - `proofs` and `distinct_rows` also tell which rows *prove* a match, so that their events need not be read.
+//!
+//! Each builder binds its values in `parameters`, whose methods return the text that stands for the value in the SQL.
 //!
 //! In the SQL, `p` is a path, `x` a row of the table, and `w` a row that was found. `OFFSET 0` keeps the planner from
 //! merging a subquery with the outer conditions.
@@ -33,43 +44,48 @@ pub(crate) enum IndexScan {
     Time,
     /// The events whose ids have these keys.
     Ids(Vec<i64>),
-    /// The versions at these addresses.
+    /// The events at the addresses with these keys. An address identifies a replaceable or addressable event.
     Addresses(Vec<i64>),
     /// The events of these kinds.
     Kinds(Vec<u16>),
     /// The events of all replaceable kinds.
     Replaceable,
-    /// The events of these authors, of all kinds or of some.
+    /// The events of these authors. `None` stands for all kinds.
     Authors(Vec<i64>, Option<Vec<u16>>),
-    /// The events with one of these tags, of all kinds that are not replaceable or of some.
+    /// The non-replaceable events with one of these tags. `None` stands for all kinds.
     Tags(Vec<i64>, Option<Vec<u16>>),
-    /// The replaceable events with one of these tags in their lists, of all kinds or of some.
+    /// The replaceable events with one of these tags in their lists. `None` stands for all kinds.
     Lists(Vec<i64>, Option<Vec<u16>>),
 }
 
-/// A query for the paths `p` of a scan, and one for the rows of such a path.
+/// The two queries with which a caller counts the events of a scan, path by path.
 pub(crate) struct DistinctRows {
+    /// Selects the paths.
     pub(crate) paths: String,
+    /// Selects the rows of the path `p`, each with the column `is_match`.
     pub(crate) of_path: String,
 }
 
 /// The part of an index that a scan reads, from the newest event to the oldest.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Range {
-    /// The time and the [`id_order`](Key::id_order) of the newest event.
+    /// The time and the [`id_order`](Key::id_order) at which the scan starts, inclusive.
     from: SortKey,
     /// The oldest time, inclusive.
     since: i64,
 }
 
 impl Range {
-    /// The events after a position, if there can be any.
+    /// Returns the range of the events between the times `since` and `until`, both inclusive, or `None` if it is empty.
+    ///
+    /// `position` is the time and the full id of an event after which the scan continues.
     pub(crate) fn after(position: Option<Position>, since: Option<i64>, until: Option<i64>) -> Option<Self> {
         let mut from = (i64::MAX, i64::MAX);
         if let Some(position) = position {
             let key = Key::after(position);
             from = (key.time, key.id_order);
-            // The position is the last one that its sort key can stand for, so that key is finished.
+            // The range normally includes the position's own sort key, because a later id may share its first 64 bits.
+            // If the rest of the id is all ones, there is no such id, so the range starts at the next lower sort key.
             if key.position() == position {
                 from = match key.id_order.checked_sub(1) {
                     Some(lower) => (key.time, lower),
@@ -109,13 +125,13 @@ impl Range {
 /// a lower bound for the times in the result. The second reads on only where both rows are within that bound.
 const TWO_PASS_PATHS: usize = 9;
 
-/// The rows that a feed scan may read per author, and in total. Seeking to one author costs about as much as
-/// reading 16 rows.
+/// The rows that a [feed scan](IndexScan::feed) may read per author, and in total. Seeking to one author costs about as
+/// much as reading 16 rows.
 const FEED_ROWS: usize = 25;
 const MAX_FEED_ROWS: usize = 10_000;
 
 /// The rows that a feed scan samples to judge whether it would find enough. On a public relay, most are by
-/// other authors.
+/// other authors. `proofs` uses a sample of the same size to find the densest path.
 const SAMPLE: usize = 48;
 
 /// Below this limit, [`IndexScan::proofs`] does not halve it: surplus rows cost less than more statements.
@@ -128,8 +144,11 @@ pub(super) const BY_TAG: &str = "x.tag = p.value AND x.kind = p.kind";
 pub(super) const EVENTS: &str = "{schema}.events";
 pub(super) const TAGS: &str = "{schema}.event_tags";
 
-/// A skip scan for the kinds under a leading value, each with its newest time. Ordering by time forces the
-/// leading value's index. In a store of mostly one author, Postgres would otherwise use the index by kind.
+/// Selects the kinds that the author or tag `l.value` has, each with its newest time. The caller replaces `TABLE` with
+/// the table, and `LEADING` with the first column of the index.
+///
+/// This is a *skip scan*: it seeks from each kind to the next lower one. Ordering by time forces the index that starts
+/// with `LEADING`. In a store of mostly one author, Postgres would otherwise use the index by kind.
 pub(super) const KINDS_PRESENT: &str = "
     WITH RECURSIVE present AS (
         (SELECT kind, time FROM TABLE x WHERE x.LEADING = l.value ORDER BY kind DESC, time DESC LIMIT 1)
@@ -143,7 +162,7 @@ pub(super) const REPLACEABLE: &str = "SELECT kind FROM {schema}.event_kinds WHER
     AND (kind IN (0, 3) OR kind BETWEEN 10000 AND 19999)";
 
 impl IndexScan {
-    /// Builds a query for the distinct keys (time, `id_order`, `seq`) of the newest events in the range.
+    /// Builds a query for the `time`, `id_order` and `seq` of the newest `limit` events in the range, each event once.
     pub(crate) fn newest(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> String {
         let order = "ORDER BY time DESC, id_order DESC";
         let is_one_pass = self.needs_one_pass(limit);
@@ -163,6 +182,8 @@ impl IndexScan {
                  WHERE (time, id_order) <= ({time}, {id_order}) AND time >= {since} {order} LIMIT {limit}"
             );
         }
+
+        // Of the remaining scans, only the one by time has no paths.
         let Some((paths, condition)) = self.paths(parameters) else {
             let rows = self.rows("true", range, parameters);
             return format!("SELECT time, id_order, seq FROM ({rows} LIMIT {limit}) w");
@@ -215,14 +236,18 @@ impl IndexScan {
         )
     }
 
-    /// Builds an index-only query for the newest rows in the range. Returns `None` if this index cannot prove
-    /// matches, or the scan has too many paths.
+    /// Builds a query for the newest rows in the range that reads only the index, and no events. Returns `None` if this
+    /// index cannot prove matches, or the scan has too many paths.
     ///
-    /// The column `is_match` is true if the row alone proves that its event meets the scan's condition.
-    /// `kind` is always set, and `pubkey` and `id_rest` if the index has them. `marks` are the authors' check
-    /// values, each combined with its key. The `unseen` kinds may be left out.
+    /// Each of `marks` is a wanted author's key XOR that author's mark. `unseen` has the kinds that are hidden from the
+    /// reader, which the query may leave out. Besides `time`, `id_order`, `seq` and `kind`, the columns are:
     ///
-    /// Reading the whole limit from each of several paths would waste most rows. So all stop at the time
+    /// - `is_match`: true if the row alone proves that its event meets the scan's condition;
+    /// - `pubkey` and `id_rest`: the author and the last 24 bytes of the id, or null if the index lacks them;
+    /// - `ends_early`: true if the query has stopped at a time below which rows remain.
+    ///
+    /// Reading the whole limit from each of several paths would waste most rows. So all paths stop at the time at which
+    /// the *densest* one, which has the most recent rows, has yielded the limit, or half of a large limit.
     /// where the densest has yielded half of a large limit, and `ends_early` reports that.
     pub(crate) fn proofs(
         &self,
@@ -273,8 +298,8 @@ impl IndexScan {
         ))
     }
 
-    /// Builds the queries for all rows of the range. Returns `None` unless each event has only one row. The
-    /// arguments are those of [`proofs`](Self::proofs).
+    /// Builds the queries for all rows of the range. Returns `None` if this index cannot prove matches, or if an event
+    /// may have several rows, as with several tags. The arguments are those of [`proofs`](Self::proofs).
     pub(crate) fn distinct_rows(
         &self,
         range: Range,
@@ -329,14 +354,12 @@ impl IndexScan {
         )
     }
 
-    /// Builds a feed scan, which reads the newest events of each kind (or of all) and keeps those of the
-    /// wanted authors. It gives up once seeking to every author would be faster.
+    /// Builds a *feed scan*, which reads the newest events of each kind (or of all kinds at once), whoever wrote them,
+    /// and keeps those of the wanted authors. It gives up once seeking to every author would be faster. Returns `None`
+    /// unless the scan is by author and would take two passes.
     ///
-    /// The query returns a row for each kind: the keys, and where the scan stopped if it found fewer than the
-    /// limit. Later kinds are read no further back than that.
-    ///
-    /// The SQL recurses once per kind. `done` counts the finished kinds, `f` has the rows that were picked, and `e` is
-    /// the row at which the scan gave up. Returns `None` unless the scan is by author and would take two passes.
+    /// The query returns a row for each kind. Its three arrays have the `time`, `id_order` and `seq` of the events that
+    /// were found. Its last two columns have the sort key at which the scan gave up, or null if it did not.
     pub(crate) fn feed(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> Option<String> {
         let Self::Authors(authors, kinds) = self else {
             return None;
@@ -345,12 +368,13 @@ impl IndexScan {
             return None;
         }
 
-        // The scan reads up to `most` rows of a kind, but only if the sample has `enough` rows of the authors: at that
-        // rate, `most` rows yield half of the limit.
+        // The scan reads up to `most` rows of a kind, but only if `enough` rows of the sample are by wanted authors. At
+        // that rate, `most` rows yield half of the limit. Otherwise it gives up after the sample.
         let most = authors.len().saturating_mul(FEED_ROWS).min(MAX_FEED_ROWS);
         let enough = limit.saturating_mul(SAMPLE).div_ceil(2 * most);
         let [limit, most, enough] = [limit, most, enough].map(|number| parameters.size(number));
 
+        // `all` is the scan over all authors. `p.done + 1` is the index of the next kind, as SQL arrays count from 1.
         let all = kinds.clone().map_or(Self::Time, Self::Kinds);
         let condition = match kinds {
             Some(kinds) => format!(
@@ -369,6 +393,9 @@ impl IndexScan {
         // `width_bucket` is a binary search. Building a hash table of the authors would take longer than most scans.
         let is_picked = format!("(author = ({authors})[width_bucket(author, {authors})]) IS TRUE");
 
+        // `picked` recurses once per kind, and `done` counts the finished kinds. `sample.most` is the number of rows to
+        // read, `f` has the wanted rows among them, and `e` is the row at which the scan gave up. `since` rises to the
+        // time at which a kind has reached the limit or given up, so later kinds are read no further back.
         Some(format!(
             "WITH RECURSIVE picked (done, since, times, id_orders, seqs, time, id_order) AS (\
              SELECT 0, {since}, NULL::bigint[], NULL::bigint[], NULL::bigint[], NULL::bigint, NULL::bigint UNION ALL \
@@ -392,7 +419,7 @@ impl IndexScan {
         )
     }
 
-    /// The scan as a request to the heads, if it [has some](Self::has_heads).
+    /// Converts the scan to a request to the head cache. Returns `None` unless the cache [covers it](Self::has_heads).
     pub(crate) fn head_request(&self, Range { from, since }: Range, limit: usize) -> Option<HeadRequest> {
         let (index, values, kinds) = match self {
             Self::Ids(ids) => (HeadIndex::Ids, ids, &None),
@@ -411,10 +438,12 @@ impl IndexScan {
             from,
             since,
             limit,
+            // If no bound cuts the result short, the cache loads the events' JSON together with the rows.
             wants_every_event: self.has_one_event_per_path() && self.count_paths() < limit && since <= 0,
         })
     }
 
+    /// The SQL source of the rows `x`. For ids and addresses, it is a subquery that already selects the path `p`.
     fn table(&self) -> &'static str {
         match self {
             Self::Tags(..) => TAGS,
@@ -446,6 +475,7 @@ impl IndexScan {
             Self::Time | Self::Lists(..) => return None,
             Self::Authors(authors, kinds) => (with_kinds("author", authors, kinds), BY_AUTHOR),
             Self::Tags(tags, kinds) => (with_kinds("tag", tags, kinds), BY_TAG),
+            // The subquery that `table` returns has the condition.
             Self::Ids(keys) | Self::Addresses(keys) => (
                 format!("SELECT l.value FROM {}", leading(parameters, keys)),
                 "true",
@@ -468,6 +498,7 @@ impl IndexScan {
             Self::Time => 1,
             Self::Ids(keys) | Self::Addresses(keys) => keys.len(),
             Self::Kinds(kinds) => kinds.len(),
+            // The number is unknown, so it counts as many.
             Self::Replaceable | Self::Lists(..) => TWO_PASS_PATHS,
             Self::Authors(leading, kinds) | Self::Tags(leading, kinds) => {
                 leading.len().saturating_mul(kinds.as_ref().map_or(4, Vec::len))
@@ -480,6 +511,7 @@ impl IndexScan {
         self.count_paths() < TWO_PASS_PATHS || limit <= 2 || self.has_one_event_per_path()
     }
 
+    /// Returns `true` if each path stands for at most one event, such as an id or an author's profile.
     fn has_one_event_per_path(&self) -> bool {
         match self {
             Self::Ids(_) | Self::Addresses(_) => true,
@@ -492,7 +524,9 @@ impl IndexScan {
 }
 
 /// Narrows paths that [know their newest time](KINDS_PRESENT) to those that may contribute to the result.
-/// Only distinct times count towards the limit, because an event may be on several paths.
+///
+/// If `limit` paths have their newest row within the range, those rows alone fill the result, so a path whose newest
+/// row is older is dropped. Only distinct times count towards the limit, because an event may be on several paths.
 fn promising(paths: &str, range: Range, limit: &str, parameters: &mut Parameters<'_>) -> String {
     let [from, since] = [range.from.0, range.since].map(|time| parameters.bigint(time));
     format!(
@@ -537,7 +571,7 @@ fn lists(
 }
 
 /// Builds the [index-only query](IndexScan::proofs) for a tag in lists. That index is unordered, so the query
-/// returns all rows at once.
+/// returns all rows at once. A row proves a match if it has a `pubkey`, because only such rows have the tag's full key.
 fn whole_list(tag: i64, kind: u16, Range { from, since }: Range, parameters: &mut Parameters<'_>) -> String {
     let [tag, kind, from, id_order, since] =
         [tag, kind.into(), from.0, from.1, since].map(|number| parameters.bigint(number));

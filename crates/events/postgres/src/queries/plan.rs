@@ -1,20 +1,22 @@
-//! Chooses the scans of a filter by its shape.
+//! Chooses the index scans that can find a filter's events, by the filter's shape.
 //!
 //! | the filter has | the scan |
 //! |---|---|
 //! | ids | by id |
 //! | authors, replaceable or addressable kinds, `#d` | by address |
 //! | authors, regular kinds, a tag | by tag and author together |
-//! | tags | by the condition with the fewest rows, in lists and elsewhere; for an empty `#d` also by replaceable kinds |
+//! | tags | by one tag condition or by author, whichever has the fewest rows |
 //! | authors | by author |
 //! | kinds | by kind |
 //! | nothing but times | by time |
 //!
-//! Each event that a scan yields is compared with the filter (STORE-F06).
+//! An *address* is the kind, author and `d` value of a replaceable or addressable event. Tags are indexed in two
+//! tables: `event_lists` has one row, a *list*, with all tags of a replaceable event, and `event_tags` has the tags of
+//! other events.
 //!
-//! Indexes hold 64-bit keys instead of ids, authors, tags and addresses, so different values may collide. The store's
-//! `Secret` keys the hashes. An *address* is the kind, author and `d` value of a replaceable or addressable event. A
-//! *list* is the one row that holds all tags of a replaceable event.
+//! Indexes hold 64-bit keys instead of ids, authors, tags and addresses. The keys of tags and addresses are hashes,
+//! which the store's random `Secret` seeds. Different values may have the same key, so a scan yields only candidates,
+//! and each is compared with the filter (STORE-F06).
 
 use esker_events_api::{
     Address,
@@ -61,7 +63,8 @@ fn by_tags(filter: &Filter, secret: Secret, by_author: Option<IndexScan>) -> Vec
     let kinds = filter.kinds.as_ref().map(|kinds| kinds.to_vec());
     let authors = filter.authors.as_deref().unwrap_or_default();
 
-    // True if all wanted kinds are also indexed under a key of tag and author together.
+    // Events that are neither replaceable nor addressable are also indexed under a key for each pair of tag and author.
+    // `paired` is true if the filter names authors, and only such kinds.
     let paired = !authors.is_empty()
         && kinds
             .as_ref()
@@ -70,7 +73,7 @@ fn by_tags(filter: &Filter, secret: Secret, by_author: Option<IndexScan>) -> Vec
         .tags
         .iter()
         .map(|condition| (condition.name, condition.values.iter().collect::<Vec<_>>()))
-        // An `&x` condition requires all of its values, so a scan for any one finds every match.
+        // A condition in `tags_all` (`&x` in JSON) requires all of its values, so a scan for any one finds every match.
         .chain(
             filter
                 .tags_all
@@ -78,11 +81,12 @@ fn by_tags(filter: &Filter, secret: Secret, by_author: Option<IndexScan>) -> Vec
                 .flat_map(|TagCondition { name, values }| values.iter().map(|value| (*name, vec![value]))),
         );
 
+    // `pairs` collects the plans that use the keys of pairs, and `plans` all others.
     let mut plans = Vec::new();
     let mut pairs = Vec::new();
     for (name, values) in conditions {
         if name == TagCondition::LONG {
-            // Tags with long names are in `event_tags` even for replaceable events.
+            // `LONG` stands for any name of several letters. Such tags are in `event_tags` even for replaceable events.
             plans.push(vec![IndexScan::Tags(
                 distinct(values.iter().map(|value| secret.tag(name, value))),
                 kinds.clone(),
@@ -133,7 +137,8 @@ fn with_tags(tags: Vec<i64>, kinds: Option<&[u16]>) -> Vec<IndexScan> {
     scans
 }
 
-/// The scan through the replaceable events, which have an empty `d` without a row for it.
+/// Returns a scan of all replaceable events of these kinds, or `None` if no kind is replaceable. Such events count as
+/// having an empty `d` tag, but no index has a row for that tag.
 fn replaceable(kinds: Option<&[u16]>) -> Option<IndexScan> {
     let Some(kinds) = kinds else {
         return Some(IndexScan::Replaceable);

@@ -1,8 +1,11 @@
-//! The connection that a query reads from, and the time that is left to it.
+//! Chooses the connection that a query reads from, and tracks the time that is left to the query.
 //!
-//! A query runs in *rounds* of a few statements, and has a time budget for all of them. A replica may run a statement
-//! only if it has the primary's change log up to the needed *offset* (position). The *generation* is a number that
-//! changes whenever cached index rows (*heads*) may be stale without an entry in that log, as after a crash.
+//! A query runs in *rounds* of a few statements, and has one time budget for all rounds. A read replica may run a
+//! statement only if it has the primary's change log up to the needed *offset* (position). The single row of the table
+//! `event_log` has the newest offset.
+//!
+//! This process caches index rows, called *heads*, and keeps them current by following the log. The *generation* is a
+//! number that changes whenever they may be stale without an entry in the log, as after a crash of the server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,12 +25,13 @@ use crate::{
 pub(crate) enum Source<'s> {
     /// The connections of the pools.
     Pool(PoolSource<'s>),
-    /// The transaction of a write, with its own changes.
+    /// The transaction of a write, so that the query sees that write's changes. It has no time budget.
     Write(&'s mut HeldTransaction),
 }
 
 /// The primary and its replicas, for one round of a query.
 pub(crate) struct PoolSource<'s> {
+    /// The store's shared state, which has the database and its replicas.
     writer: &'s Writer,
     /// The time that is left to the query.
     left: &'s mut Duration,
@@ -43,9 +47,12 @@ enum Route {
     Replica(Arc<Replica>, LogEnd, Option<i64>),
 }
 
-/// The SQL for the generation of cached heads, in a query of `event_log`. `#` is XOR. A backup contains the stored
-/// number too, so the table's OID and the server's start time are mixed in to reveal a restore. The generation also
-/// changes when the store begins to assign events to rooms (`has_audiences`). It is null while `event_era` is empty.
+/// The SQL expression for the generation, for use in a query of `event_log`. It combines these values with XOR (`#`):
+///
+/// - The random number in `event_era`. That table is unlogged, so a crash or a fail-over empties it, and the generation
+///   is then null.
+/// - The table's OID and the server's start time. They reveal a restore, which brings back the same random number.
+/// - `has_audiences`, which changes when the store begins to assign events to rooms (NIP-29 groups).
 pub(super) const GENERATION: &str = "(SELECT number # tableoid::bigint FROM {schema}.event_era WHERE one) \
     # (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint # has_audiences::int";
 
@@ -65,7 +72,7 @@ impl<'s> Source<'s> {
     }
 
     /// Returns the primary's generation and newest offset, if a replica may run the next statement. The
-    /// replica cannot read the generation itself, because its table is unlogged.
+    /// replica cannot read the generation itself, because the unlogged `event_era` is not replicated.
     pub(super) async fn primary(&mut self) -> Result<Option<(Option<i64>, i64)>, Error> {
         let Self::Pool(pool) = self else { return Ok(None) };
         pool.choose_route().await?;
@@ -91,8 +98,8 @@ impl<'s> Source<'s> {
         }
     }
 
-    /// Runs `SELECT` with these columns, and charges its time to the query. The caller's columns start at
-    /// index 1, after [`SERVER_MICROS`].
+    /// Runs a `SELECT`, and charges its time to the query. `columns` is all the SQL after that keyword. In the result,
+    /// the caller's columns start at index 1, after [`SERVER_MICROS`].
     pub(super) async fn select(
         &mut self,
         columns: &str,
@@ -126,10 +133,11 @@ impl PoolSource<'_> {
             return Ok(());
         }
 
+        // Ask the primary for its present state: the end of its log, and its generation.
         let now = self.writer.route_requests.submit(RouteRequest).await?;
 
-        // After a fail-over, the new primary skips the offsets of commits that may have been lost. Until it has done so
-        // (`has_new_timeline`), a replica may be ahead with those commits.
+        // A fail-over may lose commits that a replica still has. `has_new_timeline` is true until the new primary has
+        // skipped their offsets, and no replica is used meanwhile. Otherwise the replicas take turns.
         let replica = self.writer.replicas.next().filter(|_| !now.has_new_timeline);
         self.route = replica.map_or(Route::Primary, |replica| {
             Route::Replica(replica, now.end, now.generation)
@@ -152,6 +160,7 @@ impl PoolSource<'_> {
         match &parameters.list()[..] {
             // A statement without parameters reads only the single row of `event_log`.
             [] => log::read_row(database, sql).await,
+            // `ByIndex` makes the server use an index, whatever the table's statistics say.
             parameters => {
                 database
                     .read_planned(Planner::ByIndex, *self.left, sql, parameters)
@@ -161,7 +170,8 @@ impl PoolSource<'_> {
     }
 }
 
-/// Decodes a scan's keys from three array columns, starting at `first`. The arrays are null without keys.
+/// Decodes the sort keys of the events that an index scan has found. The three columns from `first` on are arrays, one
+/// for each field of `Key`. They are null if the scan has found nothing.
 pub(super) fn read_keys(row: &Row, first: usize) -> impl Iterator<Item = Key> {
     let column = |index| {
         row.get::<_, Option<Vec<i64>>>(index)

@@ -1,16 +1,21 @@
-//! Reads the store's version from the primary, to validate cached heads and to choose a replica. Concurrent
-//! queries share one statement. It starts after each of them has asked, so none gets a stale answer.
+//! Two requests that read the present state of the store from the primary server.
 //!
-//! A *version* is the newest offset of the change log together with a *generation*: a number that changes whenever rows
-//! may have changed without an entry in the log, as after a crash. *Heads* are the index rows that a process caches. A
-//! `Batcher` combines the waiting requests, and passes them to one `Call::run`.
+//! `VersionRequest` tells whether the index rows that this process has cached (its *heads*) are still current.
+//! `RouteRequest` tells whether a replica is recent enough to answer a query.
+//!
+//! The table `event_log` has one row, which describes the change log. An *offset* is a position in that log, and the
+//! *epoch* identifies the log. A *version* is the newest offset together with a *generation*: a number that changes
+//! whenever rows may have changed without an entry in the log, as after a crash.
+//!
+//! Concurrent requests share one statement: a `Batcher` collects them, and passes them to one `Call::run`. That
+//! statement starts after each of them was made, so none gets a stale answer.
 
 use esker_db_postgres::{Call, Database, Error};
 
 use super::source::GENERATION;
 use crate::{heads::StoreVersion, log, replicas::LogEnd};
 
-/// A request for the current version. The answer is `None` if no generation has begun.
+/// A request for the current version. The answer is `None` if the store has not recorded a generation yet.
 pub(crate) struct VersionRequest;
 
 impl Call for VersionRequest {
@@ -25,7 +30,7 @@ impl Call for VersionRequest {
     }
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Option<StoreVersion>>, Error> {
-        // The generation is null until its table has a row.
+        // `GENERATION` is a SQL expression, which is null until the table `event_era` has its row.
         let sql = format!("SELECT {GENERATION}, last_offset FROM {{schema}}.event_log");
         let rows = log::read_row(database, &sql).await?;
         let row = log::only_row(&rows)?;
@@ -40,7 +45,7 @@ impl Call for VersionRequest {
     }
 }
 
-/// A request for what a replica must have, to answer a query in the primary's place.
+/// A request for the state that a replica must have reached before it may answer a query in the primary's place.
 ///
 /// The statement mixes (`#` is XOR) the table's OID into the log's epoch, so that a restored dump counts as another
 /// log.
@@ -51,7 +56,7 @@ pub(crate) struct RouteRequest;
 pub(crate) struct PrimaryState {
     /// The end of the primary's change log, which a replica must have reached.
     pub(super) end: LogEnd,
-    /// `None` if no generation has begun.
+    /// `None` if the store has not recorded a generation yet.
     pub(super) generation: Option<i64>,
     /// True after a fail-over or a restore, until the log has skipped the offsets of the commits that may have been
     /// lost.
@@ -68,6 +73,9 @@ impl Call for RouteRequest {
     }
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<PrimaryState>, Error> {
+        // `resumed_at` is the offset to which the log skipped after the last fail-over. `timeline()` is a number that
+        // changes with each fail-over and restore, and the column `timeline` is the value that the log has recorded.
+        // `IS TRUE` turns a null into `false`.
         let sql = format!(
             "SELECT epoch # tableoid::bigint, last_offset, resumed_at, {GENERATION}, \
              (timeline <> {{schema}}.timeline()) IS TRUE FROM {{schema}}.event_log"

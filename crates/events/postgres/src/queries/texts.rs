@@ -18,7 +18,8 @@ use crate::{parameters::Parameters, writing::Writer};
 /// Selects events by offset, but omits texts longer than `$2`. A running sum of the lengths would bound the
 /// answer exactly, but takes the server a third longer.
 ///
-/// `Source::select` prepends `SELECT` and a column of its own, so `seq` is column 1.
+/// `Source::select` prepends `SELECT` and a column of its own, so `seq` is column 1. The length is column 2,
+/// `expires` 3, the text 4 and its checksum 5.
 pub(super) const TEXTS: &str = "seq, octet_length(json), expires, CASE WHEN octet_length(json) <= $2 THEN json END, checksum \
     FROM {schema}.events WHERE seq = ANY ($1)";
 
@@ -54,6 +55,7 @@ pub(super) async fn of(
                 continue;
             };
             match row.get::<_, Option<&[u8]>>(4) {
+                // The text fails its checksum, so it stays `None`.
                 Some(json)
                     if !damage.passes(keys[index].seq, json, row.get::<_, Option<i32>>(5).map(i64::from)) => {
                 }

@@ -1,11 +1,15 @@
-//! Assigns the events of a batch to their rooms (audiences), and moves the stored replies that thereby get
-//! one (STORE-A01 to A03). [`Assignment`] decides, and this file runs its look-ups.
+//! Assigns the events of a batch to their rooms, and moves the stored replies that thereby get a room
+//! (STORE-A01 to A03). [`Assignment`] decides, and this file runs its look-ups.
 //!
-//! A room is a NIP-29 group. An event names its room itself, or inherits the room of a *target*: an event that it
-//! answers with a reply, a reaction, a zap or a report. A target may arrive after its answers, which must then move.
-//! The audience is part of an event's stored bytes, so a *move* removes the event and adds it again under a new offset.
+//! A *room* is a NIP-29 group. The store records an event's room as its *audience*, and an event without one is
+//! *public*. An event names its room itself, or inherits the room of a *target* (or parent): an event that it
+//! *answers* with a reply, a reaction, a zap or a report. A target may arrive after its answers, which must then move.
+//! The audience is part of an event's stored bytes, so a *move* removes the event and adds it again under a new offset
+//! (`seq`), which is its position in the change log.
 //!
-//! A `WriteTurn` is a transaction that holds the write lock, and its `batch` collects the changes to write.
+//! A `WriteTurn` is a transaction that holds the write lock, and its `batch` collects the changes to write. Setting
+//! `must_commit` makes it commit even without such changes. The indexes store tags and addresses as 64-bit *keys*:
+//! hashes that are keyed with the store's `secret`, and that may collide.
 
 use std::{borrow::BorrowMut, collections::HashSet, sync::Arc};
 
@@ -25,7 +29,8 @@ use crate::{
     rows::{AT_ADDRESS, WITH_ID},
 };
 
-/// The events that have one of the tags `$1`. `$2` has the first indexed time for each tag.
+/// Selects the events that have one of the tag keys `$1`. `$2` has the lowest time to search for each tag. `OFFSET 0`
+/// and `LIMIT 1` keep the planner from flattening the subqueries, so that each remains a look-up in an index.
 const WITH_TAGS: &str = "SELECT found.seq, e.json, e.checksum FROM (SELECT DISTINCT t.seq FROM unnest($1, $2) p (value, since) \
     CROSS JOIN LATERAL (SELECT seq FROM {schema}.event_tags x WHERE x.tag = p.value AND x.time >= p.since OFFSET 0) t) found \
     CROSS JOIN LATERAL (SELECT json, checksum FROM {schema}.events x WHERE x.seq = found.seq LIMIT 1) e";
@@ -42,9 +47,10 @@ impl Writer {
         turn.commit().await
     }
 
-    /// Merges the runs of the sums of ids that have become short, because their events have moved into rooms.
+    /// Merges the runs that have become short, because their events have moved into rooms.
     ///
-    /// The store keeps a sum of ids for each *run* of consecutive public events, for reconciliations (NIP-77).
+    /// A *run* is a range of consecutive public events. The store keeps the sum of each run's ids, with which it
+    /// compares its events with those of another relay (NIP-77).
     pub(crate) async fn join_sums(&self) -> Result<(), Error> {
         let mut turn = self.turn().await?;
         crate::sums::join(&mut turn.transaction).await?;
@@ -65,14 +71,17 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         Ok(())
     }
 
-    /// Returns the stored events that were moved (replies and the `lacking` ones), and the batch's events
-    /// with their audiences.
+    /// Assigns rooms to the new `events`, and adds the resulting moves to the turn's batch. `lacking` names further
+    /// stored events to move, which are known to lack their audience.
+    ///
+    /// Returns the moved events, and then `events`, both with their new audiences.
     pub(super) async fn assign(
         &mut self,
         events: &[Arc<Event>],
         lacking: &PendingMoves,
     ) -> Result<(Vec<Arc<Event>>, Vec<Arc<Event>>), Error> {
         let mut assignment = Assignment::new(events, lacking);
+        // Look up the events that the new events answer.
         let targets = assignment.targets();
         let found: Vec<_> = self
             .named(&targets)
@@ -89,6 +98,8 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         if !missing.is_empty() {
             let parameters = [(&missing as _, Type::BYTEA_ARRAY)];
             removed = rooms(&self.transaction.borrow_mut().query(REMOVED, &parameters).await?);
+            // The batch may have replies that are to stay hidden while their parent is missing. A parent that was
+            // public when it was removed does not count as missing.
             if assignment.needs_public_targets() {
                 let rows = self
                     .transaction
@@ -125,6 +136,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
             assignment.plan_moves(stored::events(&rows, &self.writer.damage)?);
         }
 
+        // Carry out the moves.
         let (moved, events) = assignment.finish();
         let apply = |Moved { offset, from, to, .. }| {
             self.batch.remove(offset, from, Reason::Erased);
@@ -134,7 +146,8 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         Ok((moved.into_iter().map(apply).collect(), events))
     }
 
-    /// The stored events with some ids and addresses, and perhaps a few others that share a key with them.
+    /// Returns the stored events with these ids and addresses, each with its offset. Other events may be among them if
+    /// their keys collide.
     async fn named(&mut self, Targets { ids, addresses }: &Targets) -> Result<Vec<(i64, Arc<Event>)>, Error> {
         if ids.is_empty() && addresses.is_empty() {
             return Ok(Vec::new());

@@ -1,10 +1,19 @@
 //! The changes of one transaction, and the statement that writes them.
 //!
-//! The transaction holds the write lock, so the batch assigns the offsets itself: each added, removed or ephemeral
-//! event takes the next position in the change log. The tables call an offset `seq`.
+//! A write collects its added and removed events in a `Batch`, in memory. `Batch::statement` then builds one SQL
+//! statement that updates all tables, so that the write needs one round trip.
 //!
-//! An event's *audience* is its room (NIP-29 group). The *quarantine* keeps events that were taken out of the store and
-//! can be put back. A *run* is a range of events whose ids have a stored sum, for reconciliations (NIP-77).
+//! The *change log* is the sequence of the store's changes, and an *offset* is a position in it. The tables call an
+//! offset `seq`, and a stored event's `seq` identifies its rows. The transaction holds the write lock, so the batch
+//! assigns the offsets itself: each added, removed or ephemeral event takes the next one.
+//!
+//! - An *observer* is a callback that gets the changes of each commit.
+//! - An event's *audience* is its room (NIP-29 group). A *public* event has none.
+//! - The *quarantine* keeps events that were taken out of the store, for example by a ban, and can be put back.
+//! - A *run* is a range of events, by time and id, whose ids have a stored sum, for reconciliations (NIP-77).
+//!
+//! The methods that build SQL bind values through `Parameters`: a call such as `parameters.bigints(values)` adds an
+//! array, and returns its placeholder. Rows are sent as one array for each column.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -35,6 +44,7 @@ pub(super) const EPHEMERAL_KEPT: i64 = 10;
 /// The events that a transaction adds and removes.
 pub(super) struct Batch<'w> {
     options: &'w Options,
+    /// The store's key for hashing tags and addresses into the 64-bit values that the indexes have.
     secret: Secret,
     /// The states of the optional indexes, which decide the index rows of an event.
     pub(super) indexes: IndexStates,
@@ -44,7 +54,7 @@ pub(super) struct Batch<'w> {
     pub(super) newest_offset: i64,
     /// The beginning of the newest run of sums, if it is known.
     pub(super) newest_run: Option<RunStart>,
-    /// The `seq` of each event that the batch has added or was told of, so that it can be removed by its id.
+    /// The `seq` of each event that was passed to `add` or `know`, so that it can be removed by its id.
     known: HashMap<EventId, i64>,
     /// The events to insert, by `seq`.
     added: BTreeMap<i64, Arc<Event>>,
@@ -64,10 +74,12 @@ pub(super) struct Batch<'w> {
     pub(super) changes: Vec<Change>,
 }
 
-/// A removal, with what the change log remembers of the event's audience.
+/// A row of `event_removals`: a removal, with what the change log remembers of the event's audience.
 struct RemovalRow {
     removal: Removal,
+    /// The room that replies to the removed event inherit, if any.
     room: Option<String>,
+    /// True if the event had no audience.
     was_public: bool,
 }
 
@@ -97,8 +109,10 @@ impl<'w> Batch<'w> {
         }
     }
 
-    /// Records a stored event's `seq` for a later removal. A `seq` that the batch has removed is ignored, because a
-    /// move to a room has given that event a new one.
+    /// Records the `seq` of a stored event that the transaction has read, for `remove_known`.
+    ///
+    /// A `seq` that the batch has removed is ignored. Moving an event into a room removes it and adds it under a new
+    /// `seq`, which the old one from the table must not overwrite.
     pub(super) fn know(&mut self, seq: i64, event: &Event) {
         if !self.removed_seqs.contains(&seq) {
             self.known.insert(event.id(), seq);
@@ -113,6 +127,7 @@ impl<'w> Batch<'w> {
             .push(Change::Accepted(Accepted { offset: None, event }));
     }
 
+    /// Adds an event to store, under the next offset.
     pub(super) fn add(&mut self, event: Arc<Event>) {
         self.newest_offset += 1;
         let seq = self.newest_offset;
@@ -124,7 +139,8 @@ impl<'w> Batch<'w> {
         self.added.insert(seq, event);
     }
 
-    /// Removes the events that a request withdraws from the quarantine (STORE-Q03).
+    /// Notes the quarantined events that a deletion request or a request to vanish covers, so that the statement
+    /// deletes them too (STORE-Q03).
     pub(super) fn withdraw(&mut self, request: &Event, effects: &Effects) {
         self.withdrawn.extend(withdrawn(request, effects));
         self.vanished.extend(effects.vanished);
@@ -177,8 +193,12 @@ impl<'w> Batch<'w> {
         if !self.added.is_empty() {
             parts.push(self.insert_events(&mut parameters));
             let events = self.added.iter().map(|(seq, event)| (*seq, &**event));
+            // A replaceable event, such as a contact list, has one row in `event_lists` for all of its tags.
             parts.extend(lists::insert(events, self.secret, &mut parameters));
 
+            // `rows::of` derives an event's index rows, for its tags and for the targets of a request. Its last
+            // argument asks for the row of a request to vanish, which is added only if the request addresses this
+            // relay.
             let relay_url = self.options.relay_url.as_deref();
             let rows = |(seq, event): (&i64, &Arc<Event>)| {
                 rows::of(
@@ -197,7 +217,8 @@ impl<'w> Batch<'w> {
         if !self.removed.is_empty() {
             let seqs = parameters.bigints(self.removed.iter().map(|(seq, _)| *seq).collect());
             parts.push(format!("DELETE FROM {{schema}}.events WHERE seq = ANY ({seqs})"));
-            // Any request to vanish may have rows, as the store may have had another URL when it arrived.
+            // The index rows to delete are derived again from the event. Any request to vanish may have a row, as the
+            // store may have had another URL when it arrived.
             let rows = |(seq, event): &(i64, Arc<Event>)| {
                 rows::of(
                     event,
@@ -223,8 +244,8 @@ impl<'w> Batch<'w> {
         parts.extend(self.tally(&mut parameters));
         let sums = sums::update(&self.sums(), &mut parameters);
 
-        // The statement returns the runs that have become too large. `with` names the parts `part_0`, `part_1` and so
-        // on.
+        // If sums change, the statement returns the runs that have become too large, which the next write splits. It
+        // refers to the part just pushed by the name that `with` gives it: `part_0`, `part_1` and so on.
         let returning = sums.map(|sums| {
             parts.push(sums);
             format!(
@@ -233,6 +254,7 @@ impl<'w> Batch<'w> {
             )
         });
 
+        // The main statement advances the newest offset, in the single row of `event_log`.
         let parts = with(&parts);
         let offset = parameters.bigint(self.newest_offset);
         let returning = returning.unwrap_or_default();
@@ -240,8 +262,8 @@ impl<'w> Batch<'w> {
         Some((sql, parameters))
     }
 
-    /// Builds the insert of the removals into the change log. `was_public` is null while the store assigns no
-    /// audiences.
+    /// Builds the insert of the removals into the change log. `was_public` is stored as null until the store assigns
+    /// audiences (`has_audiences`), because the flag is not reliable before that.
     fn insert_removals<'b>(&'b self, now: i64, parameters: &mut Parameters<'b>) -> String {
         let removals = || self.removals.iter().map(|row| &row.removal);
         let rooms = self
@@ -267,7 +289,8 @@ impl<'w> Batch<'w> {
     }
 
     /// Builds the deletion of the quarantined events that a request names by id or address, or whose owner vanishes. A
-    /// request affects only its owner's events up to its time. `OFFSET 0` keeps each look-up a subquery of its own.
+    /// request affects only events of its own `owner`, up to the time `until`. `OFFSET 0` keeps the planner from
+    /// flattening a look-up into a join.
     fn delete_withdrawn<'b>(&'b self, parameters: &mut Parameters<'b>) -> String {
         let named = || self.withdrawn.iter();
         let vanished = || self.vanished.iter();
@@ -294,7 +317,7 @@ impl<'w> Batch<'w> {
         )
     }
 
-    /// Adds the batch's ephemeral events, and deletes those that every relay has read.
+    /// Builds the insert of the batch's ephemeral events, and the deletion of those older than `EPHEMERAL_KEPT`.
     fn pass_on_ephemeral<'b>(&'b self, now: i64, parameters: &mut Parameters<'b>) -> [String; 2] {
         let columns = [
             parameters.bigints(self.ephemeral.iter().map(|(seq, _)| *seq).collect()),
@@ -317,6 +340,13 @@ impl<'w> Batch<'w> {
         ]
     }
 
+    /// Builds the insert of the added events. The less obvious columns are:
+    ///
+    /// - `time` and `id_order`: the event's sort key. `id_order` is made from the id's first 8 bytes.
+    /// - `id_rest`: the id's other 24 bytes.
+    /// - `author`: the first 8 bytes of the public key.
+    /// - `mark`: a check value that tells apart authors who share those 8 bytes.
+    /// - `address`: the hash of the address of a replaceable or addressable event.
     fn insert_events<'b>(&'b self, parameters: &mut Parameters<'b>) -> String {
         let events = || self.added.iter().map(|(seq, event)| (*seq, event));
         let keys = || events().map(|(seq, event)| Key::of(&**event, seq));
@@ -346,7 +376,7 @@ impl<'w> Batch<'w> {
         )
     }
 
-    /// The changes of the sums of ids (STORE-N02).
+    /// Returns the changes that the batch makes to the runs' sums of ids (STORE-N02).
     fn sums(&self) -> SumChanges {
         let mut changes = SumChanges::default();
         self.added.values().for_each(|event| changes.add(&**event));

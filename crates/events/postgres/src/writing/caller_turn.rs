@@ -1,10 +1,11 @@
-//! A write turn that a caller keeps open over several calls (STORE-T01).
+//! A write turn that a caller keeps open over several method calls (STORE-T01).
 //!
-//! A *turn* is a transaction that holds the write lock. Here the caller owns the transaction, so that other components
-//! can write in it too, and lends it for each call. Each call writes its batch at once, so the next call sees it.
+//! A *turn* (`WriteTurn`) is a transaction that holds the store's write lock. Here the caller owns the transaction, so
+//! that the job queues can write in it too. The caller lends it to each method as a `Lent`, a borrow with its type
+//! erased, which `lent` downcasts. At the end, the caller commits the transaction, and then calls `committed`.
 //!
-//! A *batch* is the set of changes that a turn has collected in memory. `Lent` is the borrowed transaction with its
-//! type erased, and `lent` downcasts it. The caller commits the transaction, and then calls `committed`.
+//! A turn collects its changes in memory, as a *batch*. A method that changes events *resumes* the turn by attaching
+//! the lent transaction. It then *pauses* the turn by writing the batch and detaching the transaction again.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use crate::{
     store::error,
 };
 
-/// The turn between two calls. `None` once it has failed or committed.
+/// The turn between two calls, with `()` in place of its transaction. `None` once it has failed or committed.
 struct PausedTurn<'w>(Option<WriteTurn<'w, ()>>);
 
 /// Takes the write lock, and returns the turn and its transaction separately.
@@ -32,6 +33,7 @@ pub(crate) async fn begin(writer: &Writer) -> Result<Begun<'_>, Error> {
         return Err(Error::Closed);
     }
 
+    // `with` puts its argument in place of the turn's transaction, and returns the turn and the replaced value.
     let (turn, held) = writer.turn().await.map_err(error)?.with(());
     Ok((Box::new(PausedTurn(Some(turn))), Box::new(held)))
 }
@@ -47,10 +49,12 @@ impl<'w> PausedTurn<'w> {
         Ok(turn.with(lent(held)?).0)
     }
 
-    /// Writes the batch, so that the next call sees it.
+    /// Writes the batch, so that the next call sees it. Then detaches the transaction, and puts the turn back.
     async fn pause(&mut self, mut turn: WriteTurn<'w, &mut HeldTransaction>) -> Result<(), DatabaseError> {
         if let Some((sql, parameters)) = turn.batch.statement() {
             let rows = turn.transaction.query(&sql, &parameters.list()).await?;
+            // The store keeps sums of ids over runs of events, for reconciliations (NIP-77). The statement returns the
+            // runs that have become too large, which a later write splits.
             turn.writer.note_large_runs(&rows);
         }
         turn.next_batch();
@@ -84,6 +88,7 @@ impl EngineTurn for PausedTurn<'_> {
             let mut removed = 0;
             let mut has_more = true;
             while has_more {
+                // The closure tests an event's owner. Here, the events of every owner are removed.
                 let next = turn.remove_next(&mut executor, Reason::Erased, |_| true);
                 let (count, more) = next.await.map_err(error)?;
                 removed += count;
@@ -102,6 +107,7 @@ impl EngineTurn for PausedTurn<'_> {
         state: Option<Vec<u8>>,
     ) -> BoxFuture<'t, Result<(), Error>> {
         Box::pin(async move {
+            // A state is a named blob, and `None` removes it. It is no part of the batch, so it is written directly.
             let held = lent::<HeldTransaction>(held)?;
             let name = (&name as _, Type::TEXT);
             let saved = match &state {
@@ -112,6 +118,7 @@ impl EngineTurn for PausedTurn<'_> {
         })
     }
 
+    /// Gives the transaction the longer time limits that an application's own transactions have.
     fn hold_longer(&mut self, held: Lent<'_>) {
         if let Ok(held) = lent(held) {
             hold_longer(held);

@@ -1,9 +1,16 @@
-//! Fetches the stored events that decide whether a batch's events are admitted: duplicates, other versions,
-//! deletion requests and their targets. This usually takes one round trip (see `esker_events_api::facts`).
+//! Fetches the *facts* for a batch of incoming events: the stored events that decide whether they are admitted. These
+//! are duplicates, other versions, deletion requests and their targets. This usually takes one round trip (see
+//! `esker_events_api::facts`).
 //!
-//! The look-ups use 64-bit keys, which different values may share. `event_requests` has a row for each *target* of a
-//! deletion request: the key of an id or an address, or `EVERYTHING` for a request to vanish (NIP-62). Such a request
-//! is *honoured* if it names this relay or all relays. `seq` is an event's offset in the change log.
+//! The look-ups use 64-bit *keys*, which different values may share. `id_order` and `keys::author` derive a key from
+//! the first bits of an id or a public key. `Secret` computes the other keys, as hashes under the store's random
+//! secret, so that nobody can construct collisions. An *address* identifies all versions of a replaceable event. An
+//! event's *owner* may delete it: that is its author, or the recipient of a gift wrap. `seq` is an event's offset in
+//! the change log.
+//!
+//! A *request* is a deletion request (NIP-09) or a request to vanish (NIP-62). `event_requests` has an *index row* for
+//! each *target* of a request: the key of an id or an address, or `EVERYTHING` for a request to vanish. A request to
+//! vanish is *honoured* if it names this relay or all relays.
 
 use std::sync::Arc;
 
@@ -24,7 +31,7 @@ use crate::rows::{AT_ADDRESS, EVERYTHING, WITH_ID};
 /// others are read in case it only shares the key by collision.
 const REQUESTS: usize = 4;
 
-/// Selects the index rows of the requests with the offsets `$2` whose author is among `$1`.
+/// Selects the index rows of the requests whose `seq` is among `$2` and whose author is among `$1`.
 const UNREADABLE: &str =
     "SELECT author, target, time FROM {schema}.event_requests WHERE author = ANY ($1) AND seq = ANY ($2)";
 
@@ -40,8 +47,8 @@ impl FactsQuery {
         let secret = writer.secret;
         let FactsRequest { ids, addresses, .. } = FactsRequest::of(events);
 
-        // With revocable deletions, the batch itself may delete the newest requests, at most one for each id that it
-        // names. Older requests then decide.
+        // With revocable deletions, a request can itself be deleted. The batch may thus delete the newest requests, at
+        // most one for each id that it names. Older requests then decide, so more of them are read.
         let requests = if writer.options.revocable_deletions {
             REQUESTS + ids.len()
         } else {
@@ -52,6 +59,9 @@ impl FactsQuery {
         let addresses = addresses.iter().map(|address| secret.address(address)).collect();
         let (authors, targets) = requests_about(events, secret).into_iter().unzip();
 
+        // The three branches find the `seq` of the events with the ids, of the events at the addresses, and of the
+        // newest requests for each author and target. The left join adds each event's JSON, and keeps a `seq` whose
+        // event is missing.
         let sql = format!(
             "SELECT found.seq, e.json, e.checksum FROM (\
                SELECT f.seq FROM unnest($1) AS p (value) CROSS JOIN LATERAL {WITH_ID} f \
@@ -76,10 +86,11 @@ impl FactsQuery {
     }
 }
 
-/// Returns the stored events that a [`FactsQuery`] finds, with their `seq`. `answer` has its rows, if it has run already.
+/// Returns the stored events that a [`FactsQuery`] finds, with their `seq`. `answer` has the query's rows if the caller
+/// has run it already.
 ///
-/// The second list has the requests of which only the index row counts: damaged ones, and requests to vanish
-/// that were honoured under another relay URL than this handle has.
+/// The second list has the requests that are known only by their index rows, and that still keep events out. These are
+/// damaged requests, and requests to vanish that were honoured when the store had another relay URL.
 pub(crate) async fn fetch(
     transaction: &mut HeldTransaction,
     events: &[Arc<Event>],
@@ -94,6 +105,7 @@ pub(crate) async fn fetch(
         let query = FactsQuery::new(events, writer);
         transaction.query(query.sql(), &query.parameters()).await?
     };
+    // This leaves out the damaged events, and records them in `writer.damage`.
     let stored = stored::events(&rows, &writer.damage)?;
 
     let relay_url = options.relay_url.as_deref();
@@ -104,7 +116,8 @@ pub(crate) async fn fetch(
         return Ok((stored, Vec::new()));
     }
 
-    // Damaged requests and those for another URL must still block events, so read their index rows.
+    // Damaged requests and those for another URL must still block events, so read their index rows. `seqs` keeps the
+    // rows that are absent from `stored` or that name another URL.
     let mut seqs: Vec<i64> = rows.iter().map(|row| row.get(0)).collect();
     seqs.retain(|seq| {
         stored
@@ -114,6 +127,7 @@ pub(crate) async fn fetch(
 
     let owners: Vec<i64> = events.iter().map(|event| keys::author(event.owner())).collect();
     let parameters = [(&owners as _, Type::INT8_ARRAY), (&seqs as _, Type::INT8_ARRAY)];
+    // The columns are the author, the target and the time. A target of `None` is a request to vanish.
     let request = |row: &Row| {
         let target = Some(row.get(1)).filter(|target| *target != EVERYTHING);
         Unreadable::new(secret, row.get(0), target, row.get(2))
@@ -122,7 +136,8 @@ pub(crate) async fn fetch(
     Ok((stored, unreadable.iter().map(request).collect()))
 }
 
-/// The authors and targets of the requests that could keep the events out.
+/// Returns the keys of the author and the target of each request that could keep one of the events out: a request by
+/// its owner for its id, for its address, or to vanish.
 fn requests_about(events: &[Arc<Event>], secret: Secret) -> Vec<(i64, i64)> {
     let mut requests = Vec::with_capacity(events.len() * 2);
     for event in events {

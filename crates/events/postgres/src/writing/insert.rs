@@ -4,9 +4,12 @@
 //! decide whether the new ones are admitted, such as duplicates and deletion requests. It then decides in memory,
 //! collects the changes in its `batch`, and writes them when it commits.
 //!
-//! An *audience* is the room (NIP-29 group) to which the store assigns an event. A *run* is a range of events whose ids
-//! have a stored sum. `repeat_if_slow` repeats a write with longer time limits (`mode`) if the server has ended it for
-//! being slow.
+//! An *audience* is the room (NIP-29 group) to which the store assigns an event. A store begins to assign audiences
+//! (`has_audiences`) at the latest when it gets an event that carries one. A *request* is an event that removes others:
+//! a deletion request (NIP-09), or a request to *vanish* (NIP-62), which removes its author's events.
+//!
+//! `repeat_if_slow` repeats a write with longer time limits (`mode`) if the server has ended it for being slow. An
+//! error `is_of_one_call` if a single bad value may have caused it, such as a violated constraint.
 
 use std::{
     borrow::{BorrowMut, Cow},
@@ -33,11 +36,11 @@ pub(crate) struct Insert {
     pub(crate) events: Vec<Arc<Event>>,
 }
 
-/// An event counts once more for each this many bytes of JSON, so that batches of large events stay small.
+/// An event's weight is 1, plus its JSON's length divided by this, so that batches of large events stay small.
 const BYTES_PER_WEIGHT: usize = 8 << 10;
 
-/// With this many events, a round trip for the newest run of id sums is cheaper than a search for each
-/// event's run.
+/// Each insert adds its id to the stored sum of a *run*, a range of events by time (`sums.rs`). Most new events belong
+/// to the newest run. From this many events on, a round trip to find that run is cheaper than a search for each event.
 const LARGE_BATCH: usize = 32;
 
 impl Call for Insert {
@@ -159,12 +162,13 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         };
         let events = &*events;
 
-        // The facts may have been read together with the lock. Assigning audiences changes neither the tables nor the
-        // events' keys, so those rows still hold. `unreadable` has the requests that are known only by their index
-        // rows.
+        // `first_facts` has the rows of the facts if the turn has read them in the round trip that took the lock.
+        // Assigning audiences changes neither the tables nor the events' index keys, so those rows still hold.
+        // `unreadable` has the stored requests that count only by their index rows, such as those with damaged JSON.
         let answer = self.first_facts.take();
         let (stored, unreadable) =
             facts::fetch(self.transaction.borrow_mut(), events, self.writer, answer).await?;
+        // The batch needs a stored event's `seq`, its offset in the change log, in case that event is removed below.
         for (seq, event) in &stored {
             self.batch.know(*seq, event);
         }
@@ -185,8 +189,8 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
                         self.batch.remove_known(removed, *reason);
                     }
 
-                    // A request to vanish removes its author's stored events, and any request removes its targets from
-                    // the quarantine.
+                    // `vanish` acts only on a request to vanish. `withdraw` deletes the targets of any request from the
+                    // quarantine, which keeps removed events that could otherwise be restored.
                     self.vanish(&effects).await?;
                     self.batch.withdraw(event, &effects);
                     self.batch.add(Arc::clone(event));

@@ -30,8 +30,9 @@ const FIND_MARK: &str =
 
 /// The mark and the last progress of one handle's turns, for health checks.
 pub(super) struct TurnWatch {
+    /// The key of the advisory lock.
     mark: i64,
-    /// The statements that begin each turn's transaction.
+    /// The statements that begin each turn's transaction: the planner's settings (`BY_INDEX`), and the advisory lock.
     pub(super) settings: String,
     last_progress: Mutex<Instant>,
 }

@@ -1,12 +1,16 @@
 //! Moves events into the quarantine and out of it (STORE-Q01, Q02).
 //!
-//! Each call is one transaction under the write lock, so an event is never in both the store and the quarantine, or
-//! in neither. A *case* is the number under which the events of one ban or removal are kept.
+//! The *quarantine* is a table of events that no query returns, and that can be restored. A *case* is the number under
+//! which the events of one ban or removal are kept. A row's `cursor` is an increasing number that orders the events of
+//! a case. `quarantine::takes` is false for deletion requests and requests to vanish, which must stay in the store.
 //!
-//! The *quarantine* is a table of events that no query returns, and that can be restored. A row's `cursor` is an
-//! increasing number that orders a case. `quarantine::takes` excludes deletion requests and requests to vanish, which
-//! must stay in the store. A `WriteTurn` is the transaction, and commits only if its `batch` has changes or
+//! Each move is one `WriteTurn`, a transaction that holds the store's write lock. So a moved event is never in both the
+//! store and the quarantine, or in neither. A turn commits only if its `batch` has changes to the stored events, or if
 //! `must_commit` is set.
+//!
+//! `repeat_if_slow` runs a write with a short time limit, and once more with a longer one if the server has rolled the
+//! write back for being slow. The `mode` that it passes selects the limit. `turn_with(mode, None)` begins the turn, and
+//! the `None` means that it prefetches nothing for an insert.
 
 use std::sync::Arc;
 
@@ -22,14 +26,17 @@ use tokio_postgres::{Row, types::Type};
 use super::{WriteTurn, Writer, removals::SLICE, stored};
 use crate::queries::{QueryExecutor, Source};
 
+/// Deletes the events with these ids from the quarantine, and returns them in the order in which they were added.
 const TAKE: &str = "WITH taken AS (DELETE FROM {schema}.event_quarantine WHERE id = ANY ($1) RETURNING cursor, id, json) \
     SELECT * FROM taken ORDER BY cursor";
 
+/// Adds events to the case `$1`, from one array for each other column. An event that is in the quarantine already gets
+/// this case and a new cursor.
 const PUT: &str = "INSERT INTO {schema}.event_quarantine (case_number, time, id, address, owner, json) \
     SELECT $1, e.* FROM unnest($2, $3, $4, $5, $6) e \
     ON CONFLICT (id) DO UPDATE SET case_number = $1, cursor = DEFAULT";
 
-/// The event of a row with its cursor, id and JSON.
+/// Converts a row with the columns `cursor`, `id` and `json` into a `Held`, an event in the quarantine.
 pub(crate) fn of_row(row: &Row) -> Held {
     let id = row.get::<_, &[u8]>(1).try_into().unwrap_or_default();
     Held::new(row.get(0), EventId(id), Bytes::copy_from_slice(row.get(2)))
@@ -43,10 +50,13 @@ impl Writer {
             .await
     }
 
+    /// Moves the stored events that match the filter into a case, in one turn.
     async fn hold_matching(&self, case: i64, filter: Filter, mode: TransactionMode) -> Result<u64, Error> {
         let mut executor = QueryExecutor::new(self, Progress::new([filter]), None);
         let mut turn = self.turn_with(mode, None).await?;
 
+        // Read the matches within the turn, in rounds of at most `SLICE`, and remove each from the store. `seq` is an
+        // event's sequence number, and `Reason::Erased` is the same reason as for a direct deletion.
         let mut events = Vec::new();
         loop {
             let round = executor
@@ -85,11 +95,14 @@ impl Writer {
         self.repeat_if_slow(|mode| self.take_out(ids, to, mode)).await
     }
 
+    /// Does the work of `release` in one turn.
     async fn take_out(&self, ids: &[EventId], to: Destination, mode: TransactionMode) -> Result<u64, Error> {
         let ids: Vec<&[u8]> = ids.iter().map(|id| &id.0[..]).collect();
         let mut turn = self.turn_with(mode, None).await?;
         let taken = turn.transaction.query(TAKE, &[(&ids, Type::BYTEA_ARRAY)]).await?;
         turn.must_commit = true;
+
+        // A row whose JSON is damaged yields no event, and is dropped.
         let events: Vec<_> = taken
             .iter()
             .filter_map(|row| of_row(row).event())
@@ -118,6 +131,8 @@ impl Writer {
 impl WriteTurn<'_> {
     /// Inserts events into a case. One that is in the quarantine already moves to the end of this case.
     async fn put(&mut self, case: i64, events: &[Arc<Event>]) -> Result<(), Error> {
+        // `PUT` takes one array for each column. Only replaceable and addressable events have an address, which is
+        // stored as a hash. The owner is the key that may delete the event.
         let events = || events.iter().filter(|event| quarantine::takes(&***event));
         let address = |event: &Event| Address::of(event).map(|address| address_key(&address).to_vec());
         let times: Vec<i64> = events().map(|event| event.created_at()).collect();

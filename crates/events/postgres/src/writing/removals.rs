@@ -1,8 +1,12 @@
-//! Removes events: those that filters match, those that have expired, and those of an author who vanishes.
+//! Removes events: those that filters match, those that have expired, and those of an author who has sent a request to
+//! vanish (NIP-62).
 //!
 //! A *turn* (`WriteTurn`) is a transaction that holds the write lock, and its `batch` collects the changes to write.
-//! Each removal is recorded in the change log, which *forgets* it after a retention period. The queries here pass
-//! `None` as their expiry time, so that they find expired events too.
+//! A `QueryExecutor` reads the matches of some filters in *rounds* of limited size. It gets `None` as its expiry time
+//! here, so that it finds expired events too.
+//!
+//! The *change log* lists the accepted and the removed events in commit order, each at an *offset* (`seq`). It
+//! *forgets* a removal after a retention period. An event's *owner* is its author, or the recipient of a gift wrap.
 
 use std::borrow::BorrowMut;
 
@@ -23,9 +27,10 @@ pub(super) const SLICE: RoundLimits = RoundLimits {
 const EXPIRED: &str =
     "SELECT seq, json, checksum FROM {schema}.events WHERE expires <= $1 ORDER BY expires, seq LIMIT $2";
 
-/// Deletes up to `$2` removals from the start of the log, and stops before the first whose time is `$1` or later. So
-/// `forgotten_to` can record the offset up to which all are gone. The log's row is locked first, as by every write.
-/// Returns a row only if it has deleted some.
+/// Deletes up to `$2` removals from the start of the log, and stops before the first whose time is `$1` or later. That
+/// leaves no gap, so `forgotten_to` can record the offset up to which all removals are gone. If no such removal is
+/// found, the bound is `i64::MAX`. The log's row is locked first, as by every write. Returns a row only if it has
+/// deleted some removals.
 const FORGET_REMOVALS: &str = "
     WITH log AS (SELECT FROM {schema}.event_log FOR UPDATE), \
     oldest AS (SELECT seq, time FROM {schema}.event_removals, log ORDER BY seq LIMIT $2), \
@@ -33,6 +38,7 @@ const FORGET_REMOVALS: &str = "
     forgotten AS (DELETE FROM {schema}.event_removals r USING old WHERE r.seq = old.seq RETURNING r.seq) \
     UPDATE {schema}.event_log SET forgotten_to = (SELECT max(seq) FROM forgotten) WHERE EXISTS (SELECT FROM forgotten) RETURNING 1";
 
+/// Deletes the ephemeral events from before `$1`. Their table only passes them to other relays on the same database.
 const FORGET_EPHEMERAL: &str = "DELETE FROM {schema}.ephemeral_events WHERE time < $1";
 
 impl Writer {
@@ -72,7 +78,7 @@ impl Writer {
                 .query(EXPIRED, &[(&now, Type::INT8), (&slice, Type::INT8)])
                 .await?;
 
-            // Damaged events stay until they are set aside.
+            // An event with a wrong checksum is skipped and recorded in `damage`. It stays until it is moved out.
             let intact = stored::events(&expired, &self.damage)?;
             let count = intact.len() as u64;
             for (seq, event) in intact {
@@ -91,8 +97,8 @@ impl Writer {
         Ok(removed)
     }
 
-    /// Forgets the removals that are older than the change log keeps them, and ephemeral events that were
-    /// delivered.
+    /// Forgets the removals that are past the change log's retention period, and deletes the ephemeral events that are
+    /// older than `EPHEMERAL_KEPT` seconds.
     async fn trim_log(&self, now: i64) -> Result<(), Error> {
         let before = self.options.forgets_before(now);
         let ephemeral = now - EPHEMERAL_KEPT;
@@ -115,6 +121,8 @@ impl Writer {
 impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
     /// Removes all events that a vanish request removes (STORE-D07): the author's own, except gift wraps to
     /// others, and the gift wraps to the author (STORE-W06).
+    ///
+    /// `effects` describes what a new event causes. `vanished` is set for a vanish request, to its author and time.
     pub(super) async fn vanish(&mut self, effects: &Effects) -> Result<(), Error> {
         let Some((author, until)) = effects.vanished else {
             return Ok(());
@@ -137,6 +145,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
 
         let mut executor = QueryExecutor::new(self.writer, Progress::new([own, wraps]), None);
         loop {
+            // The test spares the gift wraps that belong to other recipients. `.1` says whether more events match.
             let next = self.remove_next(&mut executor, Reason::Vanished, |owner| owner == author);
             if !next.await?.1 {
                 return Ok(());
@@ -144,8 +153,8 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         }
     }
 
-    /// Removes the next events of a query whose owner passes the test. Returns their number, and whether there
-    /// are more.
+    /// Reads the query's next round, and removes those of its events whose owner passes `test`. Returns the number
+    /// removed, and whether the query has further rounds.
     pub(super) async fn remove_next(
         &mut self,
         executor: &mut QueryExecutor<'_>,

@@ -1,7 +1,9 @@
-//! Lets a slow writer succeed, although the server soon takes the write lock from a silent one (STORE-W17).
+//! Repeats a write that PostgreSQL has rolled back because this process was too slow (STORE-W17).
 //!
-//! The server cannot tell a slow upload from a lost client. A writer that is still there afterwards therefore
-//! repeats its write with the longer limits of an application's transaction.
+//! A write first runs as a `TransactionMode::Short` transaction. The server ends that soon after its client goes
+//! silent, so that a lost client does not keep the store's write lock. But the server cannot tell a slow upload from
+//! a lost client. The second attempt therefore runs as `TransactionMode::Held`, which has the longer time limits of a
+//! transaction that an application holds open.
 
 use std::time::Instant;
 

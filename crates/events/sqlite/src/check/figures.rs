@@ -1,4 +1,4 @@
-//! Checks the statistics: the number and size of the events of each kind (STORE-K01).
+//! Checks the statistics, or *figures*: the stored number and size of the events of each kind (STORE-K01).
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{Error, Part, Reporter, check::found, kinds::KindChanges};
@@ -9,11 +9,13 @@ impl SqliteStore {
     /// Compares the statistics with the events in one snapshot. Later writes change both equally, so a repair can
     /// add the differences in a separate transaction.
     pub(super) async fn check_figures(&self, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
+        // The first argument of `read_or_write` chooses a snapshot (`false`) or a write transaction (`true`).
         let differences = self.read_or_write(false, differences).await?;
         for text in differences.problems() {
             found(report, Part::Figures, text, repair);
         }
         if repair && differences.iter().next().is_some() {
+            // Writing a `Tally` adds its amounts to the stored statistics.
             let tally = Tally::of_kinds(differences);
             self.read_or_write(true, move |sql| tally.write(sql)).await?;
         }
@@ -28,7 +30,8 @@ fn differences(sql: &Connection) -> Result<KindChanges, DatabaseError> {
     let mut kinds = KindChanges::default();
     for statement in [
         "SELECT kind, 1, length(json), 0 FROM esker_events",
-        // The stored form of an event that belongs to a room ends with its audience, which is an array.
+        // If the store files events under their rooms (`has_audiences`), the stored JSON of such an event ends with an
+        // array that names its room.
         "SELECT kind, 0, 0, 1 FROM esker_events WHERE substr(json, -2) = CAST(']}' AS BLOB) \
             AND (SELECT has_audiences FROM esker_event_store)",
         "SELECT kind, -events, -bytes, -room_events FROM esker_event_kinds",

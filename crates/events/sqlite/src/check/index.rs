@@ -1,15 +1,21 @@
-//! Gives `esker_events_api::check` access to the events and the index tables, which it compares.
+//! The SQLite side of the integrity check that compares the index tables with the events.
 //!
-//! That comparison knows only numbered tables of rows. The tag index is presented as one of them, and the columns
-//! `kind` and `expires` of `esker_events` as another. Rows of the tag index that were not flushed when the check
-//! began are left out, because they may reach the file at any time.
+//! `esker_events_api::check` drives that comparison through the trait `Tables`. It reads each event with the rows that
+//! the event should have (`events`), and then the rows that the tables do have (`rows`). Other writes continue
+//! meanwhile, so it confirms each difference in one transaction, which can also repair it: `incomplete` for missing
+//! rows, and `extra` for stray ones. Each step uses `read_or_write`, which runs a closure in a write if its first
+//! argument is true, and otherwise in a snapshot.
 //!
-//! The *tag index* is an LSM tree. It is split into *shards* by key range, and each shard is flushed from memory into
-//! sorted, immutable *runs*. A row's *mark* is a check value of its event's author. A *backfill* adds the rows of a new
-//! optional index to older events. `seq` is an event's offset in the change log.
+//! The comparison knows only numbered tables of `IndexRow`s. A row has its event's `seq`, which is the event's offset
+//! in the change log, and some numeric columns. Two structures are presented as further tables:
 //!
-//! `read_or_write` runs a closure in a write if its first argument is true, and otherwise in a snapshot. A `RunStart`
-//! concerns another kind of run: a range of events whose ids have a stored sum.
+//! - `EVENT_ROW` stands for the columns `kind` and `expires` of `esker_events`.
+//! - `BY_TAG` stands for the *tag index*, an LSM tree whose own type of row is `Row`. It is split into *shards* by
+//!   ranges of the tag's hash, and each shard is flushed from memory into sorted, immutable *runs*. Rows that were not
+//!   flushed when the check began are left out, because they may reach the file at any time.
+//!
+//! A *request to vanish* (NIP-62) deletes all events of its author on the relays that it names. If it is *honoured*,
+//! because it applies to this relay, it has a row in the table `VANISHES`.
 
 use std::sync::Arc;
 
@@ -47,12 +53,13 @@ use crate::{
 /// A read ends after this many events, or once their JSON has this many bytes.
 const EVENTS: usize = 250;
 const BYTES: usize = 4 << 20;
-/// The memory of the check's own `RunCache`, which keeps the directories of the tag index's runs.
+/// The memory of the check's own `RunCache`. It keeps the runs' *directories*, which tell the block that has a row.
 const DIRECTORY_BYTES: u64 = 8 << 20;
 
 /// The number of the table that stands for the columns `kind` and `expires` of an event's own row.
 const EVENT_ROW: usize = rows::NAMES.len();
 
+/// Reads the events after the `seq` `?1`. `damage::intact` verifies the first column against the second.
 const NEXT: &str =
     "SELECT json, checksum, seq, kind, coalesce(expires, 0) FROM esker_events WHERE seq > ?1 ORDER BY seq";
 /// Tests whether an event's own row has this kind and expiration. 0 stands for no expiration.
@@ -70,6 +77,7 @@ pub(super) struct CheckedTables<'s> {
 /// Derives the rows that events should have, and compares them with the file.
 #[derive(Clone)]
 struct ExpectedRows {
+    /// Supplies the store's options, its unflushed tag rows (`memtable`), and the `secret` key of the indexes' hashes.
     writer: EventWriter,
     /// How far each shard of the tag index was flushed when the check began.
     shards: Arc<Shards>,
@@ -151,6 +159,8 @@ impl Tables for CheckedTables<'_> {
         self.store.read_or_write(repair, work).await
     }
 
+    /// Checks the stored sums of ids that reconciliation (NIP-77) uses. Each sum covers a range of events, which begins
+    /// at a `RunStart`. These ranges are unrelated to the runs of the tag index.
     async fn sums(&self, start: RunStart, repair: bool) -> Result<(Vec<String>, Option<RunStart>), Error> {
         let work = move |sql: &Connection| sums::check(sql, start, repair);
         self.store.read_or_write(repair, work).await
@@ -160,12 +170,13 @@ impl Tables for CheckedTables<'_> {
 impl ExpectedRows {
     /// Returns `false` for a row of the tag index that was not flushed when the check began.
     fn is_compared(&self, row: &IndexRow) -> bool {
+        // Column 0 is the tag's hash. `complete_to` has the `seq` up to which each shard was flushed.
         row.table != rows::BY_TAG || row.seq <= self.shards.complete_to[shard_of(row.columns[0])]
     }
 
     /// All rows of an event, including those that are not flushed yet.
     ///
-    /// `is_honoured` is true for a request to vanish (NIP-62) that is in force here, which has one more row.
+    /// `indexes` says which optional indexes cover the event. `is_honoured` adds the row of a request to vanish.
     fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
         let secret = self.writer.secret;
         let mut rows = rows::of(event, seq, secret, is_honoured);
@@ -182,6 +193,8 @@ impl ExpectedRows {
     fn events(&self, sql: &Connection, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
         let vanishing = Vanishing::read(sql)?;
         let indexes = indexes::read(sql)?;
+        // `facts` answers the lookups of `forbidden`, such as whether a deletion request names an event. This snapshot
+        // has added no rows of its own, and `version` is only a cache.
         let mut facts = FileFacts {
             sql,
             runs: &Runs::read(sql, &self.runs)?,
@@ -200,7 +213,10 @@ impl ExpectedRows {
             && bytes < BYTES
             && let Some(row) = found.next()?
         {
+            // The columns `seq`, `kind` and `expires`, as they are stored.
             let own = IndexRow::new(EVENT_ROW, row.get(2)?, [row.get(3)?, row.get(4)?]);
+            // If the checksum is wrong, this records the damage and returns `None`. `Examined` then gets no bytes,
+            // and reports the event as damaged.
             let json = damage::intact(row, own.seq, self.writer.memtable.damage());
             bytes += json.map_or(0, <[u8]>::len);
 
@@ -210,8 +226,8 @@ impl ExpectedRows {
                 rows.retain(|row| self.is_compared(row));
                 examined.rows = Some(rows);
 
-                // Look for an event that should not be stored, because it was deleted or superseded. A vanished event
-                // whose rows await removal is no fault.
+                // Look for an event that should not be stored, because it was deleted or superseded. A request to
+                // vanish hides its events first and deletes them later, so a hidden event is no fault.
                 if !vanishing.hides(sql, own.seq, Canonical::new(event.json()))? {
                     let forbidden = forbidden(event, &mut facts)?;
                     examined.forbid(forbidden);
@@ -256,9 +272,12 @@ impl ExpectedRows {
         mut rows: Vec<IndexRow>,
         repair: bool,
     ) -> Result<Vec<IndexRow>, DatabaseError> {
+        // The tag rows of a removed event rightly stay in their runs until a compaction. `removed` lists those events.
         let mut removed = Removed::new(sql, newest_offset(sql)?);
         let runs = Runs::read(sql, &self.runs)?;
-        // A backfill writes rows before it records its progress, so the rows of the complete indexes are right too.
+
+        // A *backfill* adds the rows of a new optional index to older events. A row is right if it fits either the
+        // recorded progress of the backfills, or the state after they have all finished (`built_after(0)`).
         let indexes = indexes::read(sql)?;
         let indexes = [indexes.built_after(0), indexes];
 
@@ -270,33 +289,36 @@ impl ExpectedRows {
             let event = stored(sql, seq)?;
 
             // Any request to vanish may have its row, because the relay may have had another URL when it arrived.
-            let of = |indexes| {
+            let rows_under = |indexes| {
                 event
                     .iter()
                     .flat_map(move |event| self.rows(indexes, event, seq, event.kind() == kind::VANISH))
             };
-            let own: Vec<IndexRow> = indexes.iter().flat_map(of).collect();
+            let expected: Vec<IndexRow> = indexes.iter().flat_map(rows_under).collect();
 
-            for row in rows.iter().filter(|row| !own.contains(row)) {
-                // The event may have been removed or indexed again since the row was read.
-                let is_there = match row.table {
+            for row in rows.iter().filter(|row| !expected.contains(row)) {
+                // Confirm that the row still exists, because the event may have been removed or indexed again since.
+                let is_stray = match row.table {
                     rows::BY_TAG => {
                         !removed.has(seq)? && tags::find(&runs, row)? == Some(Row::of_index_row(row))
                     }
 
-                    // A damaged request that was moved out of the store keeps its rows, so that it still blocks events.
+                    // A damaged request to delete or vanish keeps its rows after it was set aside, so that it still
+                    // blocks the events that it names.
                     rows::DELETIONS | rows::VANISHES if damage::is_kept_request(sql, seq)? => false,
                     _ => exists(&runs, row)?,
                 };
-                if is_there {
+                if is_stray {
                     extra.push(*row);
 
-                    // If the row differs only in its mark, a merge may have dropped the right row in its favour, so the
-                    // repair adds that row again. `at_most` makes rows equal that have the same tag, kind and key.
+                    // A tag row is identified by its tag, kind and sort key, and `at_most` resets its other fields,
+                    // such as the check value of the author. A compaction keeps one row of each identity, so it may
+                    // have dropped the right row in favour of this stray one. The repair adds the right row again.
                     let identity = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
                     replacements.extend(
-                        own.iter()
-                            .find(|own| own.table == rows::BY_TAG && identity(own) == identity(row)),
+                        expected
+                            .iter()
+                            .find(|right| right.table == rows::BY_TAG && identity(right) == identity(row)),
                     );
                 }
             }
@@ -330,6 +352,7 @@ impl ExpectedRows {
         self.compactor(sql)?.add_all(packed)
     }
 
+    /// Deletes stray rows.
     fn delete(&self, sql: &Connection, rows: &[IndexRow]) -> Result<(), DatabaseError> {
         rows.iter().try_for_each(|row| rows::delete(sql, row))?;
 
@@ -342,6 +365,7 @@ impl ExpectedRows {
         shards.try_for_each(|rows| compactor.rewrite(shard_of(rows[0].tag), rows))
     }
 
+    /// Returns the writer of the tag index's runs.
     fn compactor<'c>(&'c self, sql: &'c Connection) -> Result<Compactor<'c>, DatabaseError> {
         Compactor::new(sql, &self.runs, self.writer.options.clock.now())
     }
@@ -358,6 +382,7 @@ fn event_row(event: &Event, seq: i64) -> IndexRow {
     IndexRow::new(EVENT_ROW, seq, [event.kind().into(), expires])
 }
 
+/// Returns `true` if the file has this row, whichever table it belongs to.
 fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
     let [kind, expires, ..] = row.columns;
     match row.table {

@@ -26,6 +26,7 @@ const PAGE: i64 = 1_000;
 const LAST: &str = "SELECT max(coalesce((SELECT max(seq) FROM esker_events), 0), \
     coalesce((SELECT max(seq) FROM esker_event_removals), 0))";
 
+/// Selects up to `?2` removals after the offset `?1`, as the fields of `RemovalRow`.
 const REMOVALS: &str = "SELECT seq, id, reason, EXISTS (SELECT 1 FROM esker_events e WHERE e.seq = r.seq) \
     FROM esker_event_removals r WHERE seq > ?1 ORDER BY seq LIMIT ?2";
 
@@ -64,6 +65,7 @@ impl SqliteStore {
                 let text = format!("the tag index is about to lose the rows of event {seq}, which is stored");
                 found(report, Part::Log, text, repair);
                 if repair {
+                    // Clear the event's bit.
                     self.read_or_write(true, move |sql| integrity::keep_rows(sql, seq))
                         .await?;
                 }
@@ -82,8 +84,8 @@ impl SqliteStore {
             };
             after = end;
 
-            // The offsets of the removed events that have rows. An event may be stored again after its removal, but one
-            // with a lower offset than its removal should be gone.
+            // Look up the offsets of those removed events that are still in the file. An event may be stored again
+            // after its removal, but one with a lower offset than its removal should be gone.
             let stored = self
                 .offsets(page.iter().filter_map(RemovalRow::id), Scope::Present)
                 .await?;

@@ -1,8 +1,14 @@
-//! Checks the structure of the tag index's runs, and reads their rows as if they were one table.
+//! The part of the store's integrity check that concerns the tag index. `check_runs` verifies its structure. `next`,
+//! `exists` and `find` let the rest of the check read it like an ordinary table, and compare its rows with the events.
 //!
-//! The *tag index* is an LSM tree in the store's file. It is split into *shards* by key range, and each shard has
-//! sorted, immutable *runs* of rows. A row's *mark* is a check value of its event's author. Older versions wrote rows
-//! without one, and a *backfill* rewrites those.
+//! The *tag index* is an LSM tree in the store's file. A `Row` has a `tag` (the 64-bit key of a tag value, an author or
+//! an id), the event's kind, and the event's sort `key`, whose `seq` identifies the event. Those three identify the
+//! row. Its `mark` is a check value of the event's author. Older versions wrote rows without one, and a background
+//! *backfill* adds it. An `IndexRow` is the same row in the check's generic form.
+//!
+//! The index is split into *shards* by ranges of `tag`, and each shard has immutable *runs* of rows in descending
+//! order. So the *first* row is the highest. The rows of a removed event stay until runs are merged, and `Removed`
+//! lists those events.
 //!
 //! `read_or_write` runs a closure in a write if its first argument is true, and otherwise in a snapshot.
 
@@ -29,8 +35,10 @@ use crate::{
 const PAGE: usize = 5_000;
 
 impl SqliteStore {
-    /// Checks that the runs can be read. With `repair`, it deletes the remains of lost runs (*orphans*) and rewrites
-    /// the damaged shards. Returns `false` if unreadable runs remain.
+    /// Checks that the runs can be read, and passes each fault to `report` with `found`. With `repair`, it deletes the
+    /// data whose run is lost (*orphans*), and rewrites the damaged shards from their readable rows.
+    ///
+    /// Returns `false` if it has found damage and not repaired it.
     pub(super) async fn check_runs(&self, repair: bool, report: Reporter<'_>) -> Result<bool, Error> {
         let mut are_sound = !self.read_or_write(false, integrity::has_orphans).await?;
         if !are_sound {
@@ -57,7 +65,7 @@ impl SqliteStore {
                     repair,
                 );
                 if repair {
-                    // The empty list means that no further rows are to be dropped.
+                    // `merge` lends the compactor in a write of its own. The empty list names no further rows to drop.
                     self.merge(move |compactor, _| compactor.rewrite(shard, &[]))
                         .await
                         .map_err(error)?;
@@ -66,29 +74,34 @@ impl SqliteStore {
             }
         }
 
+        // Delete whatever the rewritten shards have left without a run.
         if repair && !are_sound {
             self.read_or_write(true, integrity::delete_orphans).await?;
         }
         Ok(are_sound || repair)
     }
 
-    /// Invalidates every process's caches of the tag index, by changing the stamp with which each shard's entries are
-    /// validated.
+    /// Invalidates every process's cache of the tag index after a repair. A cached entry is valid only while its
+    /// shard's *stamp* is unchanged, so this gives each shard a new stamp.
     pub(super) async fn finish_repair(&self) -> Result<(), Error> {
         let restamp = |sql: &Connection| (0..SHARDS).try_for_each(|shard| shards::restamp(sql, shard));
         self.read_or_write(true, restamp).await
     }
 }
 
-/// The next rows in descending order, without those of removed events.
+/// Returns up to `PAGE` rows that follow `after` in descending order, without those of removed events. With `None`, it
+/// begins at the highest row.
 pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<IndexRow>, DatabaseError> {
     let mut removed = Removed::new(runs.sql, newest_offset(runs.sql)?);
+    // `first` is the highest row that the page may have. There is none if `after` is the lowest possible row.
     let Some(first) = after.map_or(Some(Row::FIRST), |row| Row::of_index_row(&row).below()) else {
         return Ok(Vec::new());
     };
 
     let mut found = Vec::new();
     for shard in (0..=shard_of(first.tag)).rev() {
+        // Read from `first` in its own shard, and from the top in each lower one, down to the shard's lowest tag.
+        // `i64::MIN` sets no bound on the events' times.
         let start = first.min(Row::first_of(shard_end(shard)));
         let mut rows = runs.cursor(start, shard_start(shard), i64::MIN)?;
         while let Some(row) = rows.next()? {
@@ -101,15 +114,17 @@ pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<Index
     Ok(found)
 }
 
-/// Returns `true` if the index has a row. If the row is expected without an author mark, any mark will do, because
+/// Returns `true` if the index has `row`. If the row is expected without an author mark, any mark will do, because
 /// a backfill may have added it meanwhile.
 pub(super) fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
-    let own = Row::of_index_row(row);
-    Ok(find(runs, row)?.is_some_and(|found| own == found || own.mark == UNMARKED))
+    let expected = Row::of_index_row(row);
+    Ok(find(runs, row)?.is_some_and(|found| expected == found || expected.mark == UNMARKED))
 }
 
 /// Finds the stored row with the same tag, kind and key, whatever its mark.
 pub(super) fn find(runs: &Runs<'_>, row: &IndexRow) -> Result<Option<Row>, DatabaseError> {
+    // `at_most` sets the fields that do not identify a row to their maximum. A descending scan from there meets the
+    // wanted row first, and two rows with the same tag, kind and key compare equal.
     let row = Row::of_index_row(row).at_most();
     Ok(runs.of_tag(row)?.next()?.filter(|found| found.at_most() == row))
 }

@@ -1,12 +1,16 @@
 //! Runs each query within its time budget (STORE-K05). A cheap query starts on its caller's thread, which
 //! saves two thread switches, and moves to a reader's thread if it takes too long.
 //!
-//! The *budget* limits the time of all pages of a query together, and `page_time` that of one page. A *part* is one
-//! stretch of a page, in one snapshot on one thread. `SqliteStore::short_read` is the time that a part may take on the
-//! caller's thread, and zero forbids such parts.
+//! A query returns its result in *pages*, and passes the matching events to a *sink*. The *budget* limits the time of
+//! all pages of a query together, and `page_time` that of one page. A query that exceeds its budget fails, whereas a
+//! page that runs out of time ends early.
 //!
-//! A *head* is the cached newest index rows of one author or tag and one kind. An *overview* lists the rows of all
-//! kinds of an author or tag with one look-up.
+//! A *part* is one stretch of a page, in one snapshot on one thread. Only the first part may run on the caller's
+//! thread, as a *short read*. `SqliteStore::short_read` is the time that this part may take, and zero forbids it. Later
+//! parts run on a *reader*, one of the database's threads for reading.
+//!
+//! An event's *offset*, or sequence number, is its position in the change log. All pages of a query see the events up
+//! to the same offset, `as_of`.
 
 use std::{
     sync::PoisonError,
@@ -30,17 +34,19 @@ use crate::{
 
 /// The most look-ups in the file with which a query begins on the thread of its caller.
 const MAX_SHORT_LOOKUPS: usize = 128;
-/// The number of cached heads that take as long to read as one look-up in the file.
+/// The number of heads that take as long to read as one look-up in the file. A *head* is the cached newest index rows
+/// of one author or tag and one kind.
 const HEADS_PER_LOOKUP: usize = 32;
 
-/// Estimates whether a query is cheap enough for its caller's thread. This assumes that the first rows of
-/// authors are cached. If too many are not, a reader takes over.
+/// Estimates the index look-ups of a query, and returns whether they are few enough for its caller's thread. This
+/// assumes that the heads of authors are cached. If too many are not, a reader takes over.
 fn is_short(filters: &[Filter]) -> bool {
     let lookups = filters.iter().map(|filter| {
         let ids = filter.ids.iter().map(|ids| ids.len());
         let authors = filter.authors.iter().map(|authors| authors.len());
         let kinds = filter.kinds.as_ref().map_or(1, |kinds| kinds.len());
-        // With more kinds, one overview of the value serves them all.
+        // The scans for one author or tag value. Up to `DIRECT_KINDS` kinds get a scan each. With more, one look-up
+        // lists the rows of all kinds.
         let per_value = if kinds <= DIRECT_KINDS { kinds } else { 1 };
         let tags = filter
             .tags
@@ -48,19 +54,20 @@ fn is_short(filters: &[Filter]) -> bool {
             .chain(&filter.tags_all)
             .map(|tag| tag.values.len());
 
-        // `others` is the number of combinations of ids and tag values, or `None` if the filter has neither. `scans` is
-        // the number of scans by author, or by kind if it names no authors.
+        // The number of combinations of ids and tag values, or `None` if the filter has neither.
         let others = ids.chain(tags).reduce(usize::saturating_mul);
+        // The number of scans by author, or by kind if the filter names no authors.
         let scans = authors.fold(per_value, usize::saturating_mul);
 
         match (others, &filter.kinds) {
             // Only authors and kinds: cached heads answer most scans, but each kind costs at least one look-up.
             (None, Some(_)) => scans.div_ceil(HEADS_PER_LOOKUP).max(kinds),
-            // Some kinds have no rows for pairs of an author and a tag value. The authors and the values are then
-            // looked up separately, so their costs add up instead of multiplying.
+            // Replaceable and addressable kinds have no index rows for pairs of an author and a tag value. The authors
+            // and the values are then looked up separately, so their costs add up instead of multiplying.
             (Some(others), Some(kinds)) if !kinds.iter().all(|kind| keys::has_pair_keys(*kind)) => {
                 scans.saturating_add(per_value.saturating_mul(others))
             }
+            // Otherwise each combination costs one look-up.
             _ => scans.saturating_mul(others.unwrap_or(1)),
         }
     });
@@ -78,24 +85,29 @@ enum QueryThread {
 
 /// A running query. It can stop on one thread and continue on another.
 struct Execution<S> {
+    /// Despite its name, this has what a query needs too: the options, the secret for hashing tags, the index rows in
+    /// memory (`memtable`) and the event cache.
     writer: EventWriter,
-    /// Whether the query also sees expired or vanished events.
+    /// Whether the query also sees hidden events: expired ones, or those of authors who asked to vanish (NIP-62).
     scope: Scope,
     /// For each filter, whether it covers public events, and which rooms (NIP-29 groups). The default covers all.
     reach: Reaches,
+    /// The filters, the position `after` which the result continues, and `as_of`. It becomes the next page's cursor.
     progress: Progress,
     /// The index scans that the caller's thread has left for a reader to continue.
     suspended: Option<SuspendedMerge>,
     sink: S,
+    /// The statements, index rows and events that this page has read.
     cost: Cost,
     /// The time that this page's parts have taken.
     spent: Duration,
-    /// Why the last part ended. A new query starts as `Stale`, because it too needs a snapshot.
+    /// Why the last part ended. `Stale` means that the page must continue in a new snapshot, and `Full` that the sink
+    /// takes no more. A new page starts as `Stale`, because it too needs a snapshot.
     ended: StopReason,
 }
 
 impl<S: Sink> Execution<S> {
-    /// Continues for `time`.
+    /// Runs one part for about `time`, and records why it ended and how long it took.
     fn run(
         mut self,
         snapshot: &Snapshot<'_>,
@@ -104,7 +116,8 @@ impl<S: Sink> Execution<S> {
     ) -> Result<Self, DatabaseError> {
         let began = Instant::now();
         self.ended = match self.read(snapshot, thread, time) {
-            // SQLite was interrupted, and a reader continues.
+            // `check` fails once the snapshot's deadline has passed. The error is then SQLite's interruption of the
+            // short read, and a reader continues.
             Err(_) if thread == QueryThread::Caller && snapshot.check().is_err() => StopReason::Stale,
             ended => ended?,
         };
@@ -112,6 +125,7 @@ impl<S: Sink> Execution<S> {
         Ok(self)
     }
 
+    /// Does the work of one part: scans the indexes, and passes the matches to the sink.
     fn read(
         &mut self,
         snapshot: &Snapshot<'_>,
@@ -145,9 +159,9 @@ impl<S: Sink> Execution<S> {
             &mut self.sink,
         );
 
-        // The first part that makes progress or ends normally fixes the newest offset of the result.
+        // The first part that makes progress or ends normally sets `as_of` to the newest offset in its snapshot
+        // (`view.last`). Events that are stored later are not part of the result.
         if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != StopReason::Stale) {
-            // Later events are not part of the result.
             self.progress.as_of.get_or_insert(view.last);
         }
         ended
@@ -164,9 +178,8 @@ impl<S: Sink> Execution<S> {
 }
 
 impl SqliteStore {
-    /// Runs a query until it ends or `page_time` is over, and keeps its cost. Returns the sink, the query that
-    /// continues if there may be more, and the newest sequence number that the query sees. Only queries for
-    /// [visible](Scope::Visible) events have a budget.
+    /// Runs one page of a query, until the query ends or `page_time` is over. Returns the sink, the query for the next
+    /// page if there may be more, and `as_of`. Only queries for [visible](Scope::Visible) events have a budget.
     pub(crate) async fn run<S: Sink + Send + 'static>(
         &self,
         query: Query,
@@ -178,7 +191,8 @@ impl SqliteStore {
             .await
     }
 
-    /// Like [`run`](Self::run), for one page of the visible events within `reach`.
+    /// Like [`run`](Self::run), for the visible events within `reach`: the public events or the rooms that each filter
+    /// covers.
     pub(crate) async fn run_within<S: Sink + Send + 'static>(
         &self,
         query: Query,
@@ -220,8 +234,8 @@ impl SqliteStore {
             ended: StopReason::Stale,
         };
 
-        // A query that has proved slow would start its scans on the caller's thread for each page, and have
-        // no time left to read.
+        // `query.spent` is the time of the earlier pages. A query that has proved slow goes straight to a reader.
+        // Otherwise it would start its scans on the caller's thread for each page, and have no time left to read.
         let has_proved_slow = query.spent > page_time;
         let mut thread = if !self.short_read.is_zero() && !has_proved_slow && is_short(&query.filters) {
             QueryThread::Caller
@@ -230,12 +244,14 @@ impl SqliteStore {
         };
 
         while work.continues(page_time) {
+            // The part stops by itself after `time`. `left` is the hard deadline, at which SQLite is interrupted.
             let left = left.saturating_sub(work.spent);
             let time = page_time.saturating_sub(work.spent);
             let result = if thread == QueryThread::Caller {
                 let time = time.min(self.short_read);
                 let part = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, thread, time);
-                // The planning and the first pages of the scans may take as long as the events.
+                // The hard deadline is twice `short_read`, because planning and starting the scans may take as long as
+                // reading the events.
                 let both = self.short_read.saturating_mul(2);
                 self.database.read_short(left.min(both), part).await
             } else {
@@ -250,6 +266,7 @@ impl SqliteStore {
             thread = QueryThread::Reader;
         }
 
+        // Tests read `last_cost`, to check that a query's work does not grow with the store.
         if scope == Scope::Visible {
             *self.last_cost.lock().unwrap_or_else(PoisonError::into_inner) = work.cost;
         }
@@ -273,6 +290,7 @@ impl SqliteStore {
     /// A count that comes from an index alone, and the newest offset that it includes.
     ///
     /// Returns `None` if events must be read. `filter` is the only one of `filters`, which an error message quotes.
+    /// `with_rooms` counts the events that only a room's members may read too.
     pub(crate) async fn fast_count(
         &self,
         filter: &Filter,

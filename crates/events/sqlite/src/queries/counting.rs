@@ -1,8 +1,10 @@
-//! Counts that need no event: of everything, or of kinds within times, from an index (STORE-C01).
+//! Counts the matches of a filter that has only kinds and times, without reading any event (STORE-C01).
 //!
-//! `esker_event_kinds` has each kind's number of `events`, and how many of them belong to rooms (NIP-29 groups). It
-//! answers the filters without times. The others count index rows. An index has one *half* for public events, and one
-//! for the events of rooms under shifted times.
+//! The table `esker_event_kinds` has each kind's number of `events`, and how many of them belong to rooms (NIP-29
+//! groups). It answers a filter without times. For a filter with `since` or `until`, index rows are counted instead.
+//!
+//! An index has two *halves*: one for public events, and one for the events of rooms. The times of the latter are
+//! shifted into a separate range, so each half needs its own count. A `Reach` says which events a query may see.
 
 use esker_db_sqlite::{
     Error,
@@ -19,6 +21,7 @@ pub(crate) const COUNT_ALL: &str =
 pub(crate) const COUNT_TIME: &str = "SELECT count(*) FROM esker_events_by_time WHERE time BETWEEN ?1 AND ?2";
 pub(crate) const COUNT_KIND: &str =
     "SELECT count(*) FROM esker_events_by_kind WHERE kind = ?3 AND time BETWEEN ?1 AND ?2";
+/// Like `COUNT_ALL`, for the kind `?2`.
 const COUNT_KIND_ALL: &str = "SELECT coalesce(sum(max(events - iif(?1, 0, room_events), 0)), 0) FROM esker_event_kinds WHERE kind = ?2";
 /// Tests whether a stored event has expired by `?1`.
 const HIDDEN: &str = "SELECT EXISTS (SELECT 1 FROM esker_events_by_expiry WHERE expires <= ?1)";
@@ -26,6 +29,8 @@ const HIDDEN: &str = "SELECT EXISTS (SELECT 1 FROM esker_events_by_expiry WHERE 
 /// Counts a [plain](esker_events_api::Progress::plain) filter, which names only kinds and times. Events that have
 /// expired by `expired_by` are hidden. Expired and vanished (NIP-62) events keep their rows until they are removed in
 /// the background. While there is such an event, the count would be too high, and this returns `None`.
+///
+/// The events of rooms are counted only if `with_rooms` is true.
 pub(crate) fn fast_count(
     sql: &Connection,
     filter: &Filter,
@@ -54,6 +59,7 @@ pub(crate) fn fast_count(
         }
     } else {
         let reach = if with_rooms { Reach::ALL } else { Reach::PUBLIC };
+        // The half for rooms exists only if the store files events under their rooms (`are_assigned`).
         for half in reach.halves(|| audiences::are_assigned(sql))? {
             let (since, until) =
                 half.times(filter.since.unwrap_or(i64::MIN), filter.until.unwrap_or(i64::MAX));

@@ -1,9 +1,15 @@
 //! A feed of many authors: a scan over a kind that picks out their events, while that is cheaper than a scan
 //! for each author.
 //!
-//! The feed measures how many of its rows match. Once the rest would cost more than a search for each author, it
-//! reports `TooExpensive`, and the caller *leaves* it for those searches. A *slot* is the index of one of the filter's
-//! kinds.
+//! There are two ways to answer a filter with authors and kinds. A *feed* scans the index by kind, newest first, and
+//! *picks* the rows of the filter's authors. The other way is a *search* for each author in the tag index, which
+//! indexes authors as well as tags.
+//!
+//! The feed measures how many of its rows match. Once the rest would cost more than the searches, it reports
+//! `TooExpensive`, and the caller *leaves* it for those searches.
+//!
+//! A *slot* is the index of one of the filter's kinds. The caller merges the slots' results. A `Key` is an event's sort
+//! key in an index, and a greater key is newer.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
@@ -20,8 +26,9 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Feed {
     kinds: Vec<u16>,
-    /// The authors' index keys, sorted.
+    /// The numbers that stand for the authors in the indexes, sorted for a binary search.
     authors: Vec<i64>,
+    /// The bounds of the scans: below a key, and back to a time.
     range: Range,
     /// The scan of each of `kinds`.
     slots: Vec<KindScan>,
@@ -78,11 +85,11 @@ impl Feed {
         }
     }
 
-    /// The scans by author that give the same events, or `None` if the snapshot is too old for the rows in
-    /// memory.
+    /// Returns the searches by author that replace this feed. `rest` is the range that is left, and the number of
+    /// events that are still wanted.
     ///
-    /// `rest` is the range that is left, and the number of events that are still wanted. Authors are keys in the tag
-    /// index, like tags.
+    /// Returns `None` if the snapshot in `view` is too old for the index rows in memory (the *memtable*). The query
+    /// must then continue in a new snapshot.
     pub(crate) fn leave(
         &self,
         view: &View<'_>,
@@ -101,7 +108,7 @@ impl Feed {
         self.slots.len()
     }
 
-    /// The next key of one kind.
+    /// Returns the next older key of one kind, and reads more rows if necessary. The work is added to `cost`.
     pub(crate) fn next(&mut self, sql: &Connection, slot: usize, cost: &mut Cost) -> Result<FeedStep, Error> {
         loop {
             let KindScan { below, keys } = &mut self.slots[slot];
@@ -126,11 +133,13 @@ impl Feed {
 
     /// Returns `true` if a search for each author is probably cheaper than the rest of the scan.
     fn should_leave(&self) -> bool {
-        // The searches by author, if each author needs at most this many for its kinds.
+        // The number of searches: one for each author and kind, but for at most `kinds` kinds. Above `FEW_KINDS`, the
+        // tag index does not search each kind separately.
         let searches = |kinds: usize| self.authors.len().saturating_mul(self.kinds.len().min(kinds));
 
-        // With more than `DIRECT_KINDS` kinds, one look-up (an *overview*) gives an author's newest rows of all kinds.
-        // This lower cost applies only to a range that starts at the newest event (`Key::TOP`).
+        // A range that starts at the newest event (`Key::TOP`) has cheaper searches, so the feed is left sooner. It
+        // also needs fewer: with more than `DIRECT_KINDS` kinds, one look-up gives an author's newest rows of all
+        // kinds.
         let cost_of_newest = (searches(DIRECT_KINDS) as u64).saturating_mul(ROWS_PER_NEWEST_SEARCH);
         too_expensive(self.scanned, self.picked, self.wanted, searches(FEW_KINDS))
             || self.range.below == Key::TOP
@@ -138,8 +147,8 @@ impl Feed {
     }
 }
 
-/// Estimates the remaining rows of a scan from its match rate. One more event counts as picked, so that there
-/// is a rate from the beginning.
+/// Estimates the rows that a scan must still read to pick `wanted` events in all, at its match rate so far. The divisor
+/// counts one more event as picked, so that it is never zero.
 fn rows_to_scan(scanned: u64, picked: u64, wanted: u64) -> u64 {
     wanted.saturating_sub(picked).saturating_mul(scanned) / (picked + 1)
 }

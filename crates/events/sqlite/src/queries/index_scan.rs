@@ -3,13 +3,20 @@
 //! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number
 //! of scans, and no scan holds a cursor while its keys are used.
 //!
-//! The indexes by time and by kind are SQL tables. The *tag index* is an LSM tree of sorted *runs*, in which tags,
-//! authors and ids are 64-bit keys. A `Key` orders the rows: by time, by `id_order` (the id's first 64 bits), and by
-//! `seq` (the offset in the change log). The first two are its *sort key*. A row's *mark* is a check value of its
-//! event's author, and `id_rest` is the remainder of the id.
+//! The indexes by time and by kind are SQL tables. The *tag index* is an LSM tree, whose sorted *runs* are in the
+//! database file. A `View` is a reader's snapshot of all three.
 //!
-//! A *head* is the cached newest rows of one tag and kind. A page's *floor* is the key below which the next page
-//! begins.
+//! - A *key* is always a `Key`, an event's position in an index. Keys are ordered by time, then by `id_order` (the id's
+//!   first 64 bits), then by `seq` (the offset in the change log). Newer events have higher keys, so scans go down.
+//! - A *tag* is the 64-bit number under which the tag index has a tag value, an author or an id. That index is sorted
+//!   by tag, kind and key.
+//! - A row's *mark* is a check value of its event's author, and its `id_rest` is the id after the first 64 bits.
+//!   `UNMARKED` and `NO_REST` stand in where a row lacks them.
+//! - Each index has two *halves*. Events of rooms (NIP-29 groups) are indexed under times that are shifted far into
+//!   the past, so they lie below all public events.
+//! - A *head* is the cached newest rows of one tag and kind. A cached entry is valid only while the tag's *shard*, its
+//!   part of the tag index, is unchanged, so the cache takes the snapshot's `shards`.
+//! - A page's *floor* is the key below which the next page begins.
 
 use esker_db_sqlite::{
     Error,
@@ -31,17 +38,16 @@ use crate::{
 /// An access path: an index, and the values of its leading columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Path {
+    /// All events, in the index by time.
     Time,
+    /// The events of one kind, in the index by kind.
     Kind(u16),
-    /// The tag index has authors too, by their keys.
-    Tag {
-        tag: i64,
-        kind: u16,
-    },
+    /// The events of one kind with one tag value or author, in the tag index.
+    Tag { tag: i64, kind: u16 },
 }
 
-/// An index row that points to an event. Outside the tag index it has no tag or mark, and only the index by
-/// kind has a kind.
+/// An index row that points to an event. Outside the tag index, `tag` is 0 and the row has no mark. `kind` is `None`
+/// for a row of the index by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IndexEntry {
     pub(crate) key: Key,
@@ -91,6 +97,7 @@ impl Path {
         }
     }
 
+    /// Builds the entry for a row that was read on this path.
     pub(crate) fn entry(self, (key, mark): (Key, Mark)) -> IndexEntry {
         match self {
             Self::Time => key.into(),
@@ -110,6 +117,8 @@ impl Path {
     }
 }
 
+/// Reads a page of the index by time. In this and the next two statements, `?1` to `?3` are `Range::below`, `?4` is
+/// `Range::since`, `?5` is the size of the page, and `?6` is the kind.
 pub(crate) const BY_TIME: &str = "
     SELECT time, id_order, seq FROM esker_events_by_time
     WHERE (time, id_order, seq) < (?1, ?2, ?3) AND time >= ?4
@@ -140,12 +149,12 @@ impl Range {
         since: i64::MIN,
     };
 
-    /// Maps this range to one half of the index. Events of rooms are indexed under shifted times, below all
-    /// public events.
+    /// Converts this range of `created_at` values to the times under which one half of the index has those events.
     pub(crate) fn within(self, half: Half) -> Self {
         let (since, time) = half.times(self.since, self.below.time);
 
-        // If the half's bounds have clamped the time, the range includes every key at that time.
+        // `created_at` undoes the shift. If that gives the original time, the bound keeps its `id_order` and `seq`.
+        // Otherwise the time was clamped to the edge of the half, and `Key::TOP` includes every key at that time.
         let below = if created_at(time) == self.below.time {
             self.below
         } else {
@@ -191,12 +200,12 @@ pub(crate) fn read_keys(
     cost: &mut Cost,
     mut each: impl FnMut(Key, Mark, &IdRest),
 ) -> Result<(), Error> {
-    let plain = |row: &Row<'_>| key(row).map(|key| each(key, UNMARKED, &NO_REST));
+    let plain = |row: &Row<'_>| key_of_row(row).map(|key| each(key, UNMARKED, &NO_REST));
     match path {
         Path::Time => read(view.sql, BY_TIME, &[], range, limit, cost, plain),
         Path::Kind(kind) => read(view.sql, BY_KIND, &[kind.into()], range, limit, cost, plain),
         Path::Tag { tag, kind } => {
-            // Start just below the exclusive bound, and take rows until `limit` are counted.
+            // Start just below the exclusive bound, and take rows until `cost.rows` has grown by `limit`.
             let bound = tag_index::Row::highest(tag, kind, range.below);
             let end = cost.rows + limit as u64;
             let mut rows = view.runs()?.cursor(bound, tag, range.since)?;
@@ -212,8 +221,8 @@ pub(crate) fn read_keys(
     }
 }
 
-/// Reads up to `limit` rows of one kind, and adds those of the sorted `authors` to `keys`. Returns the key at
-/// which to continue, or `None` at the end of the range.
+/// Reads up to `limit` rows of the index by kind, and adds to `keys` those whose author is in `authors`, a sorted list
+/// of tags. Returns the key below which to continue, or `None` at the end of the range.
 pub(crate) fn pick_keys(
     sql: &Connection,
     kind: u16,
@@ -227,11 +236,11 @@ pub(crate) fn pick_keys(
     let mut last = None;
     let each = |row: &Row<'_>| {
         if authors.binary_search(&row.get(3)?).is_ok() {
-            keys.push(key(row)?);
+            keys.push(key_of_row(row)?);
         }
         rows += 1;
         if rows == limit {
-            last = Some(key(row)?);
+            last = Some(key_of_row(row)?);
         }
         Ok(())
     };
@@ -265,7 +274,7 @@ fn read(
     Ok(())
 }
 
-fn key(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
+fn key_of_row(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
     Ok(Key {
         time: row.get(0)?,
         id_order: row.get(1)?,
@@ -273,13 +282,15 @@ fn key(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
     })
 }
 
-/// The most rows of a kind that an overview has.
+/// The most rows of one kind that an overview lists. A kind with more rows is *frequent*.
 const MAX_OVERVIEW_ROWS: usize = 8;
 /// An overview with more kinds than this is not cached.
 pub(crate) const USUAL_KINDS: usize = 64;
 
-/// Lists the kinds of a tag or author with one look-up: all rows of each rare kind, and the newest rows of
-/// each frequent one. Returns `None` if the file has more than `most` kinds.
+/// Returns the *overview* of a tag, which tells with one look-up which kinds the tag's events have.
+///
+/// It lists all rows of each rare kind. Of a frequent kind it lists only the newest row in each half, with `has_more`
+/// set. Returns `None` if the overview is not cached and the tag has more than `most` kinds.
 pub(crate) fn overview(
     view: &View<'_>,
     tag: i64,
@@ -301,6 +312,8 @@ pub(crate) fn overview(
     let mut first_of_kind = 0;
     while let Some(row) = rows.next()? {
         cost.rows += 1;
+
+        // The rows of one kind are adjacent, so a different kind begins a new group.
         if overview.last().is_none_or(|last| last.kind != row.kind) {
             if kinds == most {
                 return Ok(None);
@@ -317,8 +330,9 @@ pub(crate) fn overview(
         };
         overview.push(listed);
 
-        // Of a frequent kind, the overview keeps the newest row in each half of the index (public events, then rooms).
-        // It skips the rest, by seeking to the half of rooms or to the next kind.
+        // The kind is frequent if it has too many rows, or if its public half had (`has_more`). Keep only the first
+        // row of each half. Then skip the rest of the current half: from a public row, seek to the kind's half of
+        // rooms, and from there to the next kind.
         if overview.len() - first_of_kind > MAX_OVERVIEW_ROWS || overview[first_of_kind].has_more {
             let mut newest = overview.split_off(first_of_kind);
             newest.dedup_by_key(|row| row.is_public());
@@ -356,16 +370,18 @@ pub(crate) struct IndexScan {
     read: Page,
     /// The index of the next key in that page.
     next: usize,
-    /// The rest of the id of each buffered key, if the sink needs it. Cached heads lack it.
+    /// The `id_rest` of each buffered key, if the caller needs whole ids. Heads lack it, so such a scan uses none.
     ids: Option<Vec<IdRest>>,
 }
 
+/// The most rows of any page.
 const LARGEST_PAGE: usize = 2_048;
 /// The pages of a scan by time or kind grow to this size, or to an eighth of the rows read so far if that is more. A
 /// seek in a table costs only as much as a few rows, so reading far ahead does not pay.
 const TABLE_PAGE: usize = 64;
 
 impl IndexScan {
+    /// Creates a scan whose first page has `first_page` rows. With `needs_ids`, entries keep their `id_rest`.
     pub(crate) fn new(path: Path, range: Range, first_page: usize, needs_ids: bool) -> Self {
         Self {
             path,
@@ -384,10 +400,12 @@ impl IndexScan {
     /// Returns the next entry, and skips those whose events are known to be removed.
     pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<IndexEntry>, Error> {
         loop {
+            // Read on while the page is used up and the range continues below it.
             while self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
                 self.read_page(view, cost)?;
             }
 
+            // A page from a head may reach below `since`. The first key that does ends the scan.
             let key = self.read.keys.get(self.next).copied();
             self.next += 1;
             match key.filter(|(key, _)| key.time >= self.range.since) {
@@ -397,8 +415,10 @@ impl IndexScan {
         }
     }
 
-    /// The buffered entries from the one returned last, for as long as each is known not to share its sort
-    /// key with its successor.
+    /// Peeks at the buffered entries, beginning with the one that was returned last.
+    ///
+    /// It stops before an entry that has the same time and `id_order` as its successor, because only the whole ids
+    /// can order those two. It also leaves out the last buffered entry in the range, so `pass` always finds an entry.
     pub(crate) fn ahead(&self) -> impl Iterator<Item = IndexEntry> {
         let pairs = self.read.keys[self.next - 1..].windows(2);
         let pairs = pairs
@@ -414,12 +434,14 @@ impl IndexScan {
             .unwrap_or_default()
     }
 
-    /// Skips some of the entries that are [ahead](Self::ahead), and returns the next.
+    /// Consumes the first `rows` entries of [`ahead`](Self::ahead), and returns the entry after them. For 0, that is
+    /// the entry that was returned last.
     pub(crate) fn pass(&mut self, rows: usize) -> IndexEntry {
         self.next += rows;
         self.entry(self.next - 1)
     }
 
+    /// Builds the entry at this index of the buffered page.
     fn entry(&self, index: usize) -> IndexEntry {
         IndexEntry {
             id_rest: self.ids.as_ref().map_or(NO_REST, |ids| ids[index]),
@@ -430,12 +452,14 @@ impl IndexScan {
     /// Replaces the buffered page with the next one, from the cached head if possible and otherwise from the file.
     fn read_page(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<(), Error> {
         let below = self.read.floor;
+        // The values that identify this scan's head in the cache, or `None` if the scan cannot use one.
         let head = match self.path {
             Path::Tag { tag, kind } if self.ids.is_none() => Some((view.shards()?, (tag, kind))),
             _ => None,
         };
         self.next = 0;
 
+        // Pages from the cache grow fourfold too, but leave `self.page`, the size of a read from the file, as it is.
         let wanted = self.page.max(4 * self.read.keys.len());
         if let Some(known) = head.and_then(|(shards, path)| view.heads().page(shards, path, below, wanted)) {
             self.read = known;

@@ -1,8 +1,9 @@
 //! A scan of the memtable. It reads in pages, because a busy author has thousands of rows there, and a query
 //! usually needs few.
 //!
-//! The memtable holds the tag index's newest rows in memory, until a flush writes them to the file. A "tag" is the
-//! 64-bit index key of a tag value, an author or an id.
+//! The *tag index* finds events by a "tag": a 64-bit number that stands for a tag value, an author or an id. The
+//! *memtable* holds that index's newest rows in memory, until a *flush* writes them to the file. A row's *key* is its
+//! event's sort key, which is larger for newer events. A `View` is the query's snapshot of the store.
 
 use esker_db_sqlite::Error;
 
@@ -19,7 +20,7 @@ pub(crate) struct MemtableScan {
     kinds: Option<Vec<u16>>,
     /// The buffered rows, the newest last.
     rows: Vec<Row>,
-    /// The range of keys that was not read yet. `None` once the scan has read all its rows.
+    /// The range of keys that is still to be read. `None` once the scan has read all its rows.
     rest: Option<Range>,
     /// The least number of rows that the next page asks for. It grows, so that a long scan needs few pages.
     page: usize,
@@ -30,7 +31,8 @@ pub(crate) struct MemtableScan {
 pub(crate) struct Stale;
 
 impl MemtableScan {
-    /// Reads at least the first `page` rows. `None` if the snapshot is too old for them.
+    /// Starts a scan of `range`, and reads its first page of at least `page` rows, if there are so many. Returns `None`
+    /// in the case of `Stale`.
     pub(crate) fn begin(
         view: &View<'_>,
         tags: Vec<i64>,
@@ -69,6 +71,7 @@ impl MemtableScan {
             return Ok(Ok(()));
         };
 
+        // Ask for the `least` newest rows with keys in `floor..below`. `gather` may collect more, in any order.
         let mut newest = NewestRows {
             rows: Vec::new(),
             floor: range.floor(),

@@ -6,13 +6,16 @@
 //! An index row has a `Key`: the event's time, the first 64 bits of its id, and its offset (`seq`). The first two
 //! are its *sort key*. Events with the same sort key come out as one *group*, which the caller orders by whole ids.
 //!
-//! A *source* yields the rows of one filter in descending order. It may read the file, or the memtable, which has
-//! the tag index's unflushed rows. A *feed* serves a filter with many authors: it scans each kind and picks the
-//! authors out, until that becomes too expensive. A row *proves* its match if the event need not be read to confirm
-//! it.
+//! A *source* yields index rows (*entries*) for one filter, in descending order. It may read the file, or the
+//! *memtable*, which has the tag index's unflushed rows. A *feed* serves a filter with many authors: it scans each kind
+//! and picks the authors out, until that becomes too expensive. A row *proves* its match if the event need not be read
+//! to confirm it, and a filter's `Proof` tests a row for that.
 //!
 //! Each index has two *halves*: one for public events, and one for the events of rooms (NIP-29), whose times are
 //! shifted down. `Key::in_order` undoes the shift, so that both halves merge by `created_at`.
+//!
+//! Most methods take the same three arguments. `view` is the database snapshot with its caches. `progress` has the
+//! query's filters, and the number of events that each may still return. `cost` counts the statements and rows.
 
 use std::collections::BinaryHeap;
 
@@ -45,8 +48,8 @@ pub(super) struct Candidate {
     pub(super) proven: Option<IndexEntry>,
 }
 
-/// The sources of all filters, with the newest key on top. Both heaps have their keys
-/// [in order](Key::in_order).
+/// The sources of all filters. The heaps `next_keys` and `pending` have the newest key on top, and hold each key as
+/// `Key::in_order` returns it.
 pub(super) struct Merge {
     sources: Vec<MergeSource>,
     /// The next key of each source, with the source's index in `sources`.
@@ -60,8 +63,8 @@ pub(super) struct Merge {
     pending: BinaryHeap<(Key, PendingScan, usize)>,
     /// The parameters that the pending scans of a filter share.
     starts: Vec<ScanParameters>,
-    /// True if the memtable could not serve this snapshot. Sources are then missing, so the merge yields nothing
-    /// more.
+    /// True if the memtable has dropped rows that were flushed after this snapshot began. Those rows would be missing,
+    /// so the merge yields nothing more, and the query must continue in a newer snapshot.
     pub(super) is_stale: bool,
 }
 
@@ -105,8 +108,10 @@ enum SourceInput {
 }
 
 impl Merge {
-    /// Plans the filters that still want events, and starts their first scans. `proofs` is `None` if every event
-    /// must be read. Otherwise rows may prove their match, and the flag says whether whole ids are needed.
+    /// Plans the filters that still want events, and starts their first scans.
+    ///
+    /// `proofs` is `None` if the caller reads every event. With `Some(needs_ids)`, the caller accepts a proven row in
+    /// place of its event, and `needs_ids` says whether that row must carry the whole id.
     pub(super) fn begin(
         view: &View<'_>,
         progress: &Progress,
@@ -151,7 +156,7 @@ impl Merge {
         Ok(merge)
     }
 
-    /// Adds the sources of a filter, for each half of the indexes that it reaches.
+    /// Adds the sources of the filter at `index`, for each half of the indexes that it searches.
     fn add_filter(
         &mut self,
         view: &View<'_>,
@@ -162,7 +167,9 @@ impl Merge {
     ) -> Result<(), Error> {
         let filter = &progress.filters[index];
         let wanted = progress.remaining[index];
+        // The reach says which events the filter may find: the public ones, those of certain rooms, or both.
         let reach = Reach::at(view.reach, index);
+
         // A filter that names its events by id or address needs no plan.
         let found = match look_up(view, filter, cost)?.transpose() {
             Ok(found) => found,
@@ -172,9 +179,11 @@ impl Merge {
             }
         };
 
+        // The conditions of the filter that the rows verify by themselves, according to the plans so far.
         let mut covered = None;
         for &half in view.halves(&reach)? {
             let range = range.within(half);
+            // If the reach names certain rooms, they become a tag condition, which gives the planner one more index.
             let narrowed = reach.narrowed(filter, half);
             let planned = match found.clone() {
                 Some(entries) => Some(Plan::Scans(ScanSet {
@@ -184,7 +193,8 @@ impl Merge {
                 None => plan(view, narrowed.as_ref().unwrap_or(filter), range, wanted, cost)?,
             };
 
-            // A filter has one proof for both halves, so rows prove a match only if both plans agree.
+            // A filter has one proof for both halves, so rows prove a match only if both plans verify the same
+            // conditions. `Covers::Part` means that the rows do not verify the whole filter.
             let covers = match &planned {
                 Some(Plan::Scans(scans)) if covered.is_none_or(|other| other == scans.covers) => scans.covers,
                 _ => Covers::Part,
@@ -207,7 +217,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Notes the next row of a source.
+    /// Makes `entry` the next row of an existing source, and puts its key on the heap.
     fn push(&mut self, source: usize, entry: IndexEntry) {
         self.next_keys.push((entry.key.in_order(), source));
         self.sources[source].entry = entry;
@@ -236,7 +246,7 @@ impl Merge {
             self.add(filter, newest, SourceInput::Memtable(memtable));
         }
 
-        // Each scan first reads twice its even share of the limit.
+        // Each scan first reads twice its even share of the limit, but from 2 to 128 rows.
         let count = scans.paths.len() + scans.tags.len();
         let share = wanted.saturating_mul(2) / count.max(1) as u64;
         let first_page = usize::try_from(share).unwrap_or(usize::MAX).clamp(2, 128);
@@ -329,8 +339,8 @@ impl Merge {
                     let mut scans = ScanSet::default();
                     let kinds = progress.filters[filter].kinds.as_deref();
 
-                    // The cache may know the time of this tag's newest row. If that is below the bound, the tag is
-                    // queued again for that time, which the merge may never reach.
+                    // `heads` caches the newest rows of each tag, and may give a lower bound than `bound`. The tag is
+                    // then queued again with that bound. If the query ends before it, the tag is never looked up.
                     let own_bound = view.heads().bound(view.shards()?, tag, kinds, range);
                     if let Some(lower) = own_bound.map(Key::in_order).filter(|own| *own < bound) {
                         self.pending.push((lower, next, start));
@@ -457,7 +467,8 @@ impl Merge {
             self.advance(view, progress, source, entry.key, cost)?;
         }
 
-        // Several scans of one filter may have found the same event.
+        // Several scans of one filter may have found the same event. Keep one candidate for each event and filter. An
+        // unproven one sorts first, so the event counts as proven only if all of its rows prove it.
         group.sort_unstable_by_key(|candidate| {
             (candidate.key.seq, candidate.filter, candidate.proven.is_some())
         });
@@ -498,6 +509,7 @@ impl Merge {
                 .max(self.pending.peek().map(|(bound, ..)| *bound))
                 .map(sort_key);
 
+            // Take the scan's buffered entries, beginning with its current one, while they are newer than `other`.
             let mut taken = 0;
             for next in scan.ahead() {
                 let is_first = Some(sort_key(next.key.in_order())) > other;
@@ -507,6 +519,7 @@ impl Merge {
                 taken += 1;
             }
 
+            // Skip the taken entries, and put the scan back on the heap with the first one that is left.
             *entry = scan.pass(taken);
             self.next_keys.push((entry.key.in_order(), number));
             if taken == 0 {

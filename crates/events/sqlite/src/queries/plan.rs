@@ -15,10 +15,19 @@
 //! A condition counts only if its optional index is complete (STORE-I01). Scans are merged newest first. Each
 //! event that a path yields is compared with the filter (STORE-F06), unless its row is enough (`proof.rs`).
 //!
-//! The tag index finds events by 64-bit keys, which the code calls "tags": those of tag values, authors and ids,
-//! and optionally of *pairs* of a tag value and an author. Its newest rows are in the *memtable*, which a process
-//! fills on first use. A *feed* is the plan for many authors in the table above. `Covers` says how much of a filter
-//! a plan's rows verify, and `cost` counts the work.
+//! `look_up` serves the first three rows of the table, and `plan` the others. The terms are:
+//!
+//! - A *replaceable* kind has one event per author, and an *addressable* kind one per author and `d` tag. Those values
+//!   are the event's *address*.
+//! - The *tag index* finds events by 64-bit numbers, which the code calls "tags". They stand for tag values, authors
+//!   and ids, and optionally for *pairs* of a tag value and an author. The store's `secret` seeds the hashes in its
+//!   indexes, so that nobody can construct collisions.
+//! - The *memtable* has the newest rows of the tag index, and a process fills it on first use. A snapshot (`View`) is
+//!   *too old* for it if it has dropped rows that the snapshot does not see in the file yet. The query must then
+//!   continue in a newer snapshot.
+//! - A *feed* is the plan for many authors in the table above.
+//! - A `ScanSet` has the scans of a plan, each a `Path` with an upper bound of its rows. `Key::TOP` is no bound.
+//! - `Covers` says how much of a filter a plan's rows verify, and `cost` counts the work.
 
 use std::borrow::Cow;
 
@@ -40,25 +49,23 @@ use crate::{
 /// The access path of a filter.
 #[derive(Debug)]
 pub(crate) enum Plan {
+    /// Index scans and rows that together lead to all matches.
     Scans(ScanSet),
     /// Scans per kind that pick out authors. A scan for each author is the alternative.
-    Feed {
-        kinds: Vec<u16>,
-        authors: Vec<i64>,
-    },
+    Feed { kinds: Vec<u16>, authors: Vec<i64> },
 }
 
 /// Fewer authors than this are always scanned one by one.
 const FEED_AUTHORS: usize = 8;
 /// A filter with a higher limit is no feed. A relay asks for one event more than its largest limit.
 const FEED_LIMIT: u64 = 5001;
-/// More combined keys than this are not looked up one by one.
+/// The most addresses, or pairs of a tag value and an author, that are looked up one by one.
 const MAX_COMBINED_KEYS: usize = 1024;
 /// A filter with more addresses fills the memtable, which makes repeated queries cheaper.
 const ADDRESSES_WITHOUT_MEMTABLE: usize = 8;
-/// The numbers of rows up to which alternatives are counted, until the smallest is known.
+/// The growing limits up to which `smallest` counts the rows of alternative access paths. Each count is a *probe*.
 const PROBES: [usize; 3] = [32, 256, 2048];
-/// The number of events that take as long to read as a tag's rows, which are in several runs.
+/// Looking up one tag in the index takes about as long as reading this many events.
 const EVENTS_PER_LOOKUP: usize = 3;
 
 /// Chooses the access path for a filter that can match something, and that cannot be [looked up](look_up).
@@ -113,8 +120,10 @@ pub(crate) fn plan(
     Ok(scans.map(Plan::Scans))
 }
 
-/// The most addresses that are looked up. Apps ask for many articles with a list of authors and a list of
-/// names. Few of all these pairs exist, so the rows of the names or the authors are a shorter way.
+/// Returns the most addresses that are looked up for a filter: two for each author, within fixed bounds.
+///
+/// Apps ask for many articles with a list of authors and a list of `d` values. Few of those combinations exist, so
+/// beyond this limit it is cheaper to scan the rows of the `d` values or of the authors.
 fn most_addresses(filter: &Filter) -> usize {
     let authors = filter.authors.as_ref().map_or(0, |authors| authors.len());
     authors.saturating_mul(2).clamp(64, MAX_COMBINED_KEYS)
@@ -124,8 +133,8 @@ fn has_tags(filter: &Filter) -> bool {
     !filter.tags.is_empty() || !filter.tags_all.is_empty()
 }
 
-/// True if a scan per kind may be cheaper than one per author. Of a replaceable kind an author has one event,
-/// and nothing is cheaper than looking that up.
+/// Returns `true` if a scan per kind may be cheaper than one per author. It never is if all kinds are replaceable,
+/// because an author then has only one event of each kind.
 fn is_feed(authors: &[PublicKey], kinds: &[u16], wanted: u64) -> bool {
     authors.len() >= FEED_AUTHORS
         && wanted <= FEED_LIMIT
@@ -140,7 +149,8 @@ pub(crate) const ADDRESSES: &str = "
     SELECT json, checksum, expires, esker_events.seq FROM esker_events_by_address JOIN esker_events USING (seq)
     WHERE address = ?1";
 
-/// The rows of a filter that names its events by id or by address, at any time. `None` for another filter.
+/// Finds the rows of a filter that names its events by id or by address, whatever their times. Returns `None` for any
+/// other filter, and `Some(Err(Stale))` if the snapshot is too old for the memtable.
 pub(crate) fn look_up(
     view: &View<'_>,
     filter: &Filter,
@@ -168,6 +178,7 @@ fn addresses_without_memtable(view: &View<'_>, filter: &Filter) -> Option<Vec<Ad
     if !is_replaceable || has_tags(filter) || !view.is_memtable_behind() {
         return None;
     }
+    // `named_by` needs a `#d` condition, and the address of a replaceable event has an empty `d`.
     Address::named_by(&filter.clone().tag('d', [""]), ADDRESSES_WITHOUT_MEMTABLE)
 }
 
@@ -202,6 +213,8 @@ fn by_ids(
     Ok(Ok(found))
 }
 
+/// Finds the rows of the events with these addresses. It skips damaged events, and keeps the JSON of the others in the
+/// view, so that the query need not read it again.
 fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Result<Vec<IndexEntry>, Error> {
     let mut statement = view.sql.prepare_cached(ADDRESSES)?;
     let mut found = Vec::new();
@@ -223,8 +236,8 @@ fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Resu
     Ok(found)
 }
 
-/// The keys of authors in the tag index. Authors that share their first 64 bits share their rows, and are
-/// neighbours in a sorted list.
+/// Returns the tags of sorted authors. Authors that share their first 64 bits have the same tag, and are neighbours in
+/// the list, so `dedup` finds them.
 fn author_tags(authors: &[PublicKey]) -> Vec<i64> {
     let mut tags: Vec<i64> = authors.iter().map(|author| keys::author(*author)).collect();
     tags.dedup();
@@ -248,9 +261,8 @@ fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Resul
     Ok(replaceable.map(|kind| (Path::Kind(kind), Key::TOP)).collect())
 }
 
-/// The scans of the condition with the fewest rows.
-/// `has_pairs` is true if the index of pairs is complete. Returns `None` if the snapshot is too old for the
-/// memtable.
+/// Returns the scans of the access path with the fewest rows, or `None` if the snapshot is too old for the memtable.
+/// `has_pairs` is true if the index of pairs is complete.
 fn by_tags(
     view: &View<'_>,
     filter: &Filter,
@@ -275,7 +287,9 @@ fn by_tags(
         covers,
     } in ways
     {
-        // If the previous alternative has few events, reading them is cheaper than looking up this one.
+        // `few` is the number of events that cost as much to read as this alternative's tags cost to look up. If the
+        // previous alternative has fewer rows than that, stop adding alternatives. The check is skipped if the look-up
+        // is cheap anyway.
         let few = tags.len().saturating_mul(EVENTS_PER_LOOKUP).min(PROBES[2]);
         if few >= PROBES[0]
             && let Some(last) = alternatives.last_mut()
@@ -299,10 +313,10 @@ fn by_tags(
     smallest(view, alternatives, filter, range, cost).map(Some)
 }
 
-/// One way to find a filter's matches: keys of the tag index under which every match has a row.
+/// One way to find a filter's matches: a list of tags, such that every match has a row under one of them.
 struct TagAccessPath {
     tags: Vec<i64>,
-    /// True if one of the tags is an empty `d`.
+    /// True if one of the tags stands for an empty `d`, so that `replaceable_paths` must be scanned too.
     empty_d: bool,
     covers: Covers,
 }
@@ -323,6 +337,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Ta
         )
         .collect();
 
+    // A row proves a match only if its tag stands for all the filter's conditions on tags and authors.
     let all_if = |is_all: bool| if is_all { Covers::All } else { Covers::Part };
     let is_alone = conditions.len() == 1;
     let authors = filter.authors.as_deref().unwrap_or_default();
@@ -339,6 +354,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Ta
     for (name, values) in conditions {
         let empty_d = name == 'd' && values.iter().any(|value| value.is_empty());
         let tags: Vec<i64> = values.iter().map(|value| view.secret.tag(name, value)).collect();
+        // `LONG` stands for any tag name that is not one letter.
         if paired && name != TagCondition::LONG && tags.len() * authors.len() <= MAX_COMBINED_KEYS {
             let combined = authors
                 .iter()

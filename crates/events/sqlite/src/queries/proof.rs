@@ -3,8 +3,8 @@
 //! An author's key in the index is only 64 bits of the public key. Each row therefore has a *mark*: 16 further,
 //! secret bits, which distinguish the authors that share a key.
 //!
-//! A filter's *reader*, if it has one, is the set of keys whose private events it may return. It also lists the
-//! private kinds.
+//! A filter's *reader*, if it has one, restricts access: it lists the private kinds, and the public keys whose events
+//! of those kinds the filter may return. A row that proves nothing may still match, but its event must be read.
 
 use esker_nostr::Filter;
 
@@ -19,7 +19,7 @@ pub(crate) enum Covers {
     Part,
     /// Every row is a match.
     All,
-    /// Every row has the key prefix of one of the filter's authors, so its mark decides.
+    /// Every row has the 64-bit key of one of the filter's authors, so its mark decides.
     Authors,
 }
 
@@ -27,14 +27,14 @@ pub(crate) enum Covers {
 #[derive(Debug, Default)]
 pub(crate) struct Proof {
     covers: Covers,
-    /// The keys and marks of the authors, in order.
+    /// The 64-bit key and the mark of each of the filter's authors, sorted. Empty unless `covers` is `Authors`.
     authors: Vec<(i64, Mark)>,
-    /// True if the reader has the keys of all authors, and so sees their private events.
+    /// True if the reader has the public keys of all of the filter's authors, and so sees their private events.
     are_own: bool,
 }
 
 impl Proof {
-    /// Builds the proof for a filter whose access path verifies the conditions in `covers`.
+    /// Builds the proof for a filter whose index scan verifies the conditions in `covers`.
     pub(crate) fn new(view: &View<'_>, filter: &Filter, covers: Covers) -> Self {
         let authors = filter
             .authors
@@ -70,6 +70,7 @@ impl Proof {
         let is_match = match self.covers {
             Covers::Part => false,
             Covers::All => true,
+            // In a scan by author, `entry.tag` is the author's 64-bit key.
             Covers::Authors => self.authors.binary_search(&(entry.tag, entry.mark)).is_ok(),
         };
         is_match && (self.are_own || filter.reader.as_ref().is_none_or(is_public))

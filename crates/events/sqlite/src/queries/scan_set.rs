@@ -1,9 +1,19 @@
 //! The scans and rows that together lead to all matches of a filter.
 //!
-//! The planner builds a `ScanSet` for a filter, and the merge reads it. A "tag" is a 64-bit key of the tag index,
-//! for a tag value or an author. The index sorts a tag's rows by kind and then by time, so each kind needs its own
-//! scan, a `Path`. A tag's *overview* tells which kinds it has: it lists all rows of the rare kinds, and the newest
-//! rows of the others. Unflushed rows are in the *memtable*.
+//! The planner (`plan.rs`) builds a `ScanSet` for a filter. The query then merges the set's sources, newest first.
+//!
+//! - A *tag* is the 64-bit number under which the tag index has a tag value or an author.
+//! - A *key* (`Key`) is an event's position in an index. Newer events have higher keys, and `Key::TOP` is the highest.
+//! - A `Path` selects the rows that one scan reads. The tag index sorts a tag's rows by kind and then by key, so each
+//!   kind of a tag needs its own path.
+//! - A tag's *overview* tells which kinds it has. It lists all rows of each rare kind, and only the newest rows of each
+//!   frequent kind.
+//! - The tag index has its newest rows in memory, in the *memtable*, and all others in sorted *runs* in the file.
+//! - Each index has two *halves*. The events of rooms (NIP-29 groups) are indexed under times that are shifted far into
+//!   the past, so they lie below all public events.
+//!
+//! In the functions, `view` is the reader's snapshot, `kinds` are the filter's sorted kinds (`None` for any kind),
+//! `range` bounds the keys, and `cost` counts the work.
 
 use esker_db_sqlite::Error;
 
@@ -19,12 +29,12 @@ use crate::{
 
 /// Up to this many kinds are scanned directly, without an overview of the tag.
 pub(crate) const DIRECT_KINDS: usize = 2;
-/// For more kinds than this, a tag has no scan for each, so that the work does not grow with the product of
-/// two long lists.
+/// Only a filter with at most this many kinds may get a scan for each tag and kind without an overview. The work would
+/// otherwise grow with the product of two long lists.
 pub(crate) const FEW_KINDS: usize = 16;
 /// Up to this many tags are looked up immediately, so that their scans can share the limit.
 const FEW_TAGS: usize = 8;
-/// The first page of a scan whose rows are counted.
+/// The number of rows in the first page of a scan that `rows_up_to` counts.
 const COUNTED_PAGE: usize = 32;
 
 /// One filter's sources of rows.
@@ -32,8 +42,8 @@ const COUNTED_PAGE: usize = 32;
 pub(crate) struct ScanSet {
     /// The paths to scan, each with an upper bound of its keys.
     pub(crate) paths: Vec<(Path, Key)>,
-    /// The tags that were not [looked up](Self::look_up) yet, each with an upper bound of its keys. A feed
-    /// usually fills its limit from the memtable, and never needs them.
+    /// The tags that were not [looked up](Self::look_up) yet, each with an upper bound of its keys. A query for the
+    /// newest events of many authors usually fills its limit from the memtable, and never needs them.
     pub(crate) tags: Vec<(i64, Key)>,
     /// Rows that were looked up. Some may be outside of the range.
     pub(crate) entries: Vec<IndexEntry>,
@@ -44,7 +54,11 @@ pub(crate) struct ScanSet {
 }
 
 impl ScanSet {
-    /// The sources of the rows with these tags. `None` if the snapshot is too old for the tag rows in memory.
+    /// Builds the sources of the rows with these tags. `wanted` is the number of rows to read from the memtable at
+    /// first.
+    ///
+    /// Returns `None` if the snapshot is too old for the memtable, which has dropped rows that the snapshot does not
+    /// see in the file yet.
     pub(crate) fn of_tags(
         view: &View<'_>,
         tags: Vec<i64>,
@@ -63,6 +77,7 @@ impl ScanSet {
 
         let are_few = tags.len() <= FEW_TAGS;
         for tag in tags {
+            // No row of this tag in the file has a higher key than `bound`.
             let bound = view.runs()?.bound(tag)?;
             match kinds {
                 // The file has no row of this tag that is new enough.
@@ -80,7 +95,8 @@ impl ScanSet {
             .extend(kinds.iter().map(|&kind| (Path::Tag { tag, kind }, bound)));
     }
 
-    /// Adds the rows of a tag's rare kinds, and a scan for each of its other kinds.
+    /// Reads a tag's overview. Adds the rows of its rare kinds to `entries`, and a path for each frequent kind. `bound`
+    /// is an upper bound of the tag's keys.
     pub(crate) fn look_up(
         &mut self,
         view: &View<'_>,
@@ -89,8 +105,8 @@ impl ScanSet {
         range: Range,
         cost: &mut Cost,
     ) -> Result<(), Error> {
-        // If the filter names few kinds and the tag has very many, a scan for each named kind replaces the
-        // overview.
+        // `overview` returns `None` if it finds more than `most` kinds. If the filter names few kinds, a scan for each
+        // of those then replaces the overview.
         let are_few = kinds.is_some_and(|kinds| kinds.len() <= FEW_KINDS);
         let most = if are_few { USUAL_KINDS } else { usize::MAX };
         let Some(overview) = overview(view, tag, most, cost)? else {
@@ -105,10 +121,11 @@ impl ScanSet {
                 tag,
                 kind: rows[0].kind,
             };
+            // A kind's first row is its newest. It has `has_more` set if the overview leaves out rows of that kind.
             let time = rows[0].key.time;
             if rows[0].has_more {
-                // The kind is frequent, so it needs a scan, which its newest row bounds. The index has public
-                // events above those of rooms, and a range in the rooms' half ignores the public row.
+                // The kind is frequent, so it needs a scan. The overview has its newest row in each half, and the newer
+                // of those bounds the scan. If `range` covers only the half of rooms, the public row is skipped.
                 if let Some(newest) = rows.iter().find(|row| !row.is_in_higher_half(range)) {
                     let time = newest.key.time;
                     self.paths.push((path, Key { time, ..Key::TOP }));
@@ -141,6 +158,8 @@ impl ScanSet {
         let memtable = self.memtable.as_ref().map_or(0, MemtableScan::len);
         while memtable + self.entries.len() < most {
             if let Some(&(path, _)) = self.paths.last() {
+                // `known` is the number of entries before this path adds any. `false` means that the scan need not read
+                // whole event ids.
                 let known = self.entries.len();
                 let mut scan = IndexScan::new(path, range, COUNTED_PAGE.min(most - memtable - known), false);
                 while let Some(entry) = scan.next(view, cost)? {

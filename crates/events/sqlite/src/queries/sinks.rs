@@ -2,7 +2,7 @@
 //!
 //! An index-only result, an `Outline`, has the offsets (`seq`) of the matches, and optionally their positions (time
 //! and id) or a count of their distinct authors. Index rows usually have all of that, so the events need not be
-//! read.
+//! read. An `IndexEntry` is such a row, and a `View` is the snapshot of the store that the query reads.
 
 use bytes::Bytes;
 use esker_db_sqlite::Error;
@@ -20,7 +20,7 @@ use crate::{
 pub(crate) const ID_REST: &str =
     "SELECT id_rest FROM esker_events_by_time WHERE time = ?1 AND id_order = ?2 AND seq = ?3";
 
-/// The answer of a [`Sink`].
+/// Says whether a [`Sink`] has taken a match, and whether it wants more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Take {
     /// The event was taken, and more are wanted.
@@ -33,7 +33,7 @@ pub(crate) enum Take {
 
 /// Takes the events of a query, in order.
 pub(crate) trait Sink {
-    /// True if the index row of an event may be enough.
+    /// True if the sink implements `row`, so that the query may skip reading the events.
     const TAKES_ROWS: bool = false;
 
     /// Takes a match by its offset and its stored JSON.
@@ -45,12 +45,12 @@ pub(crate) trait Sink {
     }
 
     /// Takes a match by its index entry. Returns `None` if the sink needs the event itself.
-    fn row(&mut self, _view: &View<'_>, _lead: IndexEntry) -> Result<Option<Take>, Error> {
+    fn row(&mut self, _view: &View<'_>, _entry: IndexEntry) -> Result<Option<Take>, Error> {
         Ok(None)
     }
 }
 
-/// A value, and a function that adds an event to it.
+/// An ad hoc sink: an accumulator, and a function that adds an event to it.
 impl<T, F: FnMut(&mut T, i64, Bytes) -> Take> Sink for (T, F) {
     fn event(&mut self, seq: i64, json: Bytes) -> Take {
         self.1(&mut self.0, seq, json)
@@ -111,7 +111,8 @@ impl Sink for OutlineSink {
         }: IndexEntry,
     ) -> Result<Option<Take>, Error> {
         if let Some(authors) = &mut self.outline.authors {
-            // A mark is two bytes about the event's author. Rows of an older format lack it.
+            // A mark is the author's two-byte contribution to the estimate of distinct authors (a HyperLogLog). Without
+            // one, the event must be read.
             if mark == UNMARKED {
                 return Ok(None);
             }
@@ -119,6 +120,7 @@ impl Sink for OutlineSink {
         }
 
         if let Some(positions) = &mut self.outline.positions {
+            // Only some index entries carry the rest of the id. For the others, the index by time has it.
             let id = if id_rest == NO_REST {
                 let mut statement = view.sql.prepare_cached(ID_REST)?;
                 let mut rows = statement.query([key.time, key.id_order, key.seq])?;
@@ -127,6 +129,7 @@ impl Sink for OutlineSink {
             } else {
                 sums::id(key.id_order, &id_rest)
             };
+            // The events of NIP-29 groups are indexed under a shifted time. `in_order` restores the real one.
             positions.push(Position {
                 created_at: key.in_order().time,
                 id,

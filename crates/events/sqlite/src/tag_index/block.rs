@@ -1,4 +1,11 @@
-//! The blocks in which rows are packed. This is part of the file format.
+//! Packs the sorted rows of the tag index into blocks, and reads them back. This is part of the file format.
+//!
+//! A block is a blob that fits into one page of the database. A `Row` lists one event under one *tag*, which is the
+//! 64-bit key of a tag value, an author or an id. Rows compare by tag, kind and `Key`. The `Key` is the event's time,
+//! its `id_order` (the id's first 64 bits, inverted) and its `seq` (its offset in the change log).
+//!
+//! A row's *mark* is two bytes derived from the event's author, so that a count need not read the event. Only rows
+//! under an author have the *rest of the id*. Other rows have `NO_REST`, which is not stored.
 //!
 //! A block has rows in descending order, in a group for each tag and kind:
 //!
@@ -9,11 +16,7 @@
 //!
 //! Fixed numbers are big-endian. A distance is a zigzag number in LEB128, and the first ones count from 0.
 //! The highest bit of a length says that the rows have marks, and the next that they have the rest of the id.
-//! Groups in a row may differ only in that.
-//!
-//! The tag index stores its sorted rows in blocks, each a blob that fits into one page. A *tag* is the 64-bit key
-//! of a tag value, an author or an id. `id_order` is the id's first 64 bits, inverted, `seq` is the event's offset,
-//! and the *mark* is two bytes about its author.
+//! Consecutive groups can have the same tag and kind if these flags differ.
 
 use crate::{
     keys::Key,
@@ -37,7 +40,7 @@ const ZERO: Key = Key {
     seq: 0,
 };
 
-/// Packs the first rows into a block, and returns their number.
+/// Fills `block` from the start of `rows`, which must descend. Returns the number of rows that it has packed.
 pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
     block.clear();
     let mut packed = 0;
@@ -74,6 +77,7 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
         block[start - 2..start].copy_from_slice(&(length | flags).to_be_bytes());
     }
 
+    // `at_most` gives a row the highest mark and rest of an id, so two rows that differ only in those fail this check.
     debug_assert!(
         rows[..packed].is_sorted_by(|a, b| *a > b.at_most()),
         "a block has each row once, in descending order"
@@ -123,7 +127,7 @@ impl BlockDecoder {
         }
     }
 
-    /// The next row that is not above `most`.
+    /// Returns the next row that is not above `most`. It skips higher groups without decoding their rows.
     pub(super) fn next(&mut self, most: &Row) -> Result<Option<Row>, Malformed> {
         while self.at < self.bytes.len() {
             self.enter_group()?;
@@ -164,8 +168,9 @@ impl BlockDecoder {
         Ok(self.row)
     }
 
-    /// Adds the next rows to `rows`, while they descend and are wanted. Returns the last row that was read,
-    /// which may not have been added.
+    /// Appends the next rows to `rows`, across groups, while they descend and `wants(rows, row)` is true. Returns the
+    /// last row that was read. Unlike `take_above`, it consumes the row that stops it, so the caller must handle that
+    /// row.
     pub(super) fn extend(
         &mut self,
         rows: &mut Vec<Row>,
@@ -187,6 +192,7 @@ impl BlockDecoder {
     #[inline]
     fn enter_group(&mut self) -> Result<(), Malformed> {
         if self.at >= self.group_end {
+            // The header is the tag, the kind (`k`), and the length with its flags (`l`).
             let [tag @ .., k0, k1, l0, l1] = self.take::<HEADER>()?;
             self.row = Row::unmarked(i64::from_be_bytes(tag), u16::from_be_bytes([k0, k1]), ZERO);
             self.flags = u16::from_be_bytes([l0, l1]);

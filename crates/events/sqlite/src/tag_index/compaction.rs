@@ -1,12 +1,20 @@
 //! Adds runs to a shard and merges them, so that a shard has few (STORE-K09).
 //!
-//! A merge writes its output in parts, over several transactions if it is large, and any process may write
-//! the next. Readers use the inputs until the output is complete. Then the inputs are obsolete, and give up
-//! their pages to later parts.
-//!
 //! The tag index is an LSM tree. Its key range is split into *shards*, which the SQL calls `slice`. A shard has
 //! *runs*: sorted sequences of rows that never change. A run consists of *parts*, each added by one write, and a
-//! part of page-sized *blocks*. A merge also drops the rows of removed events. Work is measured in rows.
+//! part of page-sized *blocks*. A *flush* writes a shard's new rows from memory as a new run.
+//!
+//! A *merge* (`Compaction`) combines several input runs into one output run, and drops the rows of removed events. It
+//! proceeds in *steps*, each of which writes one part. Its progress is stored, so a large merge can span transactions,
+//! and any process may take the next step. Readers use the inputs until the output is complete. Then the inputs are
+//! obsolete, and their blocks are deleted as later parts need the space.
+//!
+//! Work is measured in rows, and is done in three ways:
+//!
+//! - A flush merges in proportion to the rows that it adds (`add`).
+//! - A background task takes the steps of small merges inside a write (`perform`).
+//! - For a large merge, a reader thread computes a step in a snapshot (`prepare`), and a short write stores it
+//!   (`apply`).
 
 use std::mem::take;
 
@@ -64,24 +72,26 @@ enum RunState {
 /// Background work on the runs, beyond the merges that flushes do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MaintenanceTask {
-    /// A merge has begun, or is due.
+    /// A merge has begun, or is due. `policy` decides which runs to merge: `Eager` merges sooner than `Lazy`.
     Compaction {
         shard: usize,
         policy: CompactionStrategy,
     },
-    /// All runs are to be merged into one, after any merge that has begun.
+    /// All runs are to be merged into one, which drops the rows of removed events. A merge that has begun ends first.
     Purge { shard: usize },
-    /// The run is obsolete.
+    /// The run is obsolete, and its blocks are to be deleted.
     Delete { run: i64 },
 }
 
 /// Changes the runs within one write, or prepares that in a snapshot.
 pub(crate) struct Compactor<'c> {
     sql: &'c Connection,
+    /// This process's cache of parts, which must forget those that are merged or deleted.
     cache: &'c RunCache,
     /// The bitmap of removed events, whose rows are dropped.
     removed: Removed<'c>,
-    /// The newest offset. A new run records it as `clean_to`: it has no rows of events that were removed by then.
+    /// The newest offset in the store's log of events and removals. A new run records it as `clean_to`: the run has no
+    /// rows of events that were removed by then.
     newest: i64,
     /// The time in unix seconds, which a new run records as `began`.
     now: i64,
@@ -140,13 +150,14 @@ impl<'c> Compactor<'c> {
     /// Adds rows of any shards, in any order.
     pub(crate) fn add_all(&mut self, mut rows: Vec<Row>) -> Result<(), Error> {
         rows.sort_unstable_by(|a, b| b.cmp(a));
+        // `at_most` is equal for rows with the same tag, kind and event. The highest of such duplicates stays.
         rows.dedup_by_key(|row| row.at_most());
         rows.chunk_by(|a, b| shard_of(a.tag) == shard_of(b.tag))
             .try_for_each(|rows| self.add(shard_of(rows[0].tag), rows))
     }
 
-    /// Rewrites the runs of a shard from the rows that are still readable, leaving out the sorted rows in
-    /// `without`.
+    /// Repairs a shard by rewriting its runs from the rows that are still readable. It leaves out the rows in
+    /// `without`, which must be in ascending order.
     pub(crate) fn rewrite(&mut self, shard: usize, without: &[Row]) -> Result<(), Error> {
         let runs = self.list(shard)?;
         let mut parts = Vec::new();
@@ -164,6 +175,7 @@ impl<'c> Compactor<'c> {
             .execute("UPDATE esker_tag_runs SET slice = -1 WHERE slice = ?1", [shard])?;
         for (part, state) in parts {
             let mut rows = Vec::new();
+            // Only live runs are copied. No valid part has more than `PART_ROWS` blocks, so that bounds a damaged one.
             for block in part
                 .blocks
                 .clone()
@@ -182,7 +194,8 @@ impl<'c> Compactor<'c> {
         shards::restamp(self.sql, shard)
     }
 
-    /// Returns `true` until this write has done enough work.
+    /// Returns `true` while this write may do more work: it has done less than one full part, and has not met a merge
+    /// that needs a reader thread.
     pub(crate) fn has_time(&self) -> bool {
         self.spent < PART_ROWS && !self.needs_reader
     }
@@ -201,6 +214,7 @@ impl<'c> Compactor<'c> {
             return Ok(None);
         };
 
+        // The identity tells this merge from any other, so that the bitmap of another merge is not reused.
         let identity = merge.identity();
         let mut removed = Removed::resume(self.sql, self.newest, take(known), &identity);
         let step = merge.step(self.sql, self.cache, &mut removed, PART_ROWS)?;
@@ -208,7 +222,8 @@ impl<'c> Compactor<'c> {
         Ok(Some(step))
     }
 
-    /// Writes a step that was prepared in an earlier snapshot, unless another write has come first.
+    /// Writes a step that was prepared in an earlier snapshot. It drops the step if another write has advanced or
+    /// replaced that merge meanwhile.
     pub(super) fn apply(&mut self, step: CompactionStep) -> Result<(), Error> {
         let shard = step.merge.shard;
         match self.newest_merge(shard, &self.list(shard)?)? {
@@ -231,15 +246,17 @@ impl<'c> Compactor<'c> {
                 self.work(shard, CompactionStrategy::Eager, PART_ROWS, LARGE)
             }
             MaintenanceTask::Delete { run } => {
-                // All blocks but one count as work.
+                // This deletes the run's last part. All its blocks but one count as work.
                 self.spent += self.shorten(run, usize::MAX)?.saturating_sub(1) * DELETION;
                 Ok(())
             }
         }
     }
 
-    /// Merges about `budget` rows, but stops at a merge of more than `largest`. Small merges come first,
-    /// because they keep the runs few.
+    /// Merges about `budget` rows, but stops at a merge of more than `largest` rows.
+    ///
+    /// It begins each merge that is due, and then advances the newest. So a small merge overtakes a large one that is
+    /// under way, which keeps the runs few.
     fn work(
         &mut self,
         shard: usize,
@@ -323,7 +340,8 @@ impl<'c> Compactor<'c> {
         Ok(runs)
     }
 
-    /// Creates an empty run in the state `Building`, and returns its number.
+    /// Creates an empty run in the state `Building`, and returns its number. The column `newest` is the latest time of
+    /// any row in the run, so it starts at the minimum.
     fn create(&self, shard: usize) -> Result<i64, Error> {
         self.sql
             .prepare_cached("INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to, newest) VALUES (?1, 'building', 0, ?2, ?3, ?4)")?
@@ -364,7 +382,9 @@ impl<'c> Compactor<'c> {
     }
 
     /// Lets readers use a run in place of its inputs.
-    /// An empty run becomes obsolete at once. The shard's new stamp invalidates the caches of all processes.
+    ///
+    /// An empty run becomes obsolete at once. `restamp` gives the shard a new random version, which invalidates the
+    /// caches of all processes.
     fn publish(&self, shard: usize, run: i64, rows: usize) -> Result<(), Error> {
         self.sql
             .prepare_cached("UPDATE esker_tag_runs SET state = 'obsolete', output = NULL WHERE slice = ?1 AND output = ?2")?
@@ -379,7 +399,8 @@ impl<'c> Compactor<'c> {
     /// deleted block too, so reusing it in the same transaction saves a write. The newest blocks are deleted first,
     /// because the WAL may have their pages already.
     fn append(&self, run: i64, packed: Packed) -> Result<(), Error> {
-        // The plus sign keeps SQLite from reading all runs through their index.
+        // `slice >= 0` skips the runs that `rewrite` has moved aside. The unary plus keeps SQLite from using the index
+        // by slice, through which it would read all runs.
         let mut newest_obsolete = self.sql.prepare_cached(
             "SELECT run FROM esker_tag_runs WHERE state = 'obsolete' AND +slice >= 0 ORDER BY run DESC LIMIT 1",
         )?;

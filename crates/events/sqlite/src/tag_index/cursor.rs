@@ -1,8 +1,15 @@
-//! Reads several runs as one, in descending order.
+//! Reads several runs of the tag index, an LSM tree, as one sequence in descending order: a k-way merge.
 //!
-//! A *run* is a sorted sequence of rows of the tag index, ordered by tag (a 64-bit key), kind and `Key`. It
-//! consists of *parts*, and a part of *blocks*. A part's *directory* has a Bloom filter of its tags, and a *fence*
-//! for each block: the leading fields of the block's last, and so lowest, row. A row's *group* is its tag and kind.
+//! A *run* is a sequence of rows in descending order of tag (a 64-bit number), kind and `Key`. A `Key` begins with the
+//! event's time, so within a *group* (one tag and kind) the newest row comes first.
+//!
+//! A run consists of *parts*, and a part of *blocks*. A block's *fence* is the leading fields of its last, and so
+//! lowest, row. A part's *directory* (`BlockIndex`) has the fences of its blocks and a Bloom filter of its tags, and
+//! `part.last` is the fence of its last block. A binary search of the fences finds the first block that reaches down
+//! to a row: among blocks with the fences 80, 50 and 20, a search for 60 begins in the second.
+//!
+//! The cursor's position is its `ceiling`. Returning a row or seeking only lowers the ceiling, and the next read
+//! advances the sources that are above it.
 
 use std::sync::Arc;
 
@@ -23,7 +30,7 @@ pub(crate) struct MergeIterator<'c> {
     sql: &'c Connection,
     cache: &'c RunCache,
     sources: Vec<RowSource>,
-    /// `sources[..unread]` were not read yet. The last of them has the newest rows.
+    /// The number of sources that were not read yet. They are `sources[..unread]`, and the last has the newest rows.
     unread: usize,
     /// Each source's current row and its index in `sources`, in ascending order of the rows. Unread and
     /// exhausted sources have no entry.
@@ -34,12 +41,14 @@ pub(crate) struct MergeIterator<'c> {
     last_tag: i64,
 }
 
+/// One input of the merge.
 enum RowSource {
     Run(Run),
     /// The plain table in which an older file format kept the index.
     Unpacked(UnpackedCursor),
 }
 
+/// The read position in one run.
 struct Run {
     /// An upper bound of the times of the run's rows.
     newest: i64,
@@ -104,6 +113,7 @@ impl<'c> MergeIterator<'c> {
         self.ceiling = self.ceiling.min(ceiling);
     }
 
+    /// Returns the next row, or `None` at the end.
     pub(crate) fn next(&mut self) -> Result<Option<Row>, Error> {
         self.next_row(false)
     }
@@ -119,7 +129,10 @@ impl<'c> MergeIterator<'c> {
         })
     }
 
-    /// With `is_lazy`, a run stays unread while another has newer rows of the current tag and kind.
+    /// Returns the highest row that is not above the ceiling, and moves the ceiling below it.
+    ///
+    /// Without `is_lazy`, it first starts all unread sources. With it, they stay unread while the highest current row
+    /// is in the ceiling's group and newer than all of their rows. A query for the newest events then skips old runs.
     fn next_row(&mut self, is_lazy: bool) -> Result<Option<Row>, Error> {
         let Some(ceiling) = self.ceiling.filter(|ceiling| ceiling.tag >= self.last_tag) else {
             return Ok(None);
@@ -130,6 +143,7 @@ impl<'c> MergeIterator<'c> {
             self.advance(number, &ceiling)?;
         }
 
+        // Starts the unread sources, the one with the newest rows first.
         while let Some(bound) = self.unread_bound() {
             let is_newer = |(row, _): &(Row, usize)| row.group() == ceiling.group() && row.key > bound;
             if is_lazy && self.heads.last().is_some_and(is_newer) {
@@ -165,9 +179,11 @@ impl<'c> MergeIterator<'c> {
         }
     }
 
-    /// Continues in the block of the last row, which often has the next rows too. `read` also gets the
-    /// highest row of the other sources, and returns the last row that it has read.
-    /// Returns that row, or `None` if the last row did not come from a block.
+    /// A fast path that reads on in the block of the row that was just returned, without a merge step for each row.
+    ///
+    /// `read` gets that block and the *runner-up*: the highest current row of the other sources, at which it must stop.
+    /// It returns the last row that it has decoded, which becomes the source's current row and the result. The result
+    /// is `None`, and `read` is not called, if the source is not a run.
     fn continue_in_block(
         &mut self,
         read: impl FnOnce(&mut block::BlockDecoder, Option<&Row>) -> Result<Row, block::Malformed>,
@@ -199,6 +215,8 @@ impl<'c> MergeIterator<'c> {
         {
             rows.push(row);
             self.continue_in_block(|block, runner_up| {
+                // `at_most` raises the fields that do not identify a row to their maximum, so this block's copy of the
+                // runner-up also ends the fast path. The row that ends it is decoded but not appended.
                 let runner_up = runner_up.copied().map(Row::at_most);
                 block.extend(rows, |rows, row| {
                     rows.len() < max_len
@@ -211,7 +229,7 @@ impl<'c> MergeIterator<'c> {
         Ok(rows.len() - before)
     }
 
-    /// Passes the next rows of a tag and kind to `take`, while they are not below `floor` and it wants more.
+    /// Passes the next rows of `group` to `take`, until a key is below `floor` or `take` returns `false`.
     pub(crate) fn take_down_to(
         &mut self,
         group: (i64, u16),
@@ -261,13 +279,14 @@ impl Run {
         }
     }
 
-    /// Reads the next block that reaches down to a fence. Returns `false` if there is none.
+    /// Loads the next block whose fence is not above `wanted`. Returns `false` if there is none.
     fn read_block(
         &mut self,
         sql: &Connection,
         cache: &RunCache,
         wanted: FencePointer,
     ) -> Result<bool, Error> {
+        // Skips the parts that lie entirely above `wanted`. `max` keeps the position from moving backwards.
         self.next = self
             .next
             .max((self.parts.partition_point(|part| part.last > wanted), 0));
@@ -281,6 +300,7 @@ impl Run {
             _ => cache.directory(sql, part)?,
         };
 
+        // Skips blocks in the same way. `part.blocks` is the range of numbers under which the blocks are stored.
         let block_number = directory
             .fences
             .partition_point(|fence| *fence > wanted)

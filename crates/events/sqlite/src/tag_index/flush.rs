@@ -14,14 +14,14 @@ use crate::{
 };
 
 impl EventWriter {
-    /// Flushes shards in round-robin order, until `most` shards or at least `due` rows are written.
+    /// Flushes shards in round-robin order, until it has written `most` shards or at least `due` rows.
     pub(crate) fn flush(&self, savepoint: &mut Savepoint<'_>, most: usize, due: usize) -> Result<(), Error> {
         // This call makes the memtable catch up with the committed events. Its result is not needed.
         Added::of(savepoint, &self.memtable)?;
         let sql = savepoint.connection();
         let mut shards = Shards::read(sql)?;
         let mut compactor = self.compactor(sql)?;
-        // A bulk load lets more runs add up before it merges them.
+        // `least_inputs` is the number of runs from which a merge starts. It is higher while many events are loaded.
         compactor.least_inputs = self.memtable.bulk_load.least_inputs();
 
         let mut flushed = Vec::new();
@@ -36,6 +36,7 @@ impl EventWriter {
                 "a flush writes only rows that the file lacks, and all are within the new bound"
             );
 
+            // A run has its rows in descending order.
             rows.sort_unstable_by(|a, b| b.cmp(a));
             compactor.add(shard, &rows)?;
 

@@ -1,15 +1,21 @@
-//! Caches the newest flushed rows of a tag or author, as far as queries have read them (STORE-F17).
+//! Caches the newest rows that the tag index has in the file for a tag or author, as far as queries have read them
+//! (STORE-F17).
 //!
-//! Each entry carries the stamp of its shard. It is valid for every snapshot with that stamp, even if other
-//! processes write.
+//! A row of the tag index links a *tag* (a 64-bit number that stands for a tag value or an author) and a kind to an
+//! event's `Key`. A `Key` is a sort key that begins with the event's time, so "below" means older, and a *scan* reads
+//! downwards. A row's *mark* is two bytes about the event's author, which this cache only passes on.
 //!
-//! A "tag" is the 64-bit key of a tag value or an author. A *shard* is a range of such keys, and its *stamp* is a
-//! random number that changes whenever its rows in the file do. The cache has two types of entries. A *head* has
-//! the newest rows of one tag and kind, without gaps, down to its *floor*. An *overview* tells which kinds a tag
-//! has.
+//! The cache has two types of entries, each under an `i64` *cache key*:
+//!
+//! - A *head* has the newest rows of one tag and kind, without gaps, down to a `Key` called its *floor*.
+//! - An *overview* tells which kinds a tag has, and the newest row of each.
+//!
+//! A *shard* is a range of tags, and its *stamp* is a random number that changes whenever its rows in the file do.
+//! `Shards` has the stamps of one snapshot of the database. Each entry carries the stamp of its shard, and is valid for
+//! every snapshot with that stamp, even if other processes write.
 //!
 //! The index has two *halves*. Events of rooms (NIP-29) have their times shifted down, so that they sort below all
-//! public events. Each half has its own heads. A row's *mark* is two bytes about its author.
+//! public events. Each half has its own heads.
 
 use esker_events_api::{audience::Half, cache::Cache};
 
@@ -39,7 +45,7 @@ pub(crate) struct Page {
 }
 
 /// A row in the overview of a tag. An overview has all rows of the tag's rare kinds, and for each other kind
-/// the newest row in each half of the index.
+/// the newest row in each half of the index. The rows of a head are stored in this form too.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Listed {
     pub(crate) key: Key,
@@ -95,13 +101,14 @@ impl Listed {
 pub(crate) struct Heads(Cache);
 
 impl Heads {
-    /// Uses only the negative keys of `cache`, which it shares with the cached events.
+    /// Uses only the negative cache keys of `cache`, which it shares with the cached events.
     pub(crate) fn new(cache: Cache) -> Self {
         Self(cache)
     }
 
     /// Returns about `wanted` keys below `below`, if a cached head is valid for `shards` and reaches that
-    /// far.
+    /// far. For example, a head with the keys 9, 7, 5 and the floor 4 answers `below` = 9 with the keys 7, 5 and the
+    /// floor 4. It has no answer for `below` = 4.
     pub(crate) fn page(
         &self,
         shards: &Shards,
@@ -113,8 +120,8 @@ impl Heads {
         let is_passed = |row: &Packed| Listed::unpack(row).key >= below;
         self.0.read(head_key(tag, kind, below), |value| {
             let (rows, floor) = head(value, shards, tag).filter(|(_, floor)| *floor < below)?;
-            // Most scans begin at the first row, and each step of a binary search would miss the processor's
-            // cache.
+            // Skip the rows that the scan has already passed. Most scans begin at the first row, so test that one
+            // first: each step of a binary search would miss the processor's cache.
             let rows = match rows.first() {
                 Some(first) if is_passed(first) => &rows[rows.partition_point(is_passed)..],
                 _ => rows,
@@ -122,6 +129,7 @@ impl Heads {
 
             let copied = rows.iter().take(count).map(Listed::unpack);
             let keys: Vec<_> = copied.map(|row| (row.key, row.mark)).collect();
+            // If rows are left over, the page ends at its own last key instead of the head's floor.
             let floor = if rows.len() > count {
                 keys[count - 1].0
             } else {
@@ -131,8 +139,8 @@ impl Heads {
         })
     }
 
-    /// Appends a page, which was read below the key `below`, to its head. Returns `false` if the head's floor is
-    /// not `below`, or if the head is long enough.
+    /// Appends a page, which was read below the key `below`, to its head. Returns `false` if that would leave a gap
+    /// (there is no valid head whose floor is `below`), or if the head already has `LONG_HEAD` keys.
     pub(crate) fn extend(&self, shards: &Shards, (tag, kind): (i64, u16), below: Key, page: &Page) -> bool {
         // A page from the top of a half begins a new head.
         let known = if below == Key::TOP || below == top_of_rooms() {
@@ -145,6 +153,7 @@ impl Heads {
         };
         let Some(mut rows) = known else { return false };
 
+        // The page's floor becomes the head's floor, which is stored as a last row.
         for (key, mark) in page.keys.iter().copied().chain([(page.floor, UNMARKED)]) {
             let row = Listed {
                 key,
@@ -165,8 +174,8 @@ impl Heads {
         })
     }
 
-    /// Returns an upper bound for a tag's rows with these sorted kinds in a range, if the tag's overview is
-    /// known.
+    /// Returns a key above which the tag has no row of these kinds within `range`, or `None` if its overview is not
+    /// cached. `kinds` is sorted, and `None` means all kinds.
     pub(crate) fn bound(
         &self,
         shards: &Shards,
@@ -176,12 +185,14 @@ impl Heads {
     ) -> Option<Key> {
         let is_asked = |kind: u16| kinds.is_none_or(|kinds| kinds.binary_search(&kind).is_ok());
         self.0.read(overview_key(tag), |value| {
+            // Find the time of the newest matching row. Without one, the bound is below all rows.
             let mut time = i64::MIN;
             for row in rows(value, shards, tag)?.iter().map(Listed::unpack) {
                 if row.key.time > time && is_asked(row.kind) && !row.is_in_higher_half(range) {
                     time = row.key.time;
                 }
             }
+            // The greatest key of that time, capped at the top of the range.
             Some(range.below.min(Key { time, ..Key::TOP }))
         })
     }
@@ -192,6 +203,7 @@ impl Heads {
         self.keep(overview_key(tag), shards, tag, &rows);
     }
 
+    /// Offers an entry to the cache under the cache key `key`. A full cache may decline it.
     fn keep(&self, key: i64, shards: &Shards, tag: i64, rows: &[Packed]) {
         let rows = rows.as_flattened().as_flattened();
         self.0.offer(key, &[label(shards, tag).as_flattened(), rows]);
@@ -208,7 +220,8 @@ fn overview_key(tag: i64) -> i64 {
     tag | i64::MIN
 }
 
-/// The cache key of a head. It differs between kinds, between halves, and from the key of the overview.
+/// The cache key of a head. It differs between kinds, between halves, and from the cache key of the overview. `below`
+/// only selects the half.
 fn head_key(tag: i64, kind: u16, below: Key) -> i64 {
     let of_rooms = i64::from(Half::of(below.time) == Half::Rooms);
     // The kind and the half flip separate bits. The `+ 1` keeps kind 0 apart from the overview. Keys of different
@@ -216,13 +229,15 @@ fn head_key(tag: i64, kind: u16, below: Key) -> i64 {
     overview_key(tag) ^ ((i64::from(kind) + 1) << 16) ^ (of_rooms << 40)
 }
 
-/// Tells apart the tags that share a key, and the states of a shard.
+/// Returns the first 16 bytes of a cached value: the tag and its shard's stamp. A value with another label belongs to
+/// another tag with the same cache key, or to another state of the shard.
 fn label(shards: &Shards, tag: i64) -> [[u8; 8]; 2] {
     [tag, shards.stamp_of(tag)].map(i64::to_ne_bytes)
 }
 
-/// The rows of a value in the cache, if they hold for this tag and snapshot.
+/// The rows of a value in the cache, if its label matches this tag and snapshot.
 fn rows<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<&'v [Packed]> {
+    // Split the bytes into words of eight, strip the label, and group the remaining words into rows of four.
     Some(
         value
             .as_chunks()

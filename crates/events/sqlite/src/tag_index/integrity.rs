@@ -1,9 +1,14 @@
-//! Checks that the runs of a shard can be searched (STORE-K06).
+//! Checks that the tag index can be searched (STORE-K06), and repairs some kinds of damage.
 //!
-//! A *shard* (`slice` in SQL) is a range of the tag index's keys, and a *run* is a sequence of its rows in
-//! descending order. A run consists of *parts*, and a part of *blocks*. A look-up trusts a part's Bloom filter, its
-//! *fence pointers* (the leading fields of each block's last row), and the run's newest time. If any is wrong, it
-//! silently misses rows.
+//! The *tag index* is an LSM tree inside the SQLite file. It has a row for each indexed value of an event, under a
+//! 64-bit key (`row.tag`). A *shard* (`slice` in SQL) is a range of these keys, and a *run* is a sequence of one
+//! shard's rows in descending order. A run consists of *parts*, and a part of consecutively numbered *blocks* of rows.
+//!
+//! A look-up trusts a part's Bloom filter, its *fence pointers* (the leading fields of each block's last row), and the
+//! newest event time that is recorded for the run. If any is wrong, it silently misses rows.
+//!
+//! A *merge* combines runs in several steps, and drops the rows of the events that are marked as removed. Its new run
+//! has the state `building` until it ends. An `obsolete` run is no longer read.
 
 use esker_db_sqlite::{
     Error,
@@ -18,12 +23,14 @@ use crate::tag_index::{
 };
 
 /// Deletes the parts that belong to no run, and the blocks that belong to no part.
+///
+/// The subquery finds the end of the last part that begins at or before a block. A block from that end on has no part.
 const ORPHANS: &str = "
     DELETE FROM esker_tag_parts WHERE run NOT IN (SELECT run FROM esker_tag_runs);
     DELETE FROM esker_tag_blocks WHERE block >= coalesce(
         (SELECT first_block + blocks FROM esker_tag_parts WHERE first_block <= block ORDER BY first_block DESC LIMIT 1), 0)";
 
-/// The number, the state, the rows and the newest time of each run of a shard.
+/// Returns the id, the state, the number of rows and the newest event time of each run of a shard.
 fn runs(sql: &Connection, shard: usize) -> Result<Vec<(i64, String, usize, i64)>, Error> {
     let mut statement =
         sql.prepare_cached("SELECT run, state, rows, newest FROM esker_tag_runs WHERE slice = ?1")?;
@@ -38,18 +45,19 @@ pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
         .filter(|(_, state, ..)| state != "obsolete")
     {
         let mut count = 0;
-        // The rows of a run must descend, so each lowers the bound for the next.
-        let mut most = Some(Row::FIRST);
+        // The highest value that the next row may have, or `None` if no row can follow. It begins as the highest
+        // possible row, and each row lowers it to just below itself, because rows must descend.
+        let mut upper_bound = Some(Row::FIRST);
         for part in part::list(sql, run)? {
             let Some(rows) = sound_rows(sql, &part)? else {
                 return Ok(false);
             };
             for row in rows {
-                if Some(row) > most || shard_of(row.tag) != shard || row.key.time > newest {
+                if Some(row) > upper_bound || shard_of(row.tag) != shard || row.key.time > newest {
                     return Ok(false);
                 }
                 count += 1;
-                most = row.below();
+                upper_bound = row.below();
             }
         }
 
@@ -91,9 +99,11 @@ pub(crate) fn delete_orphans(sql: &Connection) -> Result<(), Error> {
     Ok(sql.execute_batch(ORPHANS)?)
 }
 
-/// Unmarks a stored event that is wrongly marked as removed. Unfinished merges begin again, because they
-/// may have dropped its rows already.
+/// Unmarks a stored event that is wrongly marked as removed. `seq` is the event's offset in the store. Unfinished
+/// merges begin again, because they may have dropped its rows already.
 pub(crate) fn keep_rows(sql: &Connection, seq: i64) -> Result<(), Error> {
+    // Discard each half-built run with the position of its merge (`rest`), and detach the input runs from it
+    // (`output`).
     sql.execute_batch(
         "UPDATE esker_tag_runs SET state = 'obsolete', rest = NULL WHERE state = 'building';
          UPDATE esker_tag_runs SET output = NULL WHERE output IS NOT NULL",

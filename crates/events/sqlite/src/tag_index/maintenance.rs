@@ -1,10 +1,17 @@
 //! Background compaction of the tag index: finishes merges, and purges the rows of removed events
 //! (STORE-K10).
 //!
-//! The index is split into *shards* (`slice` in SQL), each with several sorted *runs* of rows. A merge writes a
-//! `building` run from `live` ones, which then become `obsolete`. The rows of a removed event stay until a merge
-//! drops them, so a *purge* merges all runs of a shard. A run records when it `began`, and the offset up to which
-//! it reflects removals, `clean_to`. A *sweep* is the periodic call of `delete_expired`.
+//! The tag index is an LSM tree. It is split into *shards* (`slice` in SQL), each with several sorted *runs* of rows.
+//!
+//! - A *merge*, or *compaction*, writes a `building` run from `live` ones, which then become `obsolete` and are deleted
+//!   later. It proceeds in steps, over several commits. A `Compactor` does this work within one write.
+//! - A *purge* merges all runs of a shard, because the rows of a removed event stay until a merge drops them.
+//! - A run records the time at which it `began`, and `clean_to`, the offset (position in the change log) up to which it
+//!   reflects removals.
+//! - The `CompactionStrategy` decides from the sizes of a shard's runs whether a merge is due. `Lazy` rewrites fewer
+//!   rows, and `Eager` leaves fewer runs to read.
+//!
+//! This work runs at the end of a bulk load, and in each *sweep*, the periodic call of `delete_expired`.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -29,17 +36,21 @@ use crate::{
 pub(crate) const PURGE_AFTER: i64 = 86_400;
 /// The most rows that a sweep rewrites. A large index would otherwise keep the disk busy for minutes.
 pub(crate) const SWEEP_ROWS: usize = 16 * PART_ROWS;
-/// The least that a commit takes from the budget of rows, to account for its fixed cost.
+/// The least number of rows that a commit counts against the budget of `run_tasks`, to account for its fixed cost.
 const COMMIT_COST: usize = 1_024;
 /// The number of workers that share the shards at the end of a bulk load. Several are needed to keep both the
 /// readers and the writer busy.
 const WORKERS: usize = 4;
 
-/// The offset of the newest removal, even if the change log has forgotten it.
+/// Selects the offset of the newest removal. The change log may have dropped that entry, so `forgotten_to`, the offset
+/// up to which it has dropped removals, counts too.
 const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) FROM esker_event_removals), 0)) FROM esker_event_store";
 
-/// Returns the most urgent task among the shards that `includes` selects. A run is purged if it was begun at
-/// the time `began` or earlier, and before the removal at the offset `removed_to`.
+/// Returns the most urgent task among the shards that `includes` selects. The order is: getting rid of an old run,
+/// continuing a merge, starting a merge, and deleting an obsolete run.
+///
+/// A run is *old* if it began at the time `began` or earlier, and does not reflect the removals up to the offset
+/// `removed_to`.
 pub(super) fn next_task(
     sql: &Connection,
     includes: impl Fn(usize) -> bool,
@@ -52,6 +63,7 @@ pub(super) fn next_task(
     )?;
     let mut found = statement.query([began, removed_to])?;
 
+    // The shard and the number of rows of each live run.
     let mut sizes = Vec::<(usize, usize)>::new();
     let mut building = None;
     let mut delete = None;
@@ -69,6 +81,7 @@ pub(super) fn next_task(
         }
     }
 
+    // `due` takes the sizes of a shard's runs in ascending order, and returns how many of them should be merged.
     sizes.sort_unstable();
     let merge = sizes.chunk_by(|a, b| a.0 == b.0).find_map(|runs| {
         let shard = runs[0].0;
@@ -92,6 +105,7 @@ impl SqliteStore {
     /// of the store. Obsolete runs are left to sweeps, because another load can reuse their pages, which is
     /// cheaper than deleting them.
     pub async fn end_bulk_load(&self) -> Result<(), esker_events_api::Error> {
+        // `end` returns the number of rows that the load has flushed. Merges may rewrite `EFFORT` rows for each.
         let rows = self.writer.memtable.bulk_load.end().saturating_mul(EFFORT);
         let budget = AtomicUsize::new(rows);
         let worker = |number| {
@@ -115,8 +129,8 @@ impl SqliteStore {
             .map_err(error)
     }
 
-    /// Finishes merges, and purges the rows of removed events from the runs that were begun at `began` or
-    /// earlier. It stops after about `rows` rows.
+    /// Finishes merges, and purges the rows of removed events from the runs that were begun at the time `began` or
+    /// earlier. It stops after it has rewritten about `rows` rows.
     pub(crate) async fn purge_tag_rows(&self, began: i64, rows: usize) -> Result<(), Error> {
         let last_removal = |snapshot: &mut Snapshot<'_>| {
             Ok::<i64, Error>(
@@ -141,7 +155,8 @@ impl SqliteStore {
         // The bitmap of removed events, which the steps of a merge share.
         let mut known = CachedBits::default();
         while budget.load(Relaxed) > 0 {
-            // A reader prepares the next step of a merge, to take that work off the writer.
+            // A reader thread prepares the next step of a merge, to take that work off the database's single writer
+            // thread. `self.writer` is not that thread, but the store's shared state, which creates compactors.
             let writer = self.writer.clone();
             let prepare = move |snapshot: &mut Snapshot<'_>| {
                 let sql = snapshot.connection();
@@ -156,7 +171,8 @@ impl SqliteStore {
 
             let spent = self.merge(move |compactor, sql| {
                 step.map_or(Ok(()), |step| compactor.apply(step))?;
-                // Many small shards share a commit.
+                // Go on with further tasks until this write has done its share of work, so that many small shards share
+                // a commit. `compactor.spent` counts that work in rows.
                 while compactor.has_time()
                     && let Some(task) = due(sql)?
                 {
@@ -170,7 +186,7 @@ impl SqliteStore {
         Ok(())
     }
 
-    /// Changes the runs in a write of its own.
+    /// Runs `work` with a `Compactor`, through which it can change the runs, in a database write of its own.
     pub(crate) async fn merge<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Compactor<'_>, &Connection) -> Result<T, Error> + Send + 'static,
@@ -180,6 +196,7 @@ impl SqliteStore {
             let sql = savepoint.connection();
             work(&mut writer.compactor(sql)?, sql)
         };
+        // Other writes wait for a checkpoint, and merges change many pages, so keep the write-ahead log short.
         self.database.checkpoint_early();
         self.database.write(write).await
     }

@@ -1,8 +1,12 @@
 //! The data structures of the memtable. The fields that an event's rows share are stored once, in [`Events`].
 //!
-//! The memtable holds the rows of the tag index that are not flushed to the file yet. It has a hash table for each
-//! *shard*, a range of the index's keys. A "tag" is such a 64-bit key, a *mark* is two bytes about an event's
-//! author, and `seq` is an event's offset, assigned in commit order.
+//! The tag index finds events by a *tag*: a 64-bit number that stands for a Nostr tag, an author or an id. An event has
+//! one *row* for each such tag. The *memtable* holds the rows that are not flushed to the file yet. It has a hash table
+//! for each *shard*, which is a range of tags.
+//!
+//! A `Key` is an event's sort key: its time, the start of its id, and its `seq`. A newer time gives a greater key.
+//! `seq` is the event's offset, assigned in commit order, so it need not follow the order of the times. A row's *mark*
+//! is two bytes about the event's author, which this file only passes on.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -24,12 +28,14 @@ pub const WAITING_ROW_BYTES: u64 = 128;
 /// capacity.
 pub(crate) const DIRECTORY_BYTES: u64 = 64;
 
-/// The events that have unflushed rows, in order.
+/// The events that have unflushed rows, in the order of `seq`. Rows refer to an event by its *number*, a counter that
+/// stays valid when earlier events are forgotten.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     /// The number of the first event. Numbers wrap around.
     first: u32,
-    /// Each event with the running maximum of the times, which lets a backward search stop early.
+    /// Each event with the latest time among it and the events before it. This running maximum lets a backward search
+    /// stop early.
     events: VecDeque<(EventColumns, i64)>,
 }
 
@@ -73,7 +79,7 @@ impl Events {
     }
 }
 
-/// The newest unflushed rows within a range of keys.
+/// Collects one page of a scan: the newest unflushed rows whose `Key` is in `floor..below`.
 #[derive(Debug)]
 pub(crate) struct NewestRows {
     /// The rows, in no order.
@@ -82,12 +88,12 @@ pub(crate) struct NewestRows {
     pub(crate) floor: Key,
     /// The exclusive upper bound of the keys.
     pub(crate) below: Key,
-    /// The number of rows that are kept at least.
+    /// The number of newest rows that trimming must keep. It starts as the size of the page.
     pub(crate) least: usize,
 }
 
 impl NewestRows {
-    /// Adds those of a tag's rows that have one of the kinds, and a `seq` up to `last`.
+    /// Adds those of a tag's rows that are in the range of keys, and have one of the kinds and a `seq` up to `last`.
     pub(crate) fn gather(
         &mut self,
         (tag, rows): (i64, &[Posting]),
@@ -111,14 +117,15 @@ impl NewestRows {
     fn add(&mut self, row: Row) {
         self.rows.push(row);
         if self.rows.len() / 2 > self.least {
+            // The new floor is the key at index `least`, counted from the newest row.
             self.floor = self
                 .rows
                 .select_nth_unstable_by(self.least, |a, b| b.key.cmp(&a.key))
                 .1
                 .key;
             self.rows.retain(|row| row.key >= self.floor);
-            // An event with many of the tags has many rows with the same key, which all stay. Raising `least`
-            // avoids trimming again after every row.
+            // An event that has many of the scan's tags has many rows with the same key, which all stay. Raising
+            // `least` avoids trimming again after every row.
             self.least = self.least.max(self.rows.len() - 1);
         }
     }
@@ -157,6 +164,7 @@ pub(crate) struct ShardMemtable {
     pub(crate) dropped_up_to: i64,
     /// The rows of each tag, in the order of their events' offsets.
     tags: HashMap<i64, SmallVec<[Posting; 1]>, DefaultHashBuilder>,
+    /// The number of rows of all tags.
     len: usize,
 }
 
@@ -165,7 +173,7 @@ impl ShardMemtable {
         self.len
     }
 
-    /// Adds a row of the newest event.
+    /// Adds a row of the newest event. `event` is the number that `Events::push` has returned for it.
     pub(crate) fn add(&mut self, row: Row, event: u32) {
         self.tags
             .entry(row.tag)
@@ -179,7 +187,7 @@ impl ShardMemtable {
         self.tags.get(&tag).map_or(&[], SmallVec::as_slice)
     }
 
-    /// The events that have a row of a tag.
+    /// The `seq` of each event that has a row with this tag.
     pub(crate) fn seqs(&self, tag: i64, events: &Events) -> Vec<i64> {
         self.of(tag)
             .iter()

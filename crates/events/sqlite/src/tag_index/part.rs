@@ -1,10 +1,14 @@
 //! A part of a run: the blocks that one write has added, and the directory that finds a row among them. This
 //! is part of the file format.
 //!
-//! A *run* is a sequence of rows of the tag index, in descending order of tag (a 64-bit key), kind and time. A
-//! *block* packs about a page of rows, and a part's blocks have consecutive numbers. The *directory*, `BlockIndex`,
-//! has a Bloom filter of the part's tags, and a *fence* for each block, by which a binary search finds the block of
-//! a row. Public events sort above those of rooms (NIP-29), so the index has two *halves*.
+//! The tag index is an LSM tree that finds events by *tag*: a 64-bit key for a tag value, an author or an id. Its range
+//! of tags is split into *shards*. A *run* is a sequence of one shard's rows, in descending order of tag, kind and
+//! time. A *block* packs about a page of rows, and a part's blocks have consecutive numbers. The *directory*,
+//! `BlockIndex`, has a Bloom filter of the part's tags, and a *fence* for each block, by which a binary search finds
+//! the block of a row.
+//!
+//! The events of *rooms* (NIP-29 groups) are indexed under a time that is shifted far into the past. They therefore
+//! sort below the *public* events of the same tag and kind, and the two groups are called the *halves* of the index.
 
 use std::ops::Range;
 
@@ -33,18 +37,22 @@ const PROBES: u32 = 5;
 pub(super) struct FencePointer {
     tag: i64,
     kind: u16,
+    /// The row's half. Together with `time`, it keeps the order of the shifted time in fewer bytes.
     is_public: bool,
+    /// The event's real `created_at`, clamped to 32 bits.
     time: u32,
 }
 
 impl FencePointer {
-    /// The bytes of a fence in a part without rows of rooms. In another part, each has one more for its half.
+    /// The size of a stored fence: 8 bytes of tag, 2 of kind and 4 of time. If any fence of a part is not public, all
+    /// its fences have one more byte, for `is_public`.
     const NARROW: usize = 14;
 
     pub(super) fn of(row: &Row) -> Self {
         Self {
             tag: row.tag,
             kind: row.kind,
+            // The right side is the lowest indexed time of the public half.
             is_public: row.key.time >= Half::Public.times(i64::MIN, i64::MAX).0,
             time: u32::try_from(created_at(row.key.time).max(0)).unwrap_or(u32::MAX),
         }
@@ -86,8 +94,8 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Returns `true` if the part reaches into the keys of ids, which every insert searches for a duplicate.
-    /// Those keys are the lowest of the index.
+    /// Returns `true` if the part reaches into the tags of ids, which every insert searches for a duplicate.
+    /// Those tags are the lowest of the index, and the all-zero id has the highest of them.
     pub(super) fn has_ids(&self) -> bool {
         self.last.tag <= keys::id(EventId([0; 32]))
     }
@@ -104,6 +112,7 @@ pub(super) struct BlockIndex {
 }
 
 impl BlockIndex {
+    /// Reads a part's directory. Leaving out the filter saves memory, and `may_have` then passes every tag.
     pub(super) fn read(sql: &Connection, part: &Part, with_filter: bool) -> Result<Self, Error> {
         let mut statement = sql.prepare_cached(
             "SELECT fences, iif(?2, filter, x''), length(last) FROM esker_tag_parts WHERE first_block = ?1",
@@ -121,7 +130,7 @@ impl BlockIndex {
         })
     }
 
-    /// Halves a filter that was just read, by joining neighbouring words. One absent tag in eight then
+    /// Halves the memory of a filter that was just read, by joining neighbouring words. One absent tag in eight then
     /// passes.
     pub(super) fn fold(&mut self) {
         let pairs = self.filter.chunks(2);
@@ -144,7 +153,7 @@ impl BlockIndex {
 
 /// The word of a filter that a tag belongs to, and its bits there.
 fn probe(tag: i64, words: usize) -> (usize, u64) {
-    // The tags of a shard share their first bits, so the bits must be mixed.
+    // The tags of a shard share their first bits, so the bits must be mixed. The factor is 2^64 over the golden ratio.
     let mixed = tag.cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15);
     // The high bits of `mixed` choose the word, and each group of six low bits chooses a bit in it.
     let word = usize::try_from((u128::from(mixed) * words as u128) >> 64).expect("it is below `words`");
@@ -183,12 +192,13 @@ pub(super) fn read_block(sql: &Connection, number: i64) -> Result<Option<block::
 /// The rows of a block, which are none if it is missing or malformed.
 pub(super) fn readable_rows(sql: &Connection, block: i64) -> Result<Vec<Row>, Error> {
     let mut reader = read_block(sql, block)?;
+    // `Row::FIRST` is the highest possible row, so the decoder skips none.
     let rows = std::iter::from_fn(|| reader.as_mut()?.next(&Row::FIRST).transpose());
     Ok(rows.collect::<Result<_, _>>().unwrap_or_default())
 }
 
 pub(crate) const BLOCK: &str = "SELECT packed FROM esker_tag_blocks WHERE block = ?1";
-/// The first block number above all blocks, and above those that a part claims.
+/// The next free block number. It is also above the range of the last part, in case that part's blocks are missing.
 const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_tag_blocks), 0), \
     coalesce((SELECT first_block + blocks - 1 FROM esker_tag_parts ORDER BY first_block DESC LIMIT 1), 0))";
 
@@ -206,8 +216,8 @@ pub(super) struct Packed {
 }
 
 impl Packed {
-    /// Packs the next rows and returns their number. Unless they are the last, it leaves those that might not
-    /// fill a block.
+    /// Packs rows from the start of `rows` into blocks, and returns how many it has packed. Unless `are_last` is set,
+    /// it leaves a remainder that might not fill a block, which the caller passes again with the next rows.
     pub(super) fn add(&mut self, rows: &[Row], are_last: bool) -> usize {
         let mut done = 0;
         let left = if are_last { 0 } else { block::MOST_ROWS };
@@ -273,6 +283,7 @@ fn filter(tags: &[i64]) -> Vec<u8> {
 
 /// Deletes up to `most` blocks of a part, and the part itself once it is empty. Returns the number of deleted
 /// blocks.
+///
 /// It deletes from the end. A shortened part loses its directory, so it must not be one that readers use.
 pub(super) fn delete(sql: &Connection, part: &Part, most: usize) -> Result<usize, Error> {
     let Range { start, end } = part.blocks;

@@ -22,13 +22,18 @@ pub(super) enum CompactionStrategy {
 }
 
 impl CompactionStrategy {
-    /// The number of a shard's smallest runs that should be merged, from the rows of each in ascending order.
+    /// Returns how many of a shard's smallest runs should be merged into one, or 0 if no merge is due. `sizes` has the
+    /// number of rows of each run, in ascending order.
+    ///
+    /// For example, with a ratio of 1 and sizes of 10, 10, 15 and 100, the first three runs are merged: 15 is at most
+    /// 10 + 10, but 100 is more than 10 + 10 + 15.
     pub(super) fn due(self, shard: usize, sizes: impl Iterator<Item = usize>) -> usize {
         let divisor = match self {
             Self::Lazy => 20,
             Self::Eager => 8,
         };
         let mut due = 0;
+        // The total rows of the runs before the current one.
         let mut smaller = 0_usize;
         for (number, rows) in (1..).zip(sizes) {
             // The ratio is 12 to 27, depending on the shard, over `divisor`. The largest run that qualifies is
@@ -42,7 +47,8 @@ impl CompactionStrategy {
     }
 }
 
-/// A handle's bulk load. It leaves small merges to its end, so that it rewrites each row less often.
+/// The state of a bulk load, in which a store inserts many events. Small merges are put off until the load ends, so
+/// that each row is rewritten less often.
 #[derive(Debug, Default)]
 pub(crate) struct BulkLoad {
     is_running: AtomicBool,
@@ -70,7 +76,7 @@ impl BulkLoad {
         self.rows.fetch_add(rows, Relaxed);
     }
 
-    /// The fewest runs with which a flush begins a merge.
+    /// The minimum number of runs that must be due before a flush starts to merge them.
     pub(super) fn least_inputs(&self) -> usize {
         if self.is_running.load(Relaxed) { WIDE } else { 2 }
     }

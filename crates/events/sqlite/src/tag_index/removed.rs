@@ -1,8 +1,10 @@
-//! A bitmap of the removed events, by `seq`. Their index rows stay in the runs until a merge drops them.
+//! A bitmap of the removed events, with one bit for each offset in the change log (`seq`).
 //!
-//! The tag index keeps its rows in sorted *runs*, which never change, so a removal only sets the bit of the event's
-//! offset (`seq`). The bitmap is stored in *pages*, each a row of `esker_removed_events`. A merge of runs proceeds
-//! in steps, and is identified by a list of numbers, its *identity*.
+//! The tag index keeps its rows in sorted *runs*, which never change. So removing an event only sets its bit, and
+//! queries skip the rows of such events. A *merge* later combines several runs into a new one, and drops those rows.
+//! It proceeds in steps, and a list of numbers, its *identity*, tells it apart from other merges.
+//!
+//! The bitmap is stored in *pages* of `BYTES` bytes, each a row of `esker_removed_events`.
 
 use esker_db_sqlite::{
     Error,
@@ -18,8 +20,9 @@ const SEQS: usize = 8 * BYTES;
 
 type Bits = Box<[u8; BYTES]>;
 
-/// The pages that were read, in chunks of consecutive pages, each with its number. Most stores need one chunk. But
-/// after a store has lost commits, its offsets jump far ahead, and a single vector would be huge.
+/// The pages that were read, in numbered chunks of consecutive pages. Most stores need one chunk. But
+/// a store that has lost commits skips far ahead in its offsets, so that it uses none twice. A single vector of pages
+/// would then be huge.
 #[derive(Default)]
 struct BitmapPages(Vec<(usize, Vec<Option<Bits>>)>);
 
@@ -27,7 +30,7 @@ impl BitmapPages {
     /// The number of pages in a chunk.
     const CHUNK: usize = 4_096;
 
-    /// The place of a page, which is `None` until the page is read.
+    /// Returns the cache entry of a page, which is `None` until the page is read. Adds the entry if necessary.
     #[inline]
     fn slot(&mut self, page: usize) -> &mut Option<Bits> {
         let number = page / Self::CHUNK;
@@ -52,7 +55,7 @@ fn bit_position(seq: i64) -> (usize, usize, u8) {
     (seq / SEQS, seq % SEQS / 8, 1 << (seq % 8))
 }
 
-/// Reads a page. Bits that the file lacks are not set.
+/// Reads a page. A missing or short page is filled with zeros.
 #[cold]
 fn read(sql: &Connection, page: usize) -> Result<Bits, Error> {
     let mut statement = sql.prepare_cached("SELECT bits FROM esker_removed_events WHERE page = ?1")?;
@@ -81,9 +84,6 @@ pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Er
     Ok(())
 }
 
-/// The bits that the earlier steps of a merge have read. Each step needs nearly all of them, and they grow
-/// with the store.
-///
 /// The pages that the earlier steps of a merge have read, kept because each step needs nearly all of them. They may
 /// lack later removals. That is harmless: a merge only promises to drop the events that were removed before it
 /// began.
@@ -94,10 +94,10 @@ pub(super) struct CachedBits {
     pages: BitmapPages,
 }
 
-/// The removed events of a snapshot. Each page is read when it is first needed.
+/// The removed events, as one transaction sees them. Each page is read when it is first needed.
 pub(crate) struct Removed<'c> {
     sql: &'c Connection,
-    /// The newest offset. Only damage names a later one.
+    /// The newest offset. Only a corrupt index row can have a later one, and no page is read for it.
     last: i64,
     pages: BitmapPages,
 }
@@ -111,7 +111,7 @@ impl<'c> Removed<'c> {
         }
     }
 
-    /// Begins with the bits that are known, if they were read for the merge with this identity.
+    /// Like `new`, but reuses the pages in `known` if they were read for the merge with the identity `merge`.
     pub(super) fn resume(sql: &'c Connection, last: i64, known: CachedBits, merge: &[i64]) -> Self {
         let pages = if known.merge == merge {
             known.pages
@@ -121,7 +121,7 @@ impl<'c> Removed<'c> {
         Self { sql, last, pages }
     }
 
-    /// The bits so far, for the next step of the merge with this identity.
+    /// Returns the pages that were read, for the next step of the merge with this identity.
     pub(super) fn into_known(self, merge: Vec<i64>) -> CachedBits {
         CachedBits {
             merge,

@@ -1,8 +1,12 @@
-//! The rows of the tag index, and those that an event has.
+//! The rows of the tag index, and how they are derived from an event.
 //!
-//! A row's `tag` is the 64-bit key of a tag value, an author or an id. Its `Key` orders the events: the time, the
-//! id's first 64 bits (`id_order`), and the event's offset (`seq`). The file keeps rows in sorted sequences, called
-//! *runs*.
+//! The tag index finds events by a tag's value, by author or by id. An event has one row for each of those, and
+//! `Row::tag` is that value reduced to 64 bits. The store's `Secret` is the key of the hash function that reduces tag
+//! values, so that nobody can construct collisions.
+//!
+//! A row's `Key` is its event's place in the order of results: the time, a number made from the id's first 64 bits
+//! (`id_order`), and the event's offset in the change log (`seq`). The file keeps rows in sequences, called *runs*,
+//! that are sorted in descending order. So the *first* row is the highest, and a row *follows* those above it.
 
 use esker_events_api::{check::IndexRow, indexes::IndexStates};
 use esker_nostr::{DistinctAuthors, EventFields};
@@ -12,20 +16,20 @@ use crate::{
     rows::BY_TAG,
 };
 
-/// What a row knows of its event's author, so that a count needs no event (STORE-C03). This is part of the
-/// file format.
+/// Sixteen bits about the author of a row's event, so that a count need not read the event (STORE-C03). This is part
+/// of the file format.
 ///
-/// | the row of | its mark |
-/// |---|---|
-/// | a tag | [`DistinctAuthors::mark`] |
-/// | an author | [`Secret::author_mark`] |
-/// | an id | 1 |
+/// | the row of | its mark | its purpose |
+/// |---|---|---|
+/// | a tag | [`DistinctAuthors::mark`] | estimates the number of distinct authors |
+/// | an author | [`Secret::author_mark`] | tells apart authors with the same `Row::tag` |
+/// | an id | 1 | only differs from `UNMARKED` |
 pub(crate) type Mark = u16;
-/// The mark of a row that an older version wrote.
+/// The mark of a row that was written by an older version of Esker, which had no marks.
 pub(crate) const UNMARKED: Mark = 0;
 
-/// The id of a row's event after its first 64 bits, so that a reconciliation of an author's events needs no
-/// other table.
+/// The id of a row's event after its first 64 bits, so that a set reconciliation (NIP-77) can list the ids of an
+/// author's events from the index alone.
 pub(crate) type IdRest = [u8; 24];
 /// The placeholder in rows that lack the rest of the id. Only the marked rows of authors have a real one.
 pub(crate) const NO_REST: IdRest = [0; 24];
@@ -85,10 +89,11 @@ impl Row {
         (self.tag, self.kind)
     }
 
-    /// The highest row that can follow this one.
+    /// The highest possible row below this tag, kind and key, where a scan continues. `None` if no row can be lower.
     pub(crate) fn below(self) -> Option<Self> {
         let Key { time, id_order, seq } = self.key;
-        // Subtracts one from the key, borrowing from the next field if one is at its minimum.
+        // Subtract one from the key as from a number with the digits `time`, `id_order` and `seq`. A digit at its
+        // minimum borrows from the one before it, and becomes the maximum, which `Key::TOP` has in each field.
         let key = match (seq.checked_sub(1), id_order.checked_sub(1), time.checked_sub(1)) {
             (Some(seq), ..) => Key { seq, ..self.key },
             (_, Some(id_order), _) => Key {
@@ -105,7 +110,7 @@ impl Row {
         })
     }
 
-    /// The highest row that can follow all of this tag and kind.
+    /// The highest possible row below all rows of this tag and kind. `None` if no row can be lower.
     pub(crate) fn below_kind(self) -> Option<Self> {
         match self.kind.checked_sub(1) {
             Some(kind) => Some(Self {
@@ -116,6 +121,7 @@ impl Row {
         }
     }
 
+    /// The fields that identify the row, in the order in which they are compared.
     fn numbers(self) -> [i64; 5] {
         [
             self.tag,
@@ -126,6 +132,7 @@ impl Row {
         ]
     }
 
+    /// The highest possible row with these `numbers`.
     fn of_numbers([tag, kind, time, id_order, seq]: [i64; 5]) -> Self {
         Self::highest(
             tag,
@@ -139,6 +146,7 @@ impl Row {
         self.numbers().into_iter().flat_map(i64::to_be_bytes).collect()
     }
 
+    /// Decodes the result of `bytes`, as the highest possible row with those fields.
     pub(super) fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         Self::of_numbers(std::array::from_fn(|number| {
             i64::from_be_bytes(bytes.as_chunks().0[number])
@@ -146,7 +154,8 @@ impl Row {
     }
 
     /// Converts to the generic row that integrity checks use. The mark goes above the 16 bits of the kind, so that
-    /// an unmarked row has the same columns as in the table of the older format.
+    /// an unmarked row has the same columns as in the table of the older format. `id_rest` fills the last three
+    /// columns, and `BY_TAG` says which index the row belongs to.
     pub(crate) fn to_index_row(self) -> IndexRow {
         let [tag, kind, time, id_order, seq] = self.numbers();
         let [a, b, c] = std::array::from_fn(|number| i64::from_be_bytes(self.id_rest.as_chunks().0[number]));
@@ -157,6 +166,7 @@ impl Row {
         )
     }
 
+    /// The inverse of `to_index_row`.
     pub(crate) fn of_index_row(row: &IndexRow) -> Self {
         let [tag, kind, time, id_order, rest @ ..] = row.columns;
         let rest = rest.map(i64::to_be_bytes);
@@ -175,7 +185,7 @@ impl Row {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EventColumns {
     pub(crate) key: Key,
-    /// The tag of the author's row.
+    /// The `Row::tag` of the author's row.
     author: i64,
     id_rest: IdRest,
 }
@@ -194,12 +204,12 @@ impl EventColumns {
     }
 }
 
-/// The keys of an event's tags, author and id, each once and with its mark, and the columns that its rows
-/// share.
+/// All rows of one event, with their common fields stored once.
 #[derive(Debug, Clone)]
 pub(crate) struct TagRows {
     pub(crate) kind: u16,
     pub(crate) shared: EventColumns,
+    /// The `tag` and the `mark` of each row, sorted by `tag` and without duplicates.
     pub(crate) tags: Box<[(i64, Mark)]>,
 }
 
@@ -211,11 +221,11 @@ impl TagRows {
             (keys::author(author), secret.author_mark(author)),
             (keys::id(event.id()), 1),
         ];
-        indexes.each_tag(secret, event, seq, &mut |key, value| {
-            tags.push((key, DistinctAuthors::mark(value, author)));
+        indexes.each_tag(secret, event, seq, &mut |tag, value| {
+            tags.push((tag, DistinctAuthors::mark(value, author)));
         });
         tags.sort_unstable();
-        tags.dedup_by_key(|(key, _)| *key);
+        tags.dedup_by_key(|(tag, _)| *tag);
 
         // An event that an older version indexed has rows without marks, and the derived rows must equal those.
         if !indexes.has_marks(seq) {

@@ -1,8 +1,17 @@
-//! The runs of each shard, as one snapshot has them.
+//! Reads the rows that the tag index has on disk, and caches what is needed to locate them.
 //!
-//! A *shard* (`slice` in SQL) is a range of the tag index's keys, which the code calls "tags". A *run* is a sorted
-//! sequence of a shard's rows, and consists of *parts*. A part's *directory* has *fences*, which locate the block
-//! of a row, and a Bloom filter of its tags. The *unpacked* rows are those in the table of an older file format.
+//! The tag index is an LSM tree inside the SQLite file. A *tag* is a 64-bit number that stands for an indexed value,
+//! such as an event's tag, author or id. A `Row` links a tag to one event, whose time and place in the order of results
+//! are the row's `Key`. Rows are in descending order of tag, kind and `Key`, so the newest event of a tag and kind
+//! comes first.
+//!
+//! - A *shard* (`slice` in SQL) is a range of tags, and has runs of its own.
+//! - A *run* is a sorted sequence of rows. It is *live* if it is complete and has not been merged into another run.
+//!   Readers merge all live runs of a shard.
+//! - A run consists of *parts*, and a part consists of *blocks* of rows.
+//! - A part's *directory* (`BlockIndex`) has *fences*, which locate the block of a row, and a Bloom filter of its tags.
+//! - A *stamp* is a random number that identifies a part, or one version of a shard's list of runs.
+//! - The *unpacked* rows are those in the table of an older file format. They belong to no run.
 
 use std::{
     cmp::Reverse,
@@ -26,15 +35,16 @@ use crate::{
 /// The parts of a run, in order.
 pub(super) type Parts = Arc<[Part]>;
 
-/// The runs of a shard that readers use.
+/// The live runs of one shard.
 #[derive(Debug)]
 struct LiveRuns {
     /// The shard's stamp when this list was read.
     stamp: i64,
-    /// Each run with an upper bound of its times, the latest first.
+    /// Each run with an upper bound of its rows' times. The run with the latest bound comes first.
     runs: Vec<(i64, Parts)>,
 }
 
+/// Makes the cache measure directories in bytes.
 #[derive(Clone)]
 struct DirectoryWeighter;
 
@@ -51,15 +61,20 @@ const BYTES_PER_BLOCK: u64 = 128;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FilterSize {
     Whole,
+    /// The filter is folded to half its size, and so lets more absent tags pass.
     Half,
     None,
 }
 
 impl FilterSize {
-    /// Chooses by the bytes that the cache of directories has `used`. Fences must fit, while filters only save
-    /// reads, so filters are halved once the cache is a quarter full, and left out once it is three quarters full.
-    /// Parts with the keys of ids, which every insert searches, get another eighth. A filter saves as many reads in
-    /// a small run as in a large one, so small runs always keep theirs.
+    /// Chooses the size of a part's filter when the cache of directories has `used` bytes of its `capacity`.
+    ///
+    /// Every search needs the fences, while filters only save reads. So filters are halved once the cache is a quarter
+    /// full, and left out once it is three quarters full. There are two exceptions:
+    ///
+    /// - Every insert searches the tags of event ids for a duplicate. Parts with those tags keep half a filter until
+    ///   the cache is seven eighths full.
+    /// - A small run keeps its whole filter, which needs little memory and saves as many reads as a large one.
     fn choose(part: &Part, used: u64, capacity: u64) -> Self {
         let eighth = capacity / 8;
         // A run is small if one such run for each shard fits into an eighth of the cache.
@@ -83,7 +98,7 @@ pub(crate) struct RunCache {
     listings: Box<[Mutex<Option<Arc<LiveRuns>>>]>,
     /// The directories, by the stamps of their parts.
     directories: Cache<i64, Arc<BlockIndex>, DirectoryWeighter>,
-    /// The cache that shrinks by the size of the directories.
+    /// Another cache, which shrinks by the size of the directories, so that both share one memory budget.
     lender: Option<cache::Cache>,
 }
 
@@ -92,8 +107,8 @@ impl RunCache {
     pub(crate) fn new(bytes: u64) -> Self {
         Self {
             listings: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            // A low estimate of the entries gives the cache few partitions, each large enough for many
-            // filters.
+            // The first argument estimates the number of entries, as one for every 64 KiB. This low estimate gives the
+            // cache few partitions, each large enough for many filters.
             directories: Cache::with_weighter(
                 usize::try_from(bytes >> 16).unwrap_or(usize::MAX),
                 bytes,
@@ -137,10 +152,11 @@ impl RunCache {
     }
 }
 
-/// The rows that the file has in one snapshot.
+/// A reader of the runs in one snapshot, which is the state of the file that the transaction on `sql` sees.
 pub(crate) struct Runs<'c> {
     pub(crate) sql: &'c Connection,
     cache: &'c RunCache,
+    /// The state of the shards in this snapshot, including their stamps.
     pub(crate) shards: Shards,
 }
 
@@ -153,13 +169,13 @@ impl<'c> Runs<'c> {
         })
     }
 
-    /// The rows of a tag, from `first` down.
+    /// Iterates over the rows of `first.tag` in descending order, starting at `first`.
     pub(crate) fn of_tag(&self, first: Row) -> Result<MergeIterator<'c>, Error> {
         self.cursor(first, first.tag, i64::MIN)
     }
 
-    /// The rows from `first` down to those of `last_tag`, which is in the same shard. It skips the runs whose rows
-    /// are all older than `since`.
+    /// Iterates in descending order from `first` through the rows of `last_tag`, which must be in the same shard. It
+    /// skips the runs whose rows are all older than the time `since`.
     pub(crate) fn cursor(&self, first: Row, last_tag: i64, since: i64) -> Result<MergeIterator<'c>, Error> {
         let listing = self.of_shard(shard_of(first.tag))?;
         let runs = listing.runs.iter().take_while(|(newest, _)| *newest >= since);
@@ -173,8 +189,10 @@ impl<'c> Runs<'c> {
         )
     }
 
-    /// An upper bound of a tag's keys, found without reading a block.
+    /// Returns a `Key` that no row of the tag exceeds, without reading a block. It has the latest time of the shard's
+    /// runs.
     pub(crate) fn bound(&self, tag: i64) -> Result<Key, Error> {
+        // The times of the runs say nothing about unpacked rows, so the bound is the highest possible `Key`.
         if self.shards.has_unpacked {
             return Ok(Key::TOP);
         }

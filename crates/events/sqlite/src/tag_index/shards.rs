@@ -1,8 +1,11 @@
 //! The shards of the tag index: equal ranges of its keys. The tables call a shard `slice`.
 //!
-//! New index rows wait in memory. A *flush* writes those of one shard to the file as a sorted *run*, and the shards
-//! take turns. `seq` is an event's offset, assigned in commit order. The file keeps the state of all shards in one
-//! row, as blobs with eight bytes for each shard.
+//! The tag index is an LSM tree inside the SQLite file. Its rows find events by a *tag key*, a 64-bit number that
+//! stands for a tag, an author or another indexed value.
+//!
+//! New index rows wait in memory. A *flush* writes those of one shard to the file as a sorted *run*, and the shards are
+//! flushed in rotation. `seq` is an event's offset, assigned in commit order. The one row of `esker_event_store` keeps
+//! the state of all shards, as blobs with a big-endian `i64` for each shard.
 
 use esker_db_sqlite::{
     Error,
@@ -14,14 +17,15 @@ pub(crate) const SHARDS: usize = 128;
 
 /// The shard of a tag key. A shard is a range of keys, and has runs of its own.
 pub(crate) fn shard_of(tag: i64) -> usize {
-    // Flipping the sign bit maps the signed keys to unsigned ones in the same order. The product scales them to the
-    // shards.
+    // Flipping the sign bit maps the signed keys to unsigned ones in the same order. The shard is then `key * SHARDS /
+    // 2^64`.
     let spread = u128::from(tag.cast_unsigned() ^ (1 << 63)) * SHARDS as u128;
     usize::try_from(spread >> 64).expect("a shard is below SHARDS")
 }
 
 /// The lowest tag key of a shard.
 pub(crate) fn shard_start(shard: usize) -> i64 {
+    // The inverse of `shard_of`: scale back, rounding up, and flip the sign bit again.
     let start = ((shard as u128) << 64).div_ceil(SHARDS as u128);
     (u64::try_from(start).unwrap_or(u64::MAX) ^ (1 << 63)).cast_signed()
 }
@@ -44,11 +48,11 @@ pub(crate) struct Shards {
     pub(crate) stamps: Box<[i64]>,
     /// The number of flushes so far.
     pub(crate) flushes: u64,
-    /// True if rows remain in the table of an older format (`unpacked.rs`).
+    /// True if the table of an older file format still has index rows, which are not packed into runs (`unpacked.rs`).
     pub(crate) has_unpacked: bool,
 }
 
-/// Tells all processes that the rows of a shard have changed.
+/// Gives a shard a new random stamp, which tells the caches of all processes that its rows have changed.
 pub(crate) fn restamp(sql: &Connection, shard: usize) -> Result<(), Error> {
     let mut read = sql.prepare_cached("SELECT stamps, random() FROM esker_event_store")?;
     let (mut stamps, stamp): ([u8; 8 * SHARDS], i64) = read.query_row([], |row| row.try_into())?;
@@ -59,6 +63,7 @@ pub(crate) fn restamp(sql: &Connection, shard: usize) -> Result<(), Error> {
 }
 
 impl Shards {
+    /// Reads the state from the file. The column `slices` holds `complete_to`.
     pub(crate) fn read(sql: &Connection) -> Result<Self, Error> {
         let mut statement = sql.prepare_cached(
             "SELECT slices, stamps, flushes, EXISTS (SELECT 1 FROM esker_unpacked_tag_rows) FROM esker_event_store",
@@ -84,7 +89,7 @@ impl Shards {
         Ok(shards)
     }
 
-    /// Writes what a flush changes.
+    /// Writes `complete_to` and `flushes`, which a flush changes. `restamp` writes the stamps.
     pub(crate) fn write(&self, sql: &Connection) -> Result<(), Error> {
         let shards: Vec<u8> = self
             .complete_to
@@ -101,6 +106,7 @@ impl Shards {
         usize::try_from(self.flushes % SHARDS as u64).expect("a shard is below SHARDS")
     }
 
+    /// The stamp of the shard that has this tag key.
     pub(crate) fn stamp_of(&self, tag: i64) -> i64 {
         self.stamps[shard_of(tag)]
     }

@@ -1,8 +1,11 @@
 //! One step of a merge in the tag index.
 //!
-//! A merge combines several sorted *runs* of index rows into one, and drops the rows of removed events. All belong
-//! to one *shard*, a range of the index's keys. Each step produces one *part* of the output, packed into blocks.
-//! The inputs never change, so any connection can compute a step, and only storing it needs the writer.
+//! The tag index is a log-structured merge tree. It stores its rows in *runs*, each sorted in descending order. A
+//! merge (`Compaction`) combines several runs into one, and drops the rows of removed events. The runs of a merge
+//! belong to one *shard*, a range of the index's keys.
+//!
+//! A merge proceeds in steps. Each step produces one *part* of the output run, packed into page-sized blocks. The
+//! input runs never change, so any connection can compute a step. Only storing the part needs the write lock.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
@@ -18,18 +21,18 @@ use crate::tag_index::{
 /// A merge reads this many rows at a time, so that they stay in the processor's cache until they are packed.
 const CHUNK: usize = 2_048;
 
-/// A merge that has begun, as one snapshot has it.
+/// The progress of an unfinished merge, as read from one snapshot of the database.
 pub(super) struct Compaction {
     pub(super) shard: usize,
     /// The number of the output run.
     pub(super) output: i64,
-    /// The rows of the output so far.
+    /// The number of rows in the output so far.
     pub(super) written: usize,
     /// The parts of each input run.
     pub(super) inputs: Vec<Parts>,
-    /// The rows of all inputs.
+    /// The number of rows in all inputs.
     pub(super) total: usize,
-    /// The first row that was not read yet.
+    /// The highest row that was not read yet, at which the next step begins.
     pub(super) first: Row,
 }
 
@@ -49,14 +52,14 @@ impl Compaction {
         self.first == other.first && self.identity() == other.identity()
     }
 
-    /// Identifies this merge by the random stamps of its input parts, because the number of a run may be used
-    /// again.
+    /// Returns numbers that identify this merge. A run's number may be used again, so they include the `stamp` of each
+    /// input part, which is a random id.
     pub(super) fn identity(&self) -> Vec<i64> {
         let parts = self.inputs.iter().flat_map(|run| &**run);
         parts.map(|part| part.stamp).chain([self.output]).collect()
     }
 
-    /// Reads and packs the next rows, up to a number.
+    /// Reads up to `most` rows, and packs those whose events are not in `removed`.
     pub(super) fn step(
         self,
         sql: &Connection,
@@ -64,8 +67,9 @@ impl Compaction {
         removed: &mut Removed<'_>,
         most: usize,
     ) -> Result<CompactionStep, Error> {
-        // A merge reads all rows, so the runs need no bound on their times. `false` leaves out the table of the
-        // older format.
+        // The cursor descends from `self.first` to the shard's lowest key. It takes an upper bound for each run's
+        // event times, and `i64::MAX` sets none. `false` leaves out the table of unpacked rows, which only an older
+        // file format has.
         let mut cursor = MergeIterator::new(
             sql,
             cache,
@@ -81,7 +85,8 @@ impl Compaction {
         while let taken @ 1.. = cursor.take(CHUNK.min(most - read), &mut rows)? {
             read += taken;
             removed.drop_from(&mut rows)?;
-            // Rows that might not fill a block stay for the next chunk. The call after the loop packs the rest.
+            // `add` returns the number of rows that it has packed. With `false`, it leaves those that might not fill
+            // a block for the next chunk. With `true`, after the loop, it packs them all.
             rows.drain(..packed.add(&rows, false));
         }
         packed.add(&rows, true);

@@ -1,8 +1,9 @@
 //! The events that the running transaction has added, by id. The index finds them only after the commit.
 //!
-//! The tag index gets an event's rows after the commit, in its *memtable*. Until then, the transaction finds the
-//! event here, for example to detect a duplicate. Several writes share one transaction, and so one `Added`. An
-//! event's `seq` is its offset, and its *audience* is its room (NIP-29), which a reply inherits from its parent.
+//! The tag index gets an event's rows after the commit, in its *memtable*, a buffer in memory. Until then, the
+//! transaction finds the event in `Added`, for example to detect a duplicate. Several writes, each in a savepoint,
+//! share one transaction, and so one `Added`. An event's `seq` is its offset in the change log, and its *audience* is
+//! its room (NIP-29 group), which a reply inherits from its parent.
 
 use std::{
     cell::{Cell, RefCell},
@@ -24,7 +25,7 @@ pub(crate) struct Added {
     is_begun: Cell<bool>,
     /// Pairs of an index key and a `seq`.
     keys: RefCell<BTreeSet<(i64, i64)>>,
-    /// The optional indexes at the beginning of the current write.
+    /// The states of the optional indexes at the beginning of the current write.
     pub(crate) indexes: RefCell<IndexStates>,
     /// True if the store assigns audiences, as of the beginning of the current write.
     pub(crate) has_audiences: Cell<bool>,
@@ -38,6 +39,7 @@ impl Added {
         let added = savepoint.shared::<Self>();
         if !added.is_begun.get() {
             let sql = savepoint.connection();
+            // Catch up: fill the memtable with the rows of all committed events.
             memtable.derive(sql, newest_offset(sql)?)?;
             added.is_begun.set(true);
         }

@@ -1,11 +1,19 @@
 //! Looks up the facts that admission needs, one by one (see `esker_events_api::facts`).
 //!
-//! Admission decides whether a new event is stored. It asks whether the event is a duplicate, whether it was
-//! deleted or its author has vanished (NIP-62), and which version is at its address. Index keys are hashes or
-//! prefixes that can collide, so each lookup reads the events to confirm.
+//! *Admission* decides whether a new event is stored. It asks whether the event is a duplicate, whether it was deleted
+//! (NIP-09) or its author has asked to vanish (NIP-62), and which version is stored at its *address*: the kind, author
+//! and `d` tag under which a newer event replaces an older one.
 //!
-//! `seq` is an event's offset. The tag index has its rows in sorted *runs* in the file, and the newest in the
-//! *memtable*. A vanished event keeps its rows for a while, and `Vanishing` hides it.
+//! An index maps a 64-bit *key* to `seq`s, the row ids of events. Keys are hashes or prefixes that can collide, so each
+//! lookup reads the events to confirm. Addresses and requests have index tables of their own. Ids and tags are in the
+//! *tag index*, which has its rows in sorted *runs* in the file, and the newest rows in memory, in the *memtable*.
+//!
+//! A row of the tag index also has an *indexed time*. That is the event's `created_at`, except that the events of
+//! *rooms* (NIP-29 groups) have it shifted down, which keeps them apart from the public events.
+//!
+//! A request to vanish hides its author's events at once, and their rows are deleted later. In between, such a
+//! *vanished* event does not count as stored: `fetch` still returns it, but `Vanishing::stored` does not. Neither
+//! returns a *damaged* event, whose checksum is wrong.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -28,15 +36,19 @@ use crate::{
     },
 };
 
-/// The facts as a connection sees them.
+/// Answers admission's questions from the database file, as one connection sees it.
 pub(crate) struct FileFacts<'c> {
     pub(crate) sql: &'c Connection,
     pub(crate) runs: &'c Runs<'c>,
+    /// The store's secret seed for the hashes that serve as index keys.
     pub(crate) secret: Secret,
+    /// Hides the vanished events. Its `any` is true while some of them may still have rows.
     pub(crate) vanishing: Vanishing,
-    /// The index rows that no run has yet: those of committed events, and those of this transaction.
+    /// The rows of the tag index that no run has yet: those of committed events, and those that this transaction has
+    /// added.
     pub(crate) unflushed: (&'c Memtable, &'c Added),
-    /// The last version that was found at an address, with its `seq`. An insert usually removes it next.
+    /// The `seq` and the event that `Facts::version` has found last. The new event usually replaces that version next,
+    /// so it is kept to avoid a second read.
     pub(crate) version: Option<(i64, Event)>,
 }
 
@@ -50,8 +62,8 @@ impl FileFacts<'_> {
         Ok(found)
     }
 
-    /// Returns the `seq`s of the events that may have this id, possibly with repeats. Events before `since`
-    /// may be missing.
+    /// Returns the `seq`s of the events that may have this id, possibly with repeats. Events whose indexed time is
+    /// before `since` may be missing.
     fn with_id(&self, id: EventId, since: i64) -> Result<Vec<i64>, Error> {
         self.with_key(keys::id(id), since)
     }
@@ -93,8 +105,11 @@ impl FileFacts<'_> {
         self.find_since(id, i64::MIN)
     }
 
-    /// The event with this id, even if it has vanished and still has rows. The change log, which remembers the
-    /// rooms of removed events, does not have such an event yet.
+    /// Returns the JSON of the event with this id, even if it has vanished.
+    ///
+    /// A reply inherits the room of its parent, even of a removed one. The change log remembers the rooms of removed
+    /// events, but it learns of a vanished event only when the rows are deleted. Until then, the room must be read from
+    /// the event itself.
     pub(crate) fn json_of(&self, id: EventId) -> Result<Option<Bytes>, Error> {
         for seq in self.with_id(id, i64::MIN)? {
             if let Some(json) = fetch(self.sql, seq)?.filter(|json| Canonical::new(json).id() == id) {
@@ -104,9 +119,8 @@ impl FileFacts<'_> {
         Ok(None)
     }
 
-    /// The earliest time under which the index may have an event.
-    /// In a store with audiences, the event may belong to a room, and is then indexed under a time before its
-    /// `created_at`.
+    /// Returns a lower bound for the indexed time of a stored copy of this event. If the store assigns events to rooms
+    /// (`has_audiences`), that time may be shifted down, so there is no bound.
     fn earliest(&self, event: &Event) -> i64 {
         if self.unflushed.1.has_audiences.get() {
             i64::MIN
@@ -129,8 +143,8 @@ impl FileFacts<'_> {
         Ok(None)
     }
 
-    /// If the event at `seq` is a damaged request of this author, to delete or to vanish, returns its time from its
-    /// index rows. Such a request must still keep its targets out (STORE-K13).
+    /// If the event at `seq` is a damaged request of this author, to delete or to vanish, returns its `created_at` from
+    /// its index rows. The events that such a request has removed must still be rejected (STORE-K13).
     fn unreadable_at(&self, seq: i64, author: PublicKey) -> Result<Option<i64>, Error> {
         if fetch(self.sql, seq)?.is_some() {
             return Ok(None);
@@ -141,7 +155,8 @@ impl FileFacts<'_> {
             .map(|(_, time)| created_at(time)))
     }
 
-    /// The event that has rows under this `seq`, even if it has vanished.
+    /// Returns the event at `seq`, even if it has vanished. If that event is cached in `self.version`, it is moved out
+    /// of the cache.
     pub(crate) fn event(&mut self, seq: i64) -> Result<Option<Event>, Error> {
         match self.version.take_if(|(known, _)| *known == seq) {
             Some((_, event)) => Ok(Some(event)),
@@ -149,8 +164,9 @@ impl FileFacts<'_> {
         }
     }
 
-    /// The events that a new event may remove, each once, oldest first: those that it names, and those with
-    /// its own id or address. Events that it removes as a vanish request are not among them.
+    /// Returns the `seq`s of the events that storing `event` may remove, sorted and without repeats. `effects` has what
+    /// admission has decided: the version that the event replaces, and the events that it deletes. The events that a
+    /// request to vanish removes are not included.
     pub(crate) fn removable(&self, event: &Event, effects: &Effects) -> Result<Vec<i64>, Error> {
         let mut seqs = Vec::new();
         // An event that has vanished may still have rows with the new event's id or address.
@@ -180,11 +196,13 @@ impl FileFacts<'_> {
 impl Facts for FileFacts<'_> {
     type Error = Error;
 
+    /// Returns `true` if the event is already stored.
     fn holds(&mut self, event: &Event) -> Result<bool, Error> {
         // An event with the same id has the same `created_at`, so runs with only older rows can be skipped.
         Ok(self.find_since(event.id(), self.earliest(event))?.is_some())
     }
 
+    /// Returns the `created_at` of the author's newest request to vanish.
     fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Error> {
         let mut newest = None;
         for seq in self.indexed(
@@ -203,6 +221,7 @@ impl Facts for FileFacts<'_> {
         Ok(newest)
     }
 
+    /// Returns the `created_at` of the author's newest deletion request that names this id or this address.
     fn deleted_at(
         &mut self,
         author: PublicKey,
@@ -230,6 +249,8 @@ impl Facts for FileFacts<'_> {
         Ok(newest)
     }
 
+    /// Returns the sort position (time and id) of the event that is stored at an address, and caches that event in
+    /// `self.version`.
     fn version(&mut self, address: &Address) -> Result<Option<Position>, Error> {
         for seq in self.at_address(address)? {
             if let Some(json) = self.vanishing.stored(self.sql, seq)? {

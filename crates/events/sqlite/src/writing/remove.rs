@@ -24,7 +24,8 @@ pub(crate) fn remove(
 ) -> Result<(), Error> {
     sql.prepare_cached("DELETE FROM esker_events WHERE seq = ?1")?
         .execute([seq])?;
-    // A request to vanish has an extra row if it was honoured. Deleting a missing row is harmless.
+    // Delete the event's index rows. A request to vanish (NIP-62) has an extra row if it was honoured, and the last
+    // argument includes that row. Deleting a missing row is harmless.
     for row in rows::of(event, seq, secret, event.kind() == kind::VANISH) {
         rows::delete(sql, &row)?;
     }
@@ -32,7 +33,8 @@ pub(crate) fn remove(
     removed::set(sql, seq, true)?;
     tally.removed(event);
 
-    // The log keeps the event's room (NIP-29), so that later replies to it still get that room.
+    // The log keeps the event's room (NIP-29 group), because replies belong to the room of their parent, even if they
+    // arrive after its removal.
     let room = audience::remembered(event);
     changes.push(Change::Removed(Removal {
         offset: add_removal(sql, (event.id(), room), audience::is_public(event), reason, now)?,

@@ -1,11 +1,11 @@
-//! The history of the filters that a client adds while its catch-up is busy (SYNC-12).
+//! Fetches the existing events for an *addition*: a filter that a client adds while its catch-up is busy (SYNC-12).
 //!
 //! An addition waits behind the other tasks, so that it interrupts none. Only its first page goes ahead,
 //! in turns with the current task, because the user is probably looking at it.
 //!
 //! A *client* is an app's mirror of a relay. Its *catch-up* fetches existing events by a stack of tasks, each a
 //! filter with a range of time. The last task is the current one. A task is done by reconciliation (NIP-77), or by
-//! reading *pages*.
+//! reading *pages*: ordinary queries with a limit. `self.limits` has the limits that the relay has shown so far.
 
 use std::mem;
 
@@ -18,6 +18,7 @@ const FIRST_PAGE: u64 = 500;
 impl CatchUp {
     /// Adds a task behind all others.
     pub(crate) fn enqueue(&mut self, mut task: Task) {
+        // The first page goes ahead only if the task downloads events, and its filter fits into one request.
         task.is_new_addition = task.direction.downloads()
             && task.purpose == Purpose::Events
             && !task.is_empty()
@@ -31,7 +32,8 @@ impl CatchUp {
         let (current, waiting) = self.tasks.split_last_mut()?;
         current.is_new_addition = false;
 
-        // Progress elsewhere would reset the attempts of a failing task.
+        // `attempts` counts the failures since the last progress. No addition goes ahead while the current task is
+        // failing, because its page would count as progress and reset the back-off.
         let may_go_ahead = !self.has_served_addition && self.attempts.taken() == 0;
         let index = waiting
             .iter()
@@ -43,7 +45,7 @@ impl CatchUp {
 
 impl Synchronisation<'_> {
     /// Reads the first page of a waiting task, and puts the rest in its place. After a failure, the whole task
-    /// waits for its turn, which knows how to recover.
+    /// waits until it is the current one, whose code handles refusals and retries.
     pub(super) async fn read_first_page(&mut self, index: usize) -> Result<(), Failure> {
         let catch_up = &mut self.catch_up;
         catch_up.tasks[index].is_new_addition = false;
@@ -53,11 +55,12 @@ impl Synchronisation<'_> {
         };
 
         // `read_page` works on the current task, so the addition takes that place for one step. The current task's
-        // progress and its set of `handled` events are put aside. The page must not skip those events, because that
-        // task may be cancelled before it fetches them.
+        // progress (`work`) is put aside, and so are the events that are already queued for fetching (`handled`). The
+        // page must not skip those events, because the current task may be cancelled before it fetches them.
         let work = mem::take(&mut catch_up.work);
         let handled = mem::take(&mut catch_up.handled);
         catch_up.tasks.push(task.clone());
+        // This records a possible gap if the relay may hide the events from a client that cannot authenticate.
         self.check_for_missing_key(&task);
         let read = self.read_page(&task).await;
 
@@ -68,6 +71,7 @@ impl Synchronisation<'_> {
         if let Some(rest) = mem::replace(&mut catch_up.work, work).next {
             let finished = catch_up.tasks.remove(index);
             catch_up.tasks.splice(index..index, rest);
+            // `probe` is the state of the test whether the relay supports reconciliation.
             catch_up.probe.note_finished(finished);
         }
 

@@ -1,8 +1,10 @@
 //! Downloads events by their ids, after a reconciliation (NIP-77) has shown that the store lacks them.
 //!
-//! The ids belong to the catch-up's current `Task`, a filter with a range of time. They wait in `work.needed`, and
-//! move to `work.asked` one request at a time. Those that the relay does not send end in `work.unsent`, for a later
-//! recheck.
+//! The *catch-up* is the part of a `Synchronisation` that transfers the events that exist already. It runs in steps.
+//! `self.peer` is the connection to the other relay, and `limits.ids` is the most ids in one request.
+//!
+//! The ids belong to the catch-up's current `Task`, a filter with a range of time. They wait in `work.needed`, and move
+//! to `work.asked` one request at a time. Those that the relay does not send end in `work.unsent`, for a later recheck.
 
 use std::collections::HashMap;
 
@@ -36,10 +38,12 @@ fn by_ids(task: &Task, ids: impl ExactSizeIterator<Item = EventId>) -> Filter {
 }
 
 impl Synchronisation<'_> {
-    /// Asks for some of the events that are needed, and stores those that arrive.
+    /// Makes one request for needed events, and queues those that arrive for storing. Each sign of progress resets the
+    /// catch-up's back-offs (`catch_up_made_progress`).
     pub(super) async fn fetch_needed(&mut self, task: &Task) -> Result<(), Failure> {
         let work = &mut self.catch_up.work;
         let most = self.catch_up.limits.ids;
+        // Ids that are left from a partial answer go first.
         if work.asked.is_empty() {
             work.asked
                 .extend(work.needed.drain(..most.min(work.needed.len())));
@@ -52,7 +56,7 @@ impl Synchronisation<'_> {
             let ResponsePart::Event(json) = self.peer.next(&mut request).await? else {
                 break;
             };
-            // An event that cannot be read stays asked for, and is counted below.
+            // The id of an event that cannot be parsed stays in `asked`, as if the relay had not sent the event.
             if let Ok(event) = Event::parse(&json)
                 && self.catch_up.work.asked.remove(&event.id())
             {
@@ -103,7 +107,7 @@ impl Synchronisation<'_> {
                 }
 
                 missing.retain(|id| !times.contains_key(id));
-                // The relay may cap an answer, so only one without any new event ends the search.
+                // The relay may cap an answer, so the request is repeated until an answer brings no new event.
                 if missing.len() == before {
                     break;
                 }

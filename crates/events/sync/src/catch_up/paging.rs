@@ -1,9 +1,16 @@
-//! Finds the differences by reading the relay's events page by page.
+//! Finds the differences between the local store and a remote relay by reading the relay's events page by page.
 //!
-//! This is the catch-up's method where reconciliation (NIP-77) is not possible. A `Task` is a filter with a range
-//! of time, and a *page* is the answer to one `REQ` with a limit. Any relay may cap its answer, so a page *settles*
-//! only the time after its oldest second: there, all the relay's events are known. The rest becomes new tasks, in
-//! `work.next`. A *possible gap* tells the user that events may be missing.
+//! A `Synchronisation` transfers events between the two, and its *catch-up* handles the events that exist already. The
+//! catch-up uses pages where reconciliation (NIP-77) is not possible. It works through a stack of `Task`s, each a
+//! filter with a range of time. A *page* is the answer to one `REQ` with a limit.
+//!
+//! Any relay may cap its answer, so a page *settles* only the time after its oldest second: in that range, all the
+//! relay's events are known. For example, a page with events from the seconds 90 to 100 settles the time from 91 on.
+//! The next task has `until = 90`, because that second may have more events.
+//!
+//! `catch_up.limits` has what was learned about the relay, such as the page size that it accepts. `catch_up.handled`
+//! has the ids that were seen recently, because pages overlap. A *possible gap* tells the user that events may be
+//! missing.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -16,7 +23,8 @@ use crate::{Direction, Failure, Synchronisation, answer::Hints, narrowing::by_li
 /// The most events of one answer, and so of one second.
 pub(super) const PAGE_MAX: u64 = 200_000;
 
-/// The least time that a page adds to `paging_time`, which sets the pause before a mirror's next pass.
+/// The least time that a page adds to `paging_time`. A synchronisation that keeps running derives the pause before its
+/// next catch-up from that total.
 const PAGE_TIME: Duration = Duration::from_millis(10);
 
 /// The answer to one `REQ`.
@@ -35,16 +43,21 @@ struct Page {
 }
 
 impl Synchronisation<'_> {
-    /// Reads the newest page of a task.
+    /// Reads the newest page of the current task, and plans what follows: uploads for the settled range, and tasks for
+    /// the rest.
+    ///
+    /// The tasks in `work.next` will replace this one. If it returns without setting them, the same task is read again.
     pub(super) async fn read_page(&mut self, task: &Task) -> Result<(), Failure> {
         let began = Instant::now();
         let filter = &task.filter;
+        // `task.page` is set if this task needs a larger page than usual.
         let size = task.page.unwrap_or(self.catch_up.limits.page);
         let limit = filter.limit.map_or(size, |limit| limit.min(size));
         let page = self.page(filter, limit, task.direction.downloads()).await?;
 
         self.catch_up.paging_time += began.elapsed().max(PAGE_TIME);
         self.catch_up.has_paged = true;
+        // A success lets the usual page size recover, if it was reduced.
         self.catch_up.limits.page_arrived();
         if self.learn_edges(task, &page) {
             return Ok(());
@@ -69,6 +82,8 @@ impl Synchronisation<'_> {
             .copied()
             .min()
             .filter(|_| !page.hints.is_finished && !has_enough);
+
+        // `settled` is the filter for the range that this page settles, and `next` has the tasks for the rest.
         let (settled, next) = match oldest {
             None => (filter.clone(), Vec::new()),
             Some(_) if filter.search.is_some() => {
@@ -76,6 +91,7 @@ impl Synchronisation<'_> {
                 (filter.clone(), Vec::new())
             }
             Some(second) if filter.until == Some(second) => {
+                // The whole page is from the task's last second, so a task up to that second would get the same page.
                 // Paging cannot continue inside a second, so a full page is read again with a larger limit.
                 let larger = size.saturating_mul(4).min(self.catch_up.limits.page_max);
                 if page.times.len() as u64 >= size && larger > size {
@@ -92,25 +108,31 @@ impl Synchronisation<'_> {
             Some(oldest) => self.after_page(task, oldest, &page),
         };
 
-        // The relay lacks every stored event in the settled range that was not on the page.
+        // The relay lacks every stored event in the settled range that was not on the page. If the task uploads,
+        // `list_stored` plans to upload those events.
         self.list_stored(task, settled, page.times.into_keys().collect());
         self.catch_up.work.next = Some(next);
         Ok(())
     }
 
-    /// The range that a page settles, and the tasks for the rest. Its oldest second may have more events.
+    /// Returns the range that a page settles, and the tasks for the rest. `oldest` is the page's oldest second, which
+    /// may have more events and is therefore read again.
     fn after_page(&mut self, task: &Task, oldest: i64, page: &Page) -> (Filter, Vec<Task>) {
         let mut older = task.filter.clone().until(oldest);
+        // The events of the second `oldest` will come again, so only the newer ones use up the limit.
         older.limit = older
             .limit
             .map(|limit| limit - page.times.values().filter(|time| **time > oldest).count() as u64);
         let mut settled = task.filter.clone().since(oldest + 1);
         let mut next = vec![Task {
+            // The relay is known to have an event at the new `until`, which `learn_edges` relies on.
             has_last_second: true,
             ..task.with(older)
         }];
 
-        // A relay that does not sort may not have chosen the newest events, so newer ones get a task too.
+        // A relay that does not sort may not have chosen the newest events, so newer ones get a task too. That task
+        // begins at the page's newest second, but after `oldest`, so that its range shrinks. The settled range ends
+        // before it.
         self.catch_up.limits.is_unordered |= page.is_unordered;
         if self.catch_up.limits.is_unordered && task.filter.limit.is_none() {
             let newest = page
@@ -126,9 +148,11 @@ impl Synchronisation<'_> {
         (settled, next)
     }
 
-    /// The tasks that follow a page whose events are all from the last second of its task. The page had `events`
-    /// events, for a limit of `asked`. If the second may have more, it is read again with half of a list of the
-    /// filter at a time.
+    /// Returns the tasks that follow a page whose events are all from `second`, the last second of its task. The page
+    /// had `events` events, for a limit of `asked`.
+    ///
+    /// One task covers the earlier seconds. If `second` may have more events, two more tasks read it again with
+    /// narrower filters. Each has half of the filter's longest list, such as its authors.
     async fn after_second(
         &mut self,
         task: &Task,
@@ -140,6 +164,8 @@ impl Synchronisation<'_> {
         older.limit = older.limit.map(|limit| limit - events as u64);
         let mut next = vec![task.with(older)];
 
+        // The second may have more events if the page was full, or if the relay may have capped it below the limit.
+        // `has_whole_second` tries to rule out such a cap.
         let crowded = task.filter.clone().since(second);
         let is_cut = events as u64 >= asked;
         if task.direction.downloads()
@@ -168,8 +194,9 @@ impl Synchronisation<'_> {
     fn learn_edges(&mut self, task: &Task, page: &Page) -> bool {
         let excludes = &mut self.catch_up.limits.excludes_edges;
         let before = excludes.unwrap_or(false);
-        // An event beyond `until` shows that widening the range was wrong. Otherwise, if the relay is known to have
-        // an event at `until` and leaves it out, its bounds are exclusive.
+        // `excludes` is `None` until it is known. While it is true, `page` widens each range by a second, and an event
+        // after `until` then shows that the bounds are inclusive after all. While it is unknown, a task with a known
+        // event at `until` decides: if the page lacks that second, the bounds are exclusive.
         if page.has_next_second && before {
             *excludes = Some(false);
         } else if task.has_last_second && excludes.is_none() {
@@ -226,6 +253,7 @@ impl Synchronisation<'_> {
             page.is_unordered |= time > last;
             last = time;
             page.times.insert(id, time);
+            // `handled.add` is true only for an id that is not there yet.
             if takes_events && !self.only_compares && filter.matches(&event) && self.catch_up.handled.add(id)
             {
                 self.catch_up_made_progress();
@@ -233,9 +261,12 @@ impl Synchronisation<'_> {
             }
         }
 
+        // In a dry run, this only reports the events that the store lacks.
         if takes_events && self.only_compares {
             self.queue_downloads(page.times.keys().copied().collect()).await?;
         }
+
+        // Remember that the relay has served a request, and the size of its largest page, which hints at its cap.
         self.catch_up.served_any = Ok(());
         self.catch_up
             .limits

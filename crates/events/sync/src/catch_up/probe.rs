@@ -1,12 +1,17 @@
 //! Finds out whether a relay reconciles (NIP-77), without making a client's user wait (SYNC-15).
 //!
+//! There are two ways to fetch a relay's events. *Reconciliation* compares sets of ids, but not every relay supports
+//! it. Reading *by pages* sends ordinary requests for successive ranges of time.
+//!
 //! A relay that ignores the first `NEG-OPEN`, the *probe*, cannot be told from a slow one. Once the answer is
 //! overdue, the catch-up goes on by pages. If the answer still comes, that work is repeated by reconciliation,
-//! which skips the stored events, and finds those that pages cannot reach.
+//! which skips the stored events, and finds those that pages cannot reach. If no answer comes within
+//! `FIRST_ANSWER_TIMEOUT`, the probe *expires*, and the catch-up keeps to pages.
 //!
-//! A *client* is an app's mirror of a relay. Its *catch-up* fetches existing events by a stack of tasks, each a
-//! filter with a range of time. `limits.reconciles` holds the verdict, and is `None` until there is one. A
-//! *possible gap* is a message for the user about events that may be missing.
+//! A *client* is a `Synchronisation` that keeps an app's store in sync with a relay, its `peer`. Its *catch-up*
+//! transfers existing events by a stack of tasks, each a filter with a range of time. The *verdict*, whether the relay
+//! reconciles, is in `limits.reconciles`, which is `None` until it is known. A *possible gap* is a message for the user
+//! about events that may be missing.
 
 use std::{mem, time::Duration};
 
@@ -25,11 +30,12 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 /// The state of an overdue probe, and the work to repeat if its answer still comes.
 #[derive(Default)]
 pub(super) struct Probe {
-    /// True once the relay has answered late. Its answers are then awaited.
+    /// True once the relay has answered late. Its later answers never count as overdue.
     is_slow: bool,
     /// The time at which an overdue answer on this connection is given up.
     deadline: Option<Instant>,
-    /// The probes that were overdue since the last verdict. A lost connection takes its probe with it.
+    /// The number of overdue probes since the last verdict. There can be several, because a probe cannot be answered
+    /// once its connection is lost.
     attempts: u32,
     /// The tasks that have finished since the first overdue probe, in their order.
     finished: Vec<Task>,
@@ -47,6 +53,7 @@ impl Probe {
         }
     }
 
+    /// Returns `true` while a late answer may still arrive on this connection.
     pub(super) fn is_overdue(&self) -> bool {
         self.deadline.is_some()
     }
@@ -60,7 +67,8 @@ impl Probe {
 
     /// Returns `true` if repeating the finished tasks also does this one.
     fn repeats(&self, task: &Task) -> bool {
-        // The order of the other tasks matters, because deletions must follow their targets.
+        // Only a task that transfers events can be covered by another. A task that fetches deletion requests must keep
+        // its place, after the events that those requests delete.
         self.finished.iter().any(|finished| {
             [finished.purpose, task.purpose] == [Purpose::Events; 2]
                 && finished.direction == task.direction
@@ -70,7 +78,8 @@ impl Probe {
 }
 
 impl Synchronisation<'_> {
-    /// The time after which the answer to a message of a reconciliation is overdue.
+    /// The time after which the answer to a message of a reconciliation is overdue. Only a client's probe has such a
+    /// limit, because only there a user waits.
     pub(super) fn overdue_after(&self) -> Duration {
         let is_probe = self.catch_up.limits.reconciles.is_none() && !self.catch_up.probe.is_slow;
         if is_probe && self.client.is_some() {
@@ -80,12 +89,13 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// The time at which an overdue probe expires. The loop must wake then, or it would accept a later answer.
+    /// The time at which an overdue probe expires. The main loop must wake then, or it would accept a later answer.
     pub(crate) fn probe_deadline(&self) -> Option<Instant> {
         self.catch_up.probe.deadline
     }
 
-    /// Stops waiting for the first answer of a reconciliation, and returns the failure that ends its step.
+    /// Stops waiting for the answer to the probe with the subscription id `id`, but keeps watching for it. Returns a
+    /// transient failure, which ends the current step of the catch-up.
     pub(super) fn leave_unanswered(&mut self, id: &str) -> Failure {
         self.peer.watch_overdue(id);
 
@@ -94,6 +104,7 @@ impl Synchronisation<'_> {
             probe.earlier_gaps = self.catch_up.possible_gaps.len();
         }
         probe.attempts += 1;
+        // `OVERDUE_AFTER` of the relay's time to answer has passed already.
         probe.deadline = Some(Instant::now() + FIRST_ANSWER_TIMEOUT.saturating_sub(OVERDUE_AFTER));
         Failure::Refused(RelayRefusal::own(
             RefusalCause::Transient,
@@ -101,7 +112,8 @@ impl Synchronisation<'_> {
         ))
     }
 
-    /// Switches to reconciliation if an overdue probe was answered, or settles on pages if it has expired.
+    /// Switches to reconciliation if an overdue probe was answered, or settles on pages if it has expired. The main
+    /// loop calls this between its steps.
     pub(crate) fn follow_probe(&mut self) {
         let has_late_answer = self.peer.take_late_answer();
         let probe = &mut self.catch_up.probe;
@@ -110,6 +122,7 @@ impl Synchronisation<'_> {
             return;
         }
 
+        // The relay does reconcile: it has answered the overdue probe, or a later one.
         if has_late_answer || *reconciles == Some(true) {
             probe.is_slow = true;
             self.repeat_finished_tasks();
@@ -124,6 +137,8 @@ impl Synchronisation<'_> {
             *reconciles = Some(false);
         }
 
+        // With the verdict for pages, no task will be repeated. Without a verdict, a lost connection ends only this
+        // probe, and the finished tasks are kept for the next one.
         if *reconciles == Some(false) {
             *probe = probe.renewed();
         } else if is_lost {
@@ -133,6 +148,7 @@ impl Synchronisation<'_> {
 
     /// Puts the tasks that were done by pages back on the stack, in place of the tasks that they contain.
     fn repeat_finished_tasks(&mut self) {
+        // Drop the progress of the current task, so that the stack can change.
         self.restart_task();
         let catch_up = &mut self.catch_up;
         let renewed = catch_up.probe.renewed();
@@ -140,8 +156,9 @@ impl Synchronisation<'_> {
 
         catch_up.possible_gaps.truncate(probe.earlier_gaps);
         catch_up.tasks.retain(|task| !probe.repeats(task));
+        // The last task of the stack runs first, so reversing keeps the original order.
         catch_up.tasks.extend(probe.finished.into_iter().rev());
-        // The filters may have changed since those tasks began.
+        // The app may have removed or added filters since those tasks began.
         self.cancel_unwanted_tasks();
         self.plan_added_uploads();
     }

@@ -1,11 +1,16 @@
 //! Distinguishes the events that a relay withholds from those that it removed after listing them (RELAY-47).
 //!
-//! Only a second reconciliation with the same filter can do that. strfry, for example, lists private events
+//! The *catch-up* transfers the events that only one side has, one `Task` (a filter with a range of time) after
+//! another. In a *reconciliation* (NIP-77), it compares the relay's *set*, which is its events that match the filter,
+//! with the stored ones. It then requests the missing events by id. An *unsent* event is one that the relay listed, but
+//! did not send on request. The status counts it as unavailable.
+//!
+//! This file reconciles the task a second time. If the relay no longer lists an unsent event, it has removed the event,
+//! and nothing is missing. The filter must be the same as before: the relay strfry, for example, lists private events
 //! for a range of time, but not for their ids.
 //!
-//! An *unsent* event is one that the relay listed in a reconciliation (NIP-77), but did not send on request. It
-//! counts as unavailable. If the relay no longer lists it, it was removed, and nothing is missing. A `Task` is the
-//! filter and range of time that the catch-up is working on.
+//! A relay may *cap* its set, and keep only the newest events in it. An event that is absent from a capped set may
+//! still exist, so the check is then inconclusive.
 
 use std::{collections::HashSet, mem::take};
 
@@ -14,9 +19,9 @@ use esker_nostr::EventId;
 use super::Task;
 use crate::{Failure, Synchronisation};
 
-/// The most events of a task that are checked.
+/// The most unsent events of a task that are remembered for the check.
 pub(super) const MAX_UNSENT: usize = 50_000;
-/// The most messages of the second reconciliation.
+/// The most messages of the second reconciliation. If it needs more, the check is inconclusive.
 const MAX_MESSAGES: usize = 100;
 
 impl Synchronisation<'_> {
@@ -44,17 +49,24 @@ impl Synchronisation<'_> {
         task: &Task,
         mut unsent: HashSet<EventId>,
     ) -> Result<usize, Failure> {
+        // Open the reconciliation, and find the oldest event of the relay's set, and that event's `created_at`.
         let oldest = self.open_at_oldest(id, &task.filter).await?;
-        let Some(&first) = oldest.ids().first() else {
+        let Some(&oldest_id) = oldest.ids().first() else {
             return Ok(0);
         };
-        let Some(time) = self.time_of_oldest(task, &oldest).await? else {
+        let Some(oldest_time) = self.time_of_oldest(task, &oldest).await? else {
             return Ok(0);
         };
 
+        // Wait until all downloads are stored, and take the stored events of the time that the relay's set covers.
         self.store_arrived().await?;
         let mut step = self.reconcile_step(task, None);
-        let local = self.local_set(task, &task.filter.clone().since(time)).await?;
+        let local = self
+            .local_set(task, &task.filter.clone().since(oldest_time))
+            .await?;
+
+        // `step` holds the relay's latest message, or none at first. The `answer` to it has the next message for the
+        // relay, and in `need` the ids that the relay lists and the store lacks. Those events were not removed.
         for _ in 0..MAX_MESSAGES {
             let answer = local.answer(&*self.store, step).await?;
             for listed in &answer.need {
@@ -66,24 +78,31 @@ impl Synchronisation<'_> {
                     let message = self.exchange_messages(id, None, &message).await?;
                     step = self.reconcile_step(task, Some(message));
                 }
-                // The reconciliation has ended. A capped set may have left the events out, so it proves nothing.
-                None if self.has_older(id, task, first, time).await? => break,
+                // The reconciliation has ended. The events left in `unsent` were removed, unless the set was capped.
+                None if self.has_older(id, task, oldest_id, oldest_time).await? => break,
                 None => return Ok(unsent.len()),
             }
         }
         Ok(0)
     }
 
-    /// Returns `true` if the relay has events before `first`, the oldest of its set, whose `created_at` is `time`.
-    /// The set was then capped.
-    async fn has_older(&mut self, id: &str, task: &Task, first: EventId, time: i64) -> Result<bool, Failure> {
-        // A set that ends at `time` reveals a cap within that second. If that second alone fills the cap, only a
-        // set that ends before it reaches older events.
-        for until in [time, time - 1] {
+    /// Returns `true` if the relay's set was capped, because the relay has matches that are older than the set's oldest
+    /// event. That event has the id `oldest_id`, and was created at `oldest_time`.
+    async fn has_older(
+        &mut self,
+        id: &str,
+        task: &Task,
+        oldest_id: EventId,
+        oldest_time: i64,
+    ) -> Result<bool, Failure> {
+        // Ask for sets without the newer events, which leaves space under the cap for older ones. A set that ends at
+        // `oldest_time` reveals older events, even within that second. If that second alone fills the cap, only a set
+        // that ends a second earlier reveals them.
+        for until in [oldest_time, oldest_time - 1] {
             if until >= task.filter.since.unwrap_or(0) {
                 self.peer.close_later("NEG-CLOSE", id);
                 let older = self.open_at_oldest(id, &task.filter.clone().until(until)).await?;
-                if older.ids().first().is_some_and(|other| *other != first) {
+                if older.ids().first().is_some_and(|other| *other != oldest_id) {
                     return Ok(true);
                 }
             }

@@ -1,12 +1,24 @@
-//! Finds the differences by reconciliation (NIP-77).
+//! Finds the events that only the local store or only a remote relay has, by reconciliation (NIP-77).
 //!
-//! The catch-up works through *tasks*, each a filter with a range of time. For a task, both sides exchange
+//! A `Synchronisation` transfers events between the store and one relay, its `peer`. Its *catch-up* handles the events
+//! that exist already, and works through *tasks*, each a filter with a range of time. For a task, both sides exchange
 //! fingerprints of their *sets* of matching events, until the ids that only one side has are known. The code calls
-//! this a *comparison*. A relay may silently cap its set to the newest events, so a comparison first finds the
-//! set's oldest event, and leaves the time before it to a new task.
+//! this a *comparison*: `begin_comparison` starts it, and each call of `compare` does one round trip.
 //!
-//! If reconciliation fails, the task is read *by pages* instead. The *probe* is the first attempt, which shows
-//! whether the relay reconciles at all.
+//! A relay may silently cap its set to the newest events. So a comparison first finds the set's oldest event, and
+//! leaves the time before it to a new task. For example, if the task covers the seconds 0 to 100 and the oldest event
+//! is from 60, then 60 to 100 is compared, and a task for 0 to 60 follows.
+//!
+//! If reconciliation fails, the task is read *by pages* instead, which are `REQ`s with a limit. The *probe* is the
+//! first attempt, which shows whether the relay reconciles at all. A synchronisation that an app controls has `client`
+//! set. It waits only briefly for the probe's answer, which is then *overdue*, and continues by pages.
+//!
+//! The state is in these fields of `CatchUp`:
+//!
+//! - `work` is the progress of the current task. `work.comparison` is the comparison under way, and `work.next` is set
+//!   to the tasks that follow once nothing is left to compare.
+//! - `limits` is what the relay has shown of its abilities. `limits.reconciles` is `None` until the probe has a result.
+//! - `handled` has the ids of the events that were dealt with already.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -31,7 +43,7 @@ const MAX_LOCAL_EVENTS: usize = 1_000_000;
 const MAX_FRUITLESS_ROUNDS: u32 = 100;
 /// The time that a relay has for its first answer. Some ignore messages that they do not know.
 pub(super) const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The oldest ids that are looked up to learn where the relay's events begin.
+/// The most of the relay's oldest ids that are looked up to learn the time at which its set begins.
 const OLDEST_IDS_TO_LOOK_UP: usize = 10;
 
 /// A reconciliation that is under way.
@@ -43,13 +55,13 @@ pub(super) struct Comparison {
     message: Vec<u8>,
     /// The consecutive answers that have revealed no new difference.
     fruitless: u32,
-    /// The tasks that follow.
+    /// The tasks for the rest of the task's range, which become `work.next` when the comparison ends.
     next: Vec<Task>,
 }
 
 /// The events of this store that a filter matches.
 pub(super) enum LocalSet {
-    /// All events in a range of time. The store computes their fingerprints from its stored sums.
+    /// All events from `since` to `until`. The store computes their fingerprints without loading them.
     Time(Option<i64>, Option<i64>),
     /// The matches of any other filter, loaded into memory.
     Set(Set),
@@ -85,7 +97,8 @@ impl LocalSet {
         Ok(Self::Set(Set::of_items(items)))
     }
 
-    /// The answer to a message of the relay, or the first message.
+    /// Processes the relay's message in `step`, or begins if there is none. The result has the next message to send, if
+    /// any, and the ids that were found only in the store (`have`) or only at the relay (`need`).
     pub(super) async fn answer(
         &self,
         store: &dyn EventStore,
@@ -131,6 +144,7 @@ impl Synchronisation<'_> {
     pub(super) async fn begin_comparison(&mut self, task: &Task) -> Result<(), Failure> {
         let id = self.peer.new_id();
         let begun = self.begin_comparison_as(&id, task).await;
+        // Close the subscription if no comparison uses it, but only at a relay that is known to understand `NEG-CLOSE`.
         if self.catch_up.work.comparison.is_none() && self.catch_up.limits.reconciles == Some(true) {
             self.peer.close_later("NEG-CLOSE", &id);
         }
@@ -156,10 +170,11 @@ impl Synchronisation<'_> {
     /// if nothing is left to compare.
     async fn begin_comparison_as(&mut self, id: &str, task: &Task) -> Result<(), Failure> {
         let oldest = self.open_at_oldest(id, &task.filter).await?;
+        // The largest set so far shows that the relay's cap is at least that high.
         self.catch_up
             .limits
             .note_size(ListingMethod::Reconciliation, oldest.at_least());
-        // The relay has no match, so it lacks all stored ones.
+        // The relay has no match, so it lacks all stored ones. `list_stored` plans their upload, if the task uploads.
         if oldest.ids().is_empty() {
             self.list_stored(task, task.filter.clone(), HashSet::new());
             self.catch_up.work.next = Some(Vec::new());
@@ -173,7 +188,8 @@ impl Synchronisation<'_> {
         if let Some(time) = self.time_of_oldest(task, &oldest).await? {
             range.since = Some(time);
             if range.until == Some(time) {
-                // The whole set lies in the task's last second, so repeating it would make no progress.
+                // The whole set lies in the task's last second, so repeating that second would make no progress. The
+                // next task ends before it. If the cap may have cut that second short, it is also read by pages.
                 next.push(task.with(task.filter.clone().until(time - 1)));
                 if task.direction.downloads()
                     && !self
@@ -207,8 +223,11 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    /// The stored events that a reconciliation shows to the relay. A client's download shows none, because
-    /// they may be private (SYNC-10). The relay then lists all its ids, and the missing events are fetched.
+    /// The stored events that a reconciliation shows to the relay, without the kinds that are not synchronised
+    /// (`left_out`).
+    ///
+    /// A client that only downloads shows none, because they may be private (SYNC-10). The relay then lists all its
+    /// ids, and the missing events are fetched.
     pub(super) async fn local_set(&self, task: &Task, range: &Filter) -> Result<LocalSet, Failure> {
         if self.client.is_some() && !task.direction.uploads() {
             return Ok(LocalSet::Set(Set::of_items(Vec::new())));
@@ -222,6 +241,7 @@ impl Synchronisation<'_> {
         task: &Task,
         oldest: &Oldest,
     ) -> Result<Option<i64>, Failure> {
+        // A reconciliation reveals ids, but not their times. The store may have the oldest event already.
         let ids = &oldest.ids()[..oldest.ids().len().min(OLDEST_IDS_TO_LOOK_UP)];
         let stored = self
             .store
@@ -229,14 +249,16 @@ impl Synchronisation<'_> {
             .await?;
         let mut time = stored.first().map(|json| Canonical::new(json).created_at());
 
-        // The relay may list events that it does not send, so the other ids are tried if the first fails.
+        // Otherwise fetch that event from the relay. The relay may list events that it does not send, so the other ids
+        // are tried if the first fails.
         for ids in <[&[EventId]; 2]>::from(ids.split_at(1)) {
             if time.is_none() {
                 time = self.times_at_relay(task, ids).await?.into_values().min();
             }
         }
 
-        // A time outside the task's range cannot be right, and is ignored.
+        // If no event was found, use `oldest.before()`, an upper bound for the times of those ids. A time outside the
+        // task's range cannot be right, and is ignored.
         let is_in_range = |time: &i64| {
             task.filter.since <= Some(*time) && task.filter.until.is_none_or(|until| *time <= until)
         };
@@ -335,7 +357,8 @@ impl Synchronisation<'_> {
         counted
     }
 
-    /// Sends a message of a reconciliation, and returns the relay's. The first one has the filter.
+    /// Sends a message of a reconciliation, and returns the relay's answer. `opening` is the filter for the first
+    /// message, and `None` for later ones.
     pub(super) async fn exchange_messages(
         &mut self,
         id: &str,
@@ -360,6 +383,8 @@ impl Synchronisation<'_> {
             answer.request() == Some(id)
                 && matches!(answer, RelayMessage::NegMsg(..) | RelayMessage::Closed(..))
         };
+        // Only a client's probe can become overdue. `leave_unanswered` ends this step, and keeps watching for the
+        // answer.
         let overdue_after = self.overdue_after();
         let Ok(answer) = timeout(overdue_after, self.peer.answer(refusal_timeout, belongs)).await else {
             return Err(self.leave_unanswered(id));
@@ -367,6 +392,7 @@ impl Synchronisation<'_> {
         let RelayMessage::NegMsg(_, message) = answer? else {
             unreachable!("no other answer belongs to a reconciliation")
         };
+        // The answer proves that the relay reconciles, and that it has served at least one request.
         self.catch_up.limits.reconciles = Some(true);
         self.catch_up.served_any = Ok(());
 

@@ -1,11 +1,21 @@
 //! Recovers from a failed step of a catch-up: by waiting, asking for less, asking in another way, or noting a
 //! possible gap.
 //!
-//! A catch-up works through *tasks*, each a filter with a range of time. A step does one of three things: it
-//! reconciles (NIP-77, also called a *comparison*), it reads a *page* with a `REQ`, or it fetches known ids
-//! (`is_fetching`). To *shrink* is to ask for fewer events or send smaller messages, and to *narrow* is to replace
-//! the filter with smaller ones. A *possible gap* tells the user that events may be missing. A *mirror*
-//! (`following`) is a sync that keeps running.
+//! A *catch-up* transfers the existing events that only the local store or only the other relay has. A *pass* is one
+//! catch-up through all events. It works through a stack of *tasks*, each a filter with a range of time, and
+//! `catch_up.work` is the progress of the top task. A *step* does one of three things:
+//!
+//! - It *reconciles* (NIP-77), which finds the ids that either side lacks. `work.comparison` is set once the relay has
+//!   accepted the opening message, and the reconciliation is under way.
+//! - It reads a *page*, which is a `REQ` with a limit. Pages are the fallback for reconciliation.
+//! - It *fetches* events whose ids it has found (`is_fetching`).
+//!
+//! This file only prepares the next attempt, and the main loop then repeats the step. To *shrink* is to ask for
+//! fewer events or send smaller messages, and to *narrow* is to replace the filter with smaller ones. A *possible gap*
+//! tells the user that events may be missing.
+//!
+//! A *mirror* (`self.following`) is a sync that keeps running, and subscribes to new events. `self.client` is set in a
+//! mirror that an app controls.
 
 use std::collections::HashSet;
 
@@ -23,8 +33,8 @@ use crate::{
 const ATTEMPTS: u32 = 8;
 /// The attempts of a reconciliation, since pages can do its work too.
 pub(super) const RECONCILIATION_ATTEMPTS: u32 = 3;
-/// The number of consecutive refusals after which filters are no longer narrowed. Half as many bisections
-/// lead from all time to one second.
+/// The number of consecutive refusals after which filters are no longer narrowed. This leaves room to spare, since
+/// about 40 bisections reduce any range of time to one second.
 const MAX_NARROWINGS: u32 = 80;
 /// The number of lost connections after which a mirror blames a long filter.
 const HANG_UPS: u32 = 3;
@@ -36,7 +46,7 @@ const DEFAULT_PAGE_SIZE: u64 = 5_000;
 
 /// What the relay has shown of its abilities and limits.
 pub(super) struct RelayLimits {
-    /// `None` until a reconciliation was tried.
+    /// Whether the relay supports reconciliation. `None` until one was tried.
     pub(super) reconciles: Option<bool>,
     /// False once a `COUNT` has failed (NIP-45).
     pub(super) counts: bool,
@@ -53,7 +63,8 @@ pub(super) struct RelayLimits {
     pub(super) excludes_edges: Option<bool>,
     /// True once a page did not come newest first.
     pub(super) is_unordered: bool,
-    /// The most events in one answer, for each method.
+    /// The most events that the relay has listed in one answer, indexed by `ListingMethod`. An answer with fewer events
+    /// was not cut short by the relay's cap.
     largest: [usize; 2],
     /// The connections that were lost over long filters. Progress does not reset this count, because a
     /// mirror begins each connection with new tasks for the recent events.
@@ -92,7 +103,7 @@ impl RelayLimits {
         }
     }
 
-    /// Halves a list of a filter that would make the relay hang up.
+    /// If the filter is so long that the relay would hang up, splits its longest list of values to make two filters.
     pub(super) fn split_if_too_long(&self, filter: &Filter) -> Option<[Filter; 2]> {
         if self.fatal_length? <= filter.to_string().len() {
             by_list(filter)
@@ -126,7 +137,9 @@ impl CatchUp {
             .reconciles
             .filter(|reconciles| was_interrupted && !reconciles);
         *self = Self {
+            // A pause that the relay has caused still applies.
             not_before: self.not_before,
+            // The probe tests whether the relay reconciles. It starts again, and remembers only if the relay is slow.
             probe: self.probe.renewed(),
             limits: RelayLimits {
                 reconciles,
@@ -138,14 +151,16 @@ impl CatchUp {
     }
 
     /// Makes the next request smaller, and returns whether that was possible.
-    /// `is_limit` is true if the relay has refused the `limit` of a page. That limit is then halved for good. After
-    /// a lost connection, it is quartered but may recover.
+    ///
+    /// `is_limit` is true if the relay has refused the `limit` of a page. That limit is then halved for the rest of the
+    /// pass. After a lost connection, it is quartered, but grows again with each page that arrives.
     fn shrink(&mut self, task: &Task, is_fetching: bool, is_limit: bool) -> bool {
         let reconciles = self.reconciles(task);
         let is_comparing = self.work.comparison.is_some();
         let limits = &mut self.limits;
 
         if is_fetching {
+            // Ask for half as many ids. `asked` has the ids that were requested and have not arrived.
             let before = limits.ids.min(self.work.asked.len());
             if before > 1 {
                 limits.ids = before / 2;
@@ -159,6 +174,7 @@ impl CatchUp {
             // The opening message of a reconciliation has nothing to shrink.
             false
         } else {
+            // `task.page` is set if the task has raised its limit, to fit all events of one second into a page.
             let before = task.page.unwrap_or(limits.page);
             limits.page = limits.page.min(before / if is_limit { 2 } else { 4 }).max(1);
             if is_limit && before == 1 {
@@ -166,6 +182,7 @@ impl CatchUp {
                 limits.page = DEFAULT_PAGE_SIZE;
                 limits.page_max = PAGE_MAX;
             } else if is_limit || task.page.is_some() {
+                // Lower the upper bound too, so that neither growth nor a raised limit repeats the failure.
                 limits.page_max = (before / 2).max(1);
                 if let Some(current) = self.tasks.last_mut() {
                     current.page = None;
@@ -178,14 +195,18 @@ impl CatchUp {
 
 impl Synchronisation<'_> {
     /// Prepares the next attempt after a step was refused or its connection was lost.
+    ///
+    /// After a refusal, the first remedy that applies is used: shrink the request, wait out a rate limit, authenticate,
+    /// retry, or `give_up`. `Ok` means that the catch-up can go on. A lost connection is returned as an error, because
+    /// the caller must reconnect.
     pub(super) async fn recover(
         &mut self,
         task: &Task,
         is_fetching: bool,
         failure: Failure,
     ) -> Result<(), Failure> {
-        let is_comparing = !is_fetching && self.catch_up.reconciles(task);
-        let most = if is_comparing {
+        let is_reconciling = !is_fetching && self.catch_up.reconciles(task);
+        let most = if is_reconciling {
             RECONCILIATION_ATTEMPTS
         } else {
             ATTEMPTS
@@ -200,9 +221,10 @@ impl Synchronisation<'_> {
         };
         tracing::debug!(reason = refusal.text, "the relay refused a request");
 
-        let was_comparing = self.catch_up.work.comparison.is_some();
+        // A request that was too large is repeated with a smaller size, which uses no attempt.
+        let was_under_way = self.catch_up.work.comparison.is_some();
         if refusal.cause == RefusalCause::Size && self.blames_request(task, is_fetching, &refusal) {
-            let is_limit = !is_fetching && !was_comparing;
+            let is_limit = !is_fetching && !was_under_way;
             if self.catch_up.shrink(task, is_fetching, is_limit) {
                 self.end_comparison_unless(is_fetching);
                 return Ok(());
@@ -212,14 +234,17 @@ impl Synchronisation<'_> {
 
         // Only one reconciliation is ever open, so a relay that complains of their number allows none. A
         // persistent rate limit may not apply to pages. In both cases, paging is better than waiting.
-        if is_comparing
+        if is_reconciling
             && refusal.cause == RefusalCause::Rate
             && (refusal.mentions(&["reconciliations"]) || self.catch_up.rate.taken() >= ATTEMPTS)
         {
             refusal.cause = RefusalCause::Permanent;
         }
+
+        // A rate limit uses no attempt either. It has a back-off of its own, `rate`, unless the relay names a wait.
         if refusal.cause == RefusalCause::Rate {
             if refusal.is_about_subscriptions() {
+                // The relay allows no request beside a mirror's subscription, so the mirror closes that and polls.
                 self.yield_subscription(&refusal);
             }
             self.catch_up.not_before =
@@ -228,6 +253,7 @@ impl Synchronisation<'_> {
             return Ok(());
         }
 
+        // Any other refusal uses an attempt. `pause` counts it and returns the back-off's next delay, without waiting.
         let pause = self.catch_up.attempts.pause();
         let attempts = self.catch_up.attempts.taken();
         if refusal.cause == RefusalCause::Auth && attempts < most && self.authenticate().await? {
@@ -244,6 +270,7 @@ impl Synchronisation<'_> {
             return Ok(());
         }
 
+        // Retrying will not help. For the user's sake, `explain` adds to the text how authentication went.
         self.status.needs_key |= refusal.asks_for_key();
         refusal.text = self.peer.explain(&refusal);
         self.give_up(task, is_fetching, &refusal);
@@ -257,7 +284,9 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Returns `true` if a refusal for size is about what Esker has chosen, and not about the user's filter.
+    /// Returns `true` if a refusal for size is about a size that `shrink` can reduce: the number of ids in a fetch, the
+    /// size of a reconciliation's message, or the limit of a page. Returns `false` if the words of the refusal point to
+    /// the filter's own conditions, which only narrowing can reduce.
     fn blames_request(&self, task: &Task, is_fetching: bool, refusal: &RelayRefusal) -> bool {
         if is_fetching || self.catch_up.work.comparison.is_some() {
             return !refusal.mentions(&["kind", "author"]);
@@ -267,15 +296,19 @@ impl Synchronisation<'_> {
             && !refusal.mentions(&["author", "kind", "ids", "tag", "values", "message"])
     }
 
-    /// Shrinks the next request if the last may have caused the loss, and gives the task up after `most` attempts,
-    /// or fewer if its message was probably too large.
+    /// Handles a lost connection. Some relays hang up instead of refusing, so this shrinks the next request if the last
+    /// one may have been the cause. It gives the task up after `most` attempts, or sooner if the request was probably
+    /// too large.
     fn recover_from_loss(&mut self, task: &Task, is_fetching: bool, most: u32, reason: &str) {
+        // True if the request was larger than any that the relay has answered. Unless it was a fetch or part of a
+        // running reconciliation, its size comes from the filter.
         let is_too_large = self.peer.may_be_too_large();
         if is_too_large && self.following.is_some() && !is_fetching && self.catch_up.work.comparison.is_none()
         {
             self.catch_up.limits.note_hang_up(&task.filter);
         }
 
+        // A page shrinks even if its request was small, because the answer may have been too large.
         let is_paging = !is_fetching && !self.catch_up.reconciles(task);
         if is_too_large || is_paging {
             self.catch_up.shrink(task, is_fetching, false);
@@ -298,12 +331,17 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Replaces the current task with narrower ones, or does it by pages, or ends it with a possible gap.
+    /// Stops trying the current task in its present form, and takes the first of these ways that is open:
+    ///
+    /// 1. Replace it with tasks for narrower filters.
+    /// 2. If it reconciles, read it by pages instead.
+    /// 3. Abandon its downloads, and note a possible gap.
     fn give_up(&mut self, task: &Task, is_fetching: bool, refusal: &RelayRefusal) {
         let reason = &refusal.text;
         let reconciles = self.catch_up.reconciles(task);
 
-        // The events that were found are dropped with the task, and must be found again.
+        // The events that were found but not transferred are dropped with the task. `handled` keeps a pass from queuing
+        // an event twice, so it is cleared to let later tasks find them again.
         if !self.catch_up.work.needed.is_empty()
             || !self.catch_up.work.asked.is_empty()
             || !self.catch_up.work.pending_uploads.is_empty()
@@ -312,6 +350,7 @@ impl Synchronisation<'_> {
         }
 
         let narrowed = narrow(&task.filter, refusal, Some(self.clock.now()));
+        // Consecutive narrowings are counted separately for pages (index 0) and for reconciliations (index 1).
         let in_a_row = &mut self.catch_up.narrowed[usize::from(reconciles)];
         if let Some(narrowed) = narrowed.filter(|_| !is_fetching && *in_a_row < MAX_NARROWINGS) {
             *in_a_row += 1;
@@ -326,6 +365,7 @@ impl Synchronisation<'_> {
                     .collect(),
             );
         } else if reconciles {
+            // If the very first reconciliation fails, and not for lack of authentication, no further task tries one.
             if self.catch_up.limits.reconciles.is_none() && refusal.cause != RefusalCause::Auth {
                 self.catch_up.limits.reconciles = Some(false);
                 tracing::warn!(
@@ -353,13 +393,15 @@ impl Synchronisation<'_> {
                     "the relay did not serve `{}`: {reason}",
                     excerpt(&task.filter.to_string())
                 ));
+                // `served_any` is `Err` until the relay serves a request. If it never does, the run fails.
                 if self.catch_up.served_any.is_err() {
                     self.catch_up.served_any =
                         Err(Some(format!("the relay refused to send events: {reason}")));
                 }
             }
 
-            // The relay's events are unknown, so a task that uploads sends all stored matches.
+            // No further task follows from this one (`next` is empty). The relay's events are unknown, so a task that
+            // uploads sends all stored matches: the set of events to skip is empty.
             self.catch_up.work = TaskProgress {
                 next: Some(Vec::new()),
                 has_failed: true,

@@ -1,8 +1,13 @@
-//! Decides whether an answer has all events of one second. A range of time cannot be divided below a second,
-//! so a relay's cap on results could hide some.
+//! Decides whether a relay has returned all of its events of one second.
 //!
-//! A relay does not announce its cap, so the catch-up infers it from the sizes of other answers, and from `COUNT`
-//! (NIP-45). In doubt, the second counts as incomplete.
+//! The *catch-up* is the part of a synchronisation that fetches a relay's existing events. A relay may silently *cap*
+//! the number of events in an answer, so the catch-up asks again for the older rest of a range of time. That cannot
+//! work within one second, because filters have no finer times. If an answer has only events of one second, the cap may
+//! therefore have hidden some.
+//!
+//! The cap is inferred from the sizes of other answers, and from `COUNT` (NIP-45). In doubt, the second counts as
+//! incomplete. `self.peer` is the connection to the relay, and `self.catch_up.limits` is what has been learned about
+//! it: its largest answer so far, and whether it supports `COUNT`.
 
 use esker_nostr::Filter;
 
@@ -11,7 +16,9 @@ use crate::{Failure, Synchronisation, answer::RelayMessage, peer::SHORT_TIMEOUT,
 /// A way to learn a relay's events. Each may have its own cap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ListingMethod {
+    /// A NIP-77 exchange, which lists ids.
     Reconciliation,
+    /// `REQ`s with a limit, which return events.
     Pages,
 }
 
@@ -24,6 +31,7 @@ impl Synchronisation<'_> {
         size: Option<usize>,
         method: ListingMethod,
     ) -> Result<bool, Failure> {
+        // If the relay refuses a request as too large, or for good, the doubt remains. Retrying would not help.
         match self.examine_second(second, size, method).await {
             Err(Failure::Refused(refusal))
                 if matches!(refusal.cause, RefusalCause::Size | RefusalCause::Permanent) =>
@@ -45,6 +53,7 @@ impl Synchronisation<'_> {
             Some(size) => size,
             None => self.size(second, usize::MAX, method).await?,
         };
+        // The same filter over all time.
         let always = Filter {
             since: None,
             until: None,
@@ -52,22 +61,25 @@ impl Synchronisation<'_> {
             ..second.clone()
         };
 
-        // An answer that is smaller than another is not capped.
+        // 1. The answer was not capped if the relay has given a larger one, earlier or for the same filter over all
+        //    time.
         if size < self.catch_up.limits.largest(method) || self.size(&always, size, method).await? > size {
             return Ok(true);
         }
 
-        // The filter for all time has returned no more events, so any event in another second proves a cap.
+        // 2. The answer for all time was no larger than that for this second. So if the relay has even one match in a
+        //    later or an earlier second, it has capped that answer.
         let time = second.until.unwrap_or_default();
         let mut is_capped = self.size(&always.clone().since(time + 1), 0, method).await? > 0;
         is_capped = is_capped || time > 0 && self.size(&always.clone().until(time - 1), 0, method).await? > 0;
-        // Nothing else shows a cap, but people choose round numbers for one.
+        // Without such a match, only the size can hint at a cap, because operators choose round numbers for one.
         let is_round = size.is_multiple_of(10) || size >= 16 && size.is_power_of_two();
         if !is_capped && !is_round {
             return Ok(true);
         }
 
-        // A `COUNT` may have the same cap, so a capped relay must first show that it can count higher.
+        // 3. Ask the relay to count. A `COUNT` may have the same cap, so a relay that is known to cap must first count
+        //    more than `size` events over all time. `None`, from a relay that cannot count, is less than any `Some`.
         let counts_more = !is_capped || self.count(&always).await? > Some(size as u64);
         if !counts_more {
             return Ok(false);
@@ -80,16 +92,19 @@ impl Synchronisation<'_> {
         let Some(count) = self.count(&exact).await? else {
             return Ok(false);
         };
+
+        // Wait until the downloaded events are stored, so that the local count includes them.
         self.store_arrived().await?;
-        // The second is complete if the answer had as many events as the relay counts. After pages, it is enough
-        // that the store has that many, except in a dry run (`only_compares`), which stores nothing.
+        // The second is complete if the answer had as many events as the relay counts. With `Pages`, it is also enough
+        // that the local store has that many, except in a dry run (`only_compares`), which stores nothing.
         Ok(count <= size as u64
             || method == ListingMethod::Pages
                 && count <= self.store.count([exact].into()).await?
                 && !self.only_compares)
     }
 
-    /// The number of events that the relay returns for a filter, counted until it is above `most`.
+    /// The number of events that the relay returns for a filter. Counting may stop once the number is above `most`, so
+    /// a `most` of 0 only asks whether there is any event.
     async fn size(&mut self, filter: &Filter, most: usize, method: ListingMethod) -> Result<usize, Failure> {
         let size = match method {
             ListingMethod::Reconciliation => self.size_of_set(filter, most).await?,

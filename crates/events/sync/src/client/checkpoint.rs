@@ -1,13 +1,15 @@
-//! The checkpoint of a client's mirror: the filters that it has already transferred (SYNC-04, SYNC-05).
+//! The checkpoint of a client's mirror: the filters whose events it has already transferred (SYNC-04, SYNC-05).
 //!
-//! A filter enters the checkpoint together with the tasks that transfer it, and both are saved in one sync position.
-//! So every event of such a filter is either transferred or covered by a task. Code that cancels a task must take its
+//! A *client's mirror* keeps an app's store in sync with a relay. The app says with filters which events it *wants* to
+//! download and to upload. When those filters change, the checkpoint tells which parts are new, so that only those are
+//! transferred in full. A *full comparison* starts from an empty checkpoint, and so goes through all events again.
+//!
+//! A *task* is a filter whose events are yet to be transferred. Its *origin* is the app's filter that it serves. The
+//! *last contact* is the time up to which the mirror has heard of the relay's new events.
+//!
+//! A filter enters the checkpoint together with the tasks that transfer it, and both are saved in one write. So every
+//! event of such a filter is either transferred or covered by a task. Code that cancels a task must take the task's
 //! part out of the checkpoint.
-//!
-//! A *client's mirror* keeps an app's store in sync with a relay. A *task* is a filter whose events are yet to be
-//! transferred, and the *sync position* is the mirror's saved state. The *last contact* is the time up to which the
-//! mirror has heard of the relay's new events. A *full comparison* goes through all events again. A *plain* filter
-//! is one that can be intersected and subtracted, for example because it has no limit.
 
 use std::{mem, slice, sync::Arc};
 
@@ -22,17 +24,18 @@ pub(crate) struct Checkpoint {
     /// The filters whose events, up to the last contact, are stored or have a task.
     #[serde(with = "filters_as_text")]
     downloaded: Vec<Filter>,
-    /// The filters whose events, up to the position in the log, were queued for upload or have a task.
+    /// The filters whose events, up to the mirror's position in the store's change log, were queued for upload or have
+    /// a task.
     #[serde(with = "filters_as_text")]
     uploaded: Vec<Filter>,
     /// The start of the last full comparison, in unix seconds. `None` makes one due.
     pub(super) compared_at: Option<i64>,
-    /// The time of an early comparison, if events were left out.
+    /// The time of an early full comparison, which retries the events that could not be transferred.
     pub(super) retry_at: Option<i64>,
-    /// The comparisons in a row that have left out events.
+    /// The number of comparisons in a row that have left such events. Each doubles the pause before `retry_at`.
     pub(super) retries: u32,
-    /// The range of `created_at` of the stored events that did not come from this relay, and whose deletion
-    /// requests are yet to be looked up there.
+    /// The oldest and newest `created_at` of the stored events that did not come from this relay, and for which the
+    /// relay must still be asked whether it has deletion requests.
     pub(super) unchecked: Option<(i64, i64)>,
     /// True if a download was given up while the relay also refused to subscribe.
     /// A full comparison is then due once a subscription opens.
@@ -42,8 +45,9 @@ pub(crate) struct Checkpoint {
 /// The requests that bring some download filters up to date.
 #[derive(Default)]
 pub(super) struct DownloadPlan {
+    /// The parts of the filters that were never downloaded.
     pub(super) added: Vec<FilterAddition>,
-    /// Filters that were complete at the last contact.
+    /// The filters that were downloaded before, wholly or in part. They need the events since the last contact.
     pub(super) resumed: Vec<Filter>,
 }
 
@@ -54,6 +58,7 @@ pub(super) struct FilterAddition {
     pub(super) origin: Arc<Filter>,
 }
 
+/// Pairs each of `parts` with the `filter` that it was cut from.
 fn additions(filter: &Filter, parts: Vec<Filter>) -> impl Iterator<Item = FilterAddition> {
     let origin = Arc::new(filter.clone());
     parts.into_iter().map(move |part| FilterAddition {
@@ -63,7 +68,7 @@ fn additions(filter: &Filter, parts: Vec<Filter>) -> impl Iterator<Item = Filter
 }
 
 impl Checkpoint {
-    /// The checkpoint at the start of a full comparison, which takes nothing for granted.
+    /// Returns the checkpoint for the start of a full comparison, in which no filter counts as transferred.
     pub(super) fn for_comparison(now: i64, retries: u32) -> Self {
         Self {
             compared_at: Some(now),
@@ -72,7 +77,8 @@ impl Checkpoint {
         }
     }
 
-    /// Records the download filters, and returns what they lack. The caller must add tasks for that.
+    /// Records `wanted` as downloaded, and returns what must be fetched to make that true. The caller must add tasks
+    /// for it.
     pub(super) fn cover_downloads(&mut self, wanted: &[Filter]) -> DownloadPlan {
         let before = mem::replace(&mut self.downloaded, wanted.to_vec());
         let mut plan = DownloadPlan::default();
@@ -87,7 +93,7 @@ impl Checkpoint {
         plan
     }
 
-    /// Forgets the downloads that the app has dropped, because it may also delete their events.
+    /// Narrows the downloaded filters to `wanted`, because the app may delete the events that it no longer wants.
     pub(super) fn forget_dropped(&mut self, wanted: &[Filter]) {
         let kept = self
             .downloaded
@@ -96,7 +102,7 @@ impl Checkpoint {
         self.downloaded = kept.collect();
     }
 
-    /// Records the upload filters, and returns what they add. The caller must add tasks for that.
+    /// Records `wanted` as uploaded, and returns the parts that are new. The caller must add tasks for them.
     pub(super) fn cover_uploads(&mut self, wanted: &[Filter]) -> Vec<FilterAddition> {
         let before = mem::replace(&mut self.uploaded, wanted.to_vec());
         wanted
@@ -116,8 +122,11 @@ impl Checkpoint {
     }
 }
 
-/// Restricts `filters` to `wanted`, after a task that served `origin` was cancelled. Only the task of a plain
-/// filter can be narrowed. Any other filter is forgotten, unless it is known to be unrelated to `origin`.
+/// Returns the parts of `filters` that still count as transferred, after a task with this `origin` was cancelled.
+///
+/// The caller replaces the task by its parts within `wanted`, so the filters are narrowed to `wanted` too. That works
+/// only for a *plain* filter, one that can be intersected with others; a filter with a `limit`, for example, cannot.
+/// A filter that is not plain is therefore dropped, unless `origin` shows that the task served a different filter.
 fn restrict_all(filters: &[Filter], wanted: &[Filter], origin: Option<&Filter>) -> Vec<Filter> {
     let is_unrelated = |filter| origin.is_some_and(|origin| sets::intersection(filter, origin).is_none());
     let kept = filters

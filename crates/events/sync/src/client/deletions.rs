@@ -1,13 +1,15 @@
-//! Finds the deletion requests for downloaded events (SYNC-03).
+//! Finds the deletion requests (NIP-09) for the events that a client has stored (SYNC-03).
 //!
-//! A request has neither the kind nor the hashtags of its target, so the download filters miss it. The mirror
-//! listens to the relay's new requests, and looks up older ones for the stored events.
+//! A *client* is a `Synchronisation` that keeps an app's store in sync with one relay. A deletion request has neither
+//! the kind nor the hashtags of its target, so the client's download filters (`self.filters`) miss it. The client
+//! therefore subscribes to the relay's new deletion requests, and discards those that delete nothing in its store.
 //!
-//! The store does not know where an event came from, so any event may be private. A lookup names only
-//! the events that this relay has sent. For the others, it asks for their authors' requests.
+//! Older requests are fetched by *tasks*, each of which is a filter to work through. A *lookup* is a task that reads
+//! stored events, and is replaced by tasks that ask the relay for their deletion requests.
 //!
-//! A *client* is an app's mirror of a relay, and a *task* is a unit of its catch-up. A *lookup* is a task that
-//! reads stored events, and turns into tasks that request the deletions (NIP-09) which name them.
+//! Asking must not reveal private events to the relay. The store does not know where an event came from, so a lookup
+//! names an event only if this relay has recently sent it (`is_from_relay`). For any other event, it asks for all
+//! requests of the event's *owner*: the author, or the recipient of a gift wrap.
 
 use std::collections::BTreeSet;
 
@@ -67,7 +69,8 @@ pub(super) fn request_task(filter: Filter) -> Task {
 }
 
 impl Synchronisation<'_> {
-    /// Notes a newly stored event whose deletion the relay may already have.
+    /// Plans a lookup for a newly stored event that did not come from this relay, if the client may have missed its
+    /// deletion request.
     pub(crate) fn note_arrival(&mut self, event: &Event) {
         let is_from_relay = self.is_from_relay(event.id());
         let Some(client) = &mut self.client else { return };
@@ -79,30 +82,37 @@ impl Synchronisation<'_> {
         }
 
         let time = event.created_at();
+        // `listening_since` is the time from which the client has seen all deletion requests for its filters.
         let has_listened = client.listening_since.is_some_and(|since| since <= time);
-        // The mirror may have missed the request: it was not listening yet when the event was created, or it has
-        // discarded a request of this author. (`Seen` holds ids, so the key is wrapped as one.) `unchecked` is the
-        // range of dates for the next lookup.
+        // The client may have missed the request if it was not listening yet when the event was created, or if it has
+        // discarded a request of this owner. `discarded_authors` is a set of ids, so the public key is wrapped as one.
         if !has_listened || client.discarded_authors.has(EventId(event.owner().0)) {
+            // `unchecked` is the range of `created_at` that the next lookup covers.
             let (oldest, newest) = client.checkpoint.unchecked.unwrap_or((time, time));
             client.checkpoint.unchecked = Some((oldest.min(time), newest.max(time)));
         }
     }
 
-    /// The tasks that replace a lookup: requests for its newest stored events, and a lookup for the rest.
+    /// Returns the tasks that replace a lookup: those that fetch the deletion requests for the newest stored events of
+    /// `filter`, and a new lookup for the older events. `since` is the earliest time for which the relay is asked by
+    /// owner.
     pub(crate) async fn expand_lookup(&mut self, filter: &Filter, since: i64) -> Result<Vec<Task>, Error> {
+        // The query must see the downloads that are still being written.
         self.store_arrived().await?;
         let newest = filter.clone().limit(IDS_PER_LOOKUP as u64);
         let mut events = self.store.query([newest].into()).await?;
 
         let mut tasks = Vec::new();
         if let Some(oldest) = events.get(IDS_PER_LOOKUP - 1) {
-            // The limit may have cut through the oldest second.
+            // The result is full, so the limit may have cut through its oldest second. This round takes all events of
+            // that second, and the next lookup continues before it.
             let second = Canonical::new(oldest).created_at();
             events = self.store.query([filter.clone().since(second)].into()).await?;
             tasks.push(lookup_task(&filter.clone().until(second - 1), since));
         }
 
+        // Sort the events into those that may be named (`ids` and `addresses`), and those that are covered through
+        // their owners (`authors`). `oldest` is the earliest `created_at` of the second group.
         let filter_text = filter.to_string();
         let mut authors = BTreeSet::new();
         let mut oldest = i64::MAX;
@@ -111,7 +121,8 @@ impl Synchronisation<'_> {
         let events = events.into_iter().flat_map(Event::from_canonical);
         for event in events.filter(|event| is_deletable(event.kind())) {
             if !self.is_from_relay(event.id()) {
-                // Even the author of a draft or a message is a secret, unless the filter has named that key.
+                // Even the owner of a draft or an encrypted message is a secret, unless the filter names that public
+                // key, so that the relay knows it already.
                 let is_secret = DRAFTS.contains(&event.kind()) || PRIVATE.contains(&event.kind());
                 if !is_secret || filter_text.contains(&event.owner().to_string()) {
                     authors.insert(event.owner());
@@ -123,13 +134,13 @@ impl Synchronisation<'_> {
             ids.push(event.id().to_string());
             addresses.extend(Address::of(&event).map(|address| address.to_string()));
             if kind::is_replaceable(event.kind()) {
-                // The last colon of such an address is optional (STORE-D02).
+                // A request may write the address `KIND:PUBKEY:` without its last colon (STORE-D02).
                 addresses.push(format!("{}:{}", event.kind(), event.pubkey()));
             }
         }
 
-        // Rounding down to whole days hides the time of the oldest event from the relay. One more day allows for
-        // wrong clocks.
+        // A deletion request is no older than its target, so the search begins at `oldest`. Rounding down to whole days
+        // hides that event's time from the relay. One more day allows for wrong clocks.
         let since = since.max((oldest / DAY - 1) * DAY).max(0);
         if !authors.is_empty() {
             let requests = Filter::default().kinds([kind::DELETION]);
@@ -145,7 +156,11 @@ impl Synchronisation<'_> {
         Ok(tasks)
     }
 
-    /// Returns `true` for a deletion request that a client has not asked for, and that deletes no event here.
+    /// Returns `true` if a client should discard a deletion request, because it matches none of the download filters
+    /// and deletes no stored event.
+    ///
+    /// The author of a discarded request is remembered, so that `note_arrival` plans a lookup if the target is stored
+    /// later.
     pub(crate) async fn is_unrelated_deletion(&mut self, event: &Event) -> Result<bool, Error> {
         if self.client.is_none()
             || event.kind() != kind::DELETION

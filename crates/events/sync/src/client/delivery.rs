@@ -1,11 +1,15 @@
 //! Tells an app what became of the events that it waits for (SYNC-13).
 //!
-//! Only the relay's word counts as delivery. An awaited event without it enters the outbox, whatever the
-//! checkpoint says.
+//! A *mirror* is a `Synchronisation` that keeps the app's store in sync with a relay. Its field `client` is set if an
+//! app controls it. The *outbox* is the mirror's queue of uploads. A *call* is one call of
+//! `ClientMirror::wait_for_delivery`, and calls are numbered.
 //!
-//! A *call* is one call of `ClientMirror::wait_for_delivery`, and calls are numbered. The mirror's task takes a
-//! list of the awaited events, and then either queues each in the *outbox*, its queue of uploads, or reports why it
-//! is not sent. The *checkpoint* is the mirror's record of what it has already transferred.
+//! An event counts as delivered only if the relay has accepted it, or has itself sent it. Any other awaited event that
+//! may be uploaded enters the outbox, even if the mirror's saved position says that it was transferred.
+//!
+//! The mirror's loop first lists the awaited events (`awaited_deliveries`), and then takes in the app's latest events
+//! and filters. Then it queues each listed event, or reports why it is not sent (`queue_awaited`). Such a report goes
+//! only to the calls that began before the list was made.
 
 use std::{
     collections::HashMap,
@@ -50,6 +54,7 @@ pub(super) struct Deliveries {
 struct WaitingCalls {
     /// The number of calls so far.
     calls: u64,
+    /// The calls that wait for each event.
     waiters: HashMap<EventId, Vec<Waiter>>,
     /// The latest events that the relay has accepted.
     accepted: Seen,
@@ -74,10 +79,12 @@ impl Deliveries {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a channel for the result of each event.
+    /// Registers a new call, and returns a channel for the result of each of its events.
     pub(super) fn watch(&self, ids: &[EventId]) -> Vec<oneshot::Receiver<Delivery>> {
         let state = &mut *self.lock();
         state.calls += 1;
+
+        // Forget the calls that have stopped waiting.
         state.waiters.retain(|_, waiters| {
             waiters.retain(|waiter| !waiter.result.is_closed());
             !waiters.is_empty()
@@ -102,7 +109,7 @@ impl Deliveries {
         receivers
     }
 
-    /// Gives the result of an event to the calls up to `last_call`.
+    /// Gives the result of an event to the calls whose numbers are at most `last_call`. Later calls keep waiting.
     fn settle(&self, id: EventId, delivery: &Delivery, last_call: u64) {
         let mut state = self.lock();
         if *delivery == Delivery::Accepted {
@@ -160,6 +167,7 @@ impl Synchronisation<'_> {
             for id in ids {
                 let delivery = match stored.get(id) {
                     None => Delivery::NotStored,
+                    // The relay has recently sent this event, so it has it.
                     Some(_) if self.is_from_relay(*id) => Delivery::Accepted,
                     Some(event) if client.uploads.iter().any(|filter| filter.matches(event)) => {
                         self.outbox.add(*id);
@@ -170,7 +178,8 @@ impl Synchronisation<'_> {
                     }
                     Some(_) => Delivery::Excluded,
                 };
-                // A later call may follow an insert or a change of filters that this step has not seen.
+                // A call that began after the list was made keeps waiting, because the app may have inserted the event,
+                // or changed its filters, just before that call.
                 client.deliveries.settle(*id, &delivery, awaited.last_call);
             }
         }

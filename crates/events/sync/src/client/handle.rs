@@ -2,6 +2,9 @@
 //!
 //! A mirror is a background task that keeps the app's store in sync with one relay. The handle sends it settings
 //! through one watch channel, and receives its status through another.
+//!
+//! A mirror's *checkpoint* is its saved progress. A *full comparison* compares all matching events of the store and the
+//! relay, and so finds those that the checkpoint has passed over.
 
 use std::{
     fmt, mem,
@@ -147,9 +150,9 @@ pub struct ClientMirror {
     deliveries: Arc<Deliveries>,
     indexes: Indexes,
     status: watch::Receiver<Status>,
-    /// The task owns the sender, so that the channel closes when the task ends.
+    /// The sender of `status`, for `change`. The reference is weak, so that the channel closes when the task ends.
     reporter: Weak<watch::Sender<Status>>,
-    /// A set aborts its tasks when it is dropped.
+    /// The mirror's only task. It is in a `JoinSet`, so that dropping the handle aborts it.
     task: JoinSet<()>,
 }
 
@@ -212,7 +215,8 @@ impl ClientMirror {
         results
     }
 
-    /// Changes the settings under the lock of the status, so that "up to date" never refers to older ones.
+    /// Edits the settings, and sets the status back to `CatchingUp` if the edit outdates it. Both happen under the
+    /// status channel's lock, so that `CaughtUp` never refers to older settings. Does nothing if the task has ended.
     fn change(&self, edit: impl FnOnce(&mut Settings)) {
         let Some(reporter) = self.reporter.upgrade() else {
             return;
@@ -267,7 +271,8 @@ impl fmt::Debug for ClientMirror {
     }
 }
 
-/// Leaves out the filters that match nothing, because a relay may read an empty list as no condition.
+/// Adapts filters to the store's indexes, and normalises them so that equivalent ones compare equal. It leaves out the
+/// filters that match nothing, because a relay may read an empty list as no condition.
 fn prepare(filters: impl IntoIterator<Item = Filter>, indexes: &Indexes) -> Vec<Filter> {
     filters
         .into_iter()

@@ -1,10 +1,11 @@
 //! Ends a wait for the network when the app asks for a new connection (SYNC-14).
 //!
-//! A step cannot simply be dropped, because it may be in the middle of changing its state. So each wait for the
-//! relay fails instead, as it can at any time.
+//! A *mirror* is a loop that keeps an app's store in sync with a relay. An iteration of that loop cannot simply be
+//! dropped, because it may be in the middle of changing the mirror's state. So its wait for the relay fails instead,
+//! which the loop must handle at any time anyway.
 //!
-//! A *step* is one iteration of the loop of an app's mirror. The app asks by incrementing
-//! `Settings::reconnections`, and a request is pending while that counter differs from `handled`.
+//! The app asks for a new connection by incrementing `Settings::reconnections`. A request is pending while that
+//! counter differs from `handled`.
 
 use std::mem;
 
@@ -46,6 +47,7 @@ impl ReconnectRequests {
 
     /// Runs a wait for the network, unless a request is pending or arrives first.
     pub(crate) async fn interrupt<T>(&self, wait: impl Future<Output = T>) -> Result<T, Failure> {
+        // This gives `None` if no request can ever arrive, which disables its branch of the `select!`.
         let requested = async {
             let mut settings = self.settings.clone()?;
             let is_new = |settings: &Settings| settings.reconnections != self.handled;

@@ -1,10 +1,11 @@
 //! Intersections and differences of filters.
 //!
-//! A plain filter is a product of sets: of ids, authors, kinds, seconds, and the values of each tag. Where no
-//! filters can express a result, a difference is too large and an intersection too small. Either way, a
-//! mirror fetches an event twice rather than never.
+//! A plain filter is a product of sets: of ids, authors, kinds, seconds, and the values of each tag. If filters
+//! cannot express a result exactly, a difference has too many events and an intersection too few. Either way, an event
+//! is fetched twice rather than never.
 //!
-//! An app's mirror uses them to work out which events it must still fetch after its filters have changed.
+//! An app's *mirror*, which keeps its store in sync with a relay, uses these operations to work out which events it
+//! must still fetch after its filters have changed.
 
 use esker_nostr::{Filter, SortedList};
 
@@ -33,7 +34,7 @@ pub(super) fn is_plain(filter: &Filter) -> bool {
 pub(super) fn intersection(a: &Filter, b: &Filter) -> Option<Filter> {
     let since = a.since.max(b.since);
     let mut common = Filter { since, ..a.clone() };
-    // Such filters intersect only if they are equal apart from `since`.
+    // Filters that are not plain intersect only if they are equal apart from `since`.
     if !is_plain(a) || !is_plain(b) {
         let other = Filter { since, ..b.clone() };
         return (common == other).then_some(common);
@@ -92,8 +93,11 @@ pub(crate) fn contains(outer: &Filter, inner: &Filter) -> bool {
     intersection(inner, outer).as_ref() == Some(inner)
 }
 
-/// Cuts off one piece for each condition in which `other` is narrower. Returns `None` if the two have nothing
-/// in common, or if a piece would have to say "all values except these".
+/// Returns the filters (*pieces*) for the events that `filter` asks for and `other` does not. There is one piece for
+/// each condition in which `other` is narrower. For example, the kinds 1 and 7 minus kind 1 since second 10 leave two
+/// pieces: kind 7, and kind 1 until second 9.
+///
+/// Returns `None` if the two have nothing in common, or if a piece would have to say "all values except these".
 fn subtract(filter: &Filter, other: &Filter) -> Option<Vec<Filter>> {
     let common = intersection(filter, other)?;
     // `other` restricts a tag that `filter` leaves open.

@@ -1,9 +1,12 @@
 //! Decides which downloaded events may belong to a private room (a NIP-29 group), by following their threads
 //! upwards (RELAY-196). A reply inherits the room of its ancestors.
 //!
-//! The *suspects* are the events of a batch that may be private. An *orphan* is an event whose parent cannot be
-//! found. The search first collects the suspects' ancestors level by level, from the batch, the store and the other
-//! relay. It then spreads "private" down from each event of a room, and from each ancestor that is in doubt.
+//! A synchronisation downloads batches of events from another relay, "the relay", into the local store. A `SideReader`
+//! is an extra connection to that relay. The *suspects* are the events of a batch that may be private. An *orphan* is
+//! an event whose parent cannot be found.
+//!
+//! The search first collects the suspects' ancestors level by level, from the batch, the store and the relay. It then
+//! spreads "private" down from each event of a room, and from each ancestor that could not be checked.
 //!
 //! The store alone is not enough. A room's event may arrive after its replies, lie outside the synchronisation's
 //! filter, or have been rejected by the local rules.
@@ -28,9 +31,9 @@ use crate::{
     side_reader::{ReadError, SideReader},
 };
 
-/// The most levels of ancestors, and the most references, that one batch follows. Whatever lies beyond may be
-/// in a room.
+/// The most levels of ancestors that one batch follows. The ancestors beyond count as private.
 const MAX_DEPTH: usize = 1_000;
+/// The number of references above which a batch follows no further level. The rest count as private.
 const MAX_REFERENCES: usize = 50_000;
 /// The most ids or addresses of one lookup.
 const LOOKUP_SIZE: usize = 200;
@@ -39,13 +42,14 @@ const LOOKUP_SIZE: usize = 200;
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Reference {
     Id(EventId),
+    /// The kind, author and `d` tag of a replaceable or addressable event, which all its versions share.
     Address(Address),
 }
 
 /// The part of some threads that is known so far.
 #[derive(Default)]
 struct ThreadGraph {
-    /// Each reference that was seen, with the references that are private if it is.
+    /// The edges along which "private" spreads: from a parent to its replies, and from an event's id to its address.
     dependents: HashMap<Reference, Vec<Reference>>,
     /// The references that are yet to be looked up.
     pending: Vec<Reference>,
@@ -53,16 +57,18 @@ struct ThreadGraph {
     found: HashSet<Reference>,
     /// The events of rooms, and the references that could not be looked up.
     private: HashSet<Reference>,
-    /// Each event that is private if a parent is missing, with that parent.
+    /// Pairs of an event and one of its parents. The event counts as private if that parent is not found.
     required_parents: Vec<(EventId, Reference)>,
     /// True if every orphan counts as private. Otherwise an orphan does so only if its `k` or `K` tag says that its
     /// parent has a kind that rooms use.
     requires_all_parents: bool,
 }
 
-/// Removes the events that cannot be private from `suspects`. What stays is a room's events, orphans whose parent
-/// has a kind that rooms use, and the descendants of both. With `has_room_events`, which says that the relay has
-/// events of some room, all orphans stay.
+/// Removes the events that cannot be private from `suspects`.
+///
+/// The events of rooms stay, and so do doubtful orphans and the descendants of both. If the relay has events of some
+/// room (`has_room_events`), every orphan is doubtful. Otherwise an orphan is doubtful only if its tags say that its
+/// parent has a kind that rooms use.
 pub(super) async fn remove_ordinary(
     store: &dyn EventStore,
     reader: &mut SideReader,
@@ -86,6 +92,7 @@ pub(super) async fn remove_ordinary(
         }
         let level = take(&mut graph.pending);
 
+        // Try the cheapest source first. Each call of `lookups` leaves out the ids that have been found by then.
         for event in level.iter().filter_map(|reference| batch.get(reference)) {
             graph.add(event);
         }
@@ -110,7 +117,7 @@ pub(super) async fn remove_ordinary(
 }
 
 impl ThreadGraph {
-    /// Records an event as found. An event of a room is private, and the parents of any other are queued.
+    /// Records an event as found. An event that names a room is private. For any other event, the parents are queued.
     fn add(&mut self, event: &Event) {
         let own = Reference::Id(event.id());
         if !self.found.insert(own.clone()) {
@@ -133,6 +140,7 @@ impl ThreadGraph {
             if requires_parents {
                 self.required_parents.push((event.id(), parent.clone()));
             }
+            // A parent that already has an edge was queued or found before.
             if !self.dependents.contains_key(&parent) {
                 self.pending.push(parent.clone());
             }
@@ -140,8 +148,9 @@ impl ThreadGraph {
         }
     }
 
-    /// Groups the references that need a lookup, so that one filter matches exactly one group.
-    /// An address always needs one, because the store and the relay may have different versions.
+    /// Groups the references that need a lookup, so that one filter can express each group: ids together, and addresses
+    /// by kind and author. An id that was found is left out. An address is always looked up, because the store and the
+    /// relay may have different versions.
     fn lookups(&self, references: &[Reference]) -> Vec<Vec<Reference>> {
         let mut groups: BTreeMap<_, Vec<Reference>> = BTreeMap::new();
         for reference in references {
@@ -164,6 +173,7 @@ impl ThreadGraph {
         while let Some(page) = pager.read(read_page).await? {
             for event in page.events.into_iter().flat_map(Event::from_canonical) {
                 self.add(&event);
+                // A stored event may have inherited a room that its own tags do not name.
                 if event.room().is_some() {
                     self.private.insert(Reference::Id(event.id()));
                 }
@@ -191,7 +201,8 @@ impl ThreadGraph {
             };
 
             match reader.read(&filter, &mut visit).await {
-                // The relay may cap its answers, so only an empty one shows that it lacks the rest.
+                // The relay may cap the number of results, so ask again until nothing is missing or a request finds
+                // none of the missing events.
                 Ok(()) if missing.is_empty() || missing.len() == asked => {}
                 Ok(()) => requests.push(missing),
                 Err(ReadError::Refused(refusal))

@@ -98,6 +98,7 @@ impl Handler for MemberHandler {
         ) && node.settings().rules.has_members
     }
 
+    /// The most requests that share one turn.
     fn batch(&self) -> usize {
         256
     }
@@ -112,8 +113,8 @@ impl Handler for MemberHandler {
             let mut draft = SettingsDraft::begin(node, turn).await?;
             let now = node.clock.now();
 
-            // `draft.after` includes the earlier requests of this batch, so an invite's limit on uses holds within
-            // a batch.
+            // The draft collects the new records, and `draft.after` is the settings with them applied. It includes the
+            // earlier requests of this batch, so an invite's limit on uses holds within a batch.
             let mut answer = |incoming| match self.decide(&draft.after, incoming, now) {
                 MembershipDecision::Accepted(reason, records) => {
                     draft.add(Record::together(records));

@@ -1,8 +1,12 @@
-//! Invites, and the decisions about requests to join and to leave (RELAY-53).
+//! Invites, and the decisions about requests to join and to leave the relay (RELAY-53).
+//!
+//! A *key* is a user's public key. A *member* is a key that the relay allows as an author, forever or until an end
+//! date. An *operator* administers the relay. Operators who are admins, or have been granted `createclaim`, can create
+//! invites. An invite can also give its users a *role*, such as moderator.
 //!
 //! The relay's settings are a stream of *records*. Invites are stored there as `InviteRecord`s, and each snapshot
 //! of the settings carries the resulting `InviteState` as its *annex*. The maps are persistent, so cloning the
-//! state is cheap.
+//! state is cheap. `join` and `leave` change nothing themselves: they return the records that the caller must store.
 //!
 //! A *claim* is a key's use of a code. An invite *lapses* when it is used up or expires. Flotilla is a Nostr
 //! client.
@@ -40,7 +44,7 @@ pub struct Invite {
     pub expires: Option<i64>,
     /// The role that it gives.
     pub role: Option<String>,
-    /// The seconds after which the memberships end.
+    /// The length in seconds of each membership that it gives. `None` means no end.
     pub member_secs: Option<i64>,
     /// Its creator.
     pub by: Operator,
@@ -131,6 +135,7 @@ pub(super) struct InviteState {
 }
 
 impl InviteState {
+    /// The state in a snapshot of the settings, which holds it as a `dyn Annex`.
     pub(super) fn of(settings: &Settings) -> &Self {
         let annex = settings.stored.annex.as_deref().map(|annex| annex as &dyn Any);
         annex
@@ -138,6 +143,7 @@ impl InviteState {
             .expect("a node's settings have the invites")
     }
 
+    /// Deletes an invite and its claims.
     fn remove(&mut self, code: &str) {
         if let Some(codes) = self
             .by_code
@@ -190,6 +196,7 @@ impl Annex for InviteState {
             .iter()
             .filter(|(_, keys)| keys.contains_key(&key))
             .peekable();
+        // `remove_mut` takes the key out of `left`, and returns whether it was there.
         if !next.left.remove_mut(&key) && own.is_none() && claimed.peek().is_none() {
             return None;
         }
@@ -266,7 +273,7 @@ impl<'s> Invites<'s> {
         Ok(())
     }
 
-    /// Checks that the creator could make the invite again today. An invite is valid only that long.
+    /// Checks that the creator may still make this invite. An invite stops working when its creator may not.
     fn check_inviter(self, invite: &Invite) -> Result<(), String> {
         if !self.0.rules.has_members {
             return Err("this relay takes no invites; set `members.enabled = true`".into());
@@ -283,7 +290,10 @@ impl<'s> Invites<'s> {
         }
     }
 
-    /// Decides about a request to join. Flotilla looks for the words `invite code` in a refusal.
+    /// Decides about a request to join. `code` is empty if the request has none.
+    ///
+    /// A valid code admits a new member, extends a membership that has an end date, or readmits a key that has left.
+    /// Each refusal contains the words `invite code`, because Flotilla looks for them.
     pub(crate) fn join(self, key: PublicKey, code: &str, now: i64) -> MembershipDecision {
         let invite = self
             .get(code.trim())
@@ -298,8 +308,8 @@ impl<'s> Invites<'s> {
         let renews = until.is_some()
             && earlier_use.is_none()
             && invite.is_some_and(|invite| invite.lapse(now).is_none());
-        // Any other member gets a duplicate's answer, with one exception: a member who could renew and sends an
-        // unknown code goes on, and is told that the code is not valid.
+        // Any other member is told that they are a member already. The exception is a member with an end date who sends
+        // an unknown code: that is a failed renewal, and ends as `Unknown` below.
         if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
             return MembershipDecision::Accepted(
                 PrefixedReason::duplicate("you are already a member"),
@@ -323,6 +333,7 @@ impl<'s> Invites<'s> {
             }
         };
 
+        // Builds a record that allows an author or grants a role (`Subject::Right`), in the name of the inviter.
         let change = |subject, entry: String, reason: &str| Record::Change {
             change: Change::new(subject, entry, Some(Value::Allowed(reason.to_owned()))),
             by: invite.by,
@@ -396,7 +407,7 @@ impl<'s> Invites<'s> {
         MembershipDecision::Accepted(PrefixedReason::info("goodbye"), records)
     }
 
-    /// Says why nobody can use an invite now.
+    /// Like `Invite::lapse`, but also checks that the relay takes invites, and that the creator may still invite.
     pub(crate) fn lapse_of(self, invite: &Invite, now: i64) -> Option<&'static str> {
         if !self.0.rules.has_members {
             return Some("needs `members.enabled = true`");

@@ -38,7 +38,7 @@ pub(crate) async fn page(console: Console) -> Page {
         return console.page("Invites", "Invites", body).await;
     }
 
-    // The valid invites come first.
+    // The valid invites come first. `lapse_of` gives the reason why an invite can no longer be used.
     let mut all: Vec<_> = Invites(settings).of(console.by).collect();
     all.sort_by_key(|invite| {
         (

@@ -1,11 +1,18 @@
 //! The lists and notices that the relay signs about its members (RELAY-54).
 //!
 //! A *list* is a replaceable event with the members, a role, or the keys that may create rooms. A *notice*
-//! announces that one key was added or removed.
+//! announces that one key was added or removed. A *room* is a NIP-29 group. A *right* is a role or a single management
+//! method, and a *grant* gives a right to a key or a role. An *operator* is a key that may manage the relay.
+//!
+//! Only *named* members are published: those whom the configuration, an operator's decision or a grant names. Members
+//! who only come from contact lists are left out.
 //!
 //! The lists are derived from the settings, and are signed in the *turn* (the exclusive write transaction) that
 //! changes the settings. A `SettingsDiff` has the settings before and after that turn's *records*, which are its
 //! edits. The tag `["-"]` marks an event as protected (NIP-70), so that nobody else can republish it.
+//!
+//! Clients go by the newest event. So a notice must be dated after the last notice about its key, and a role's list
+//! after the last deletion of that role, even if that date is ahead of the clock.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -31,6 +38,7 @@ use crate::{
 pub(crate) fn lists(settings: &Settings) -> Vec<List> {
     let mut lists = Vec::new();
     if settings.rules.has_members {
+        // A member's tag is `["member", key, roles...]`. `roles_of` also yields single methods, which are left out.
         let member = |key: PublicKey| {
             let roles = settings
                 .roles_of(key)
@@ -103,7 +111,7 @@ fn role_list(settings: &Settings, id: &str, text: &str) -> List {
     List::new(ROLE, id, [tag(["-"])].into_iter().chain(tags))
 }
 
-/// Returns the keys whose membership the records may have changed. A key that has vanished gets no notice.
+/// Returns the keys whose membership the records may have changed, which are the candidates for a notice.
 fn affected(
     &SettingsDiff {
         before,
@@ -113,11 +121,14 @@ fn affected(
 ) -> BTreeSet<PublicKey> {
     let mut keys = BTreeSet::new();
     for record in records {
+        // Only changes of a setting count. In particular, `Record::Vanished` is skipped, so a key that has asked for
+        // the deletion of its data (NIP-62) gets no notice.
         let Record::Change { change, .. } = record else {
             continue;
         };
 
         match key_of(change.subject, &change.entry) {
+            // The change is about one key: an author, or the holder of a grant.
             Some(key) => drop(keys.insert(key)),
             // A change of a role or its permissions can make or unmake operators, who count as members. It may
             // affect any key that holds a grant.
@@ -143,6 +154,7 @@ fn affected(
 struct NewestDates(HashMap<String, i64>);
 
 impl NewestDates {
+    /// Reads the stored notices and deletions that match `filters`. Their `p` or `a` tags say what they are about.
     async fn read(turn: &mut Turn<'_>, filters: [Filter; 2]) -> Result<Self, TurnError> {
         let mut dates = HashMap::new();
         for event in turn.query(filters).await? {
@@ -172,29 +184,35 @@ pub(super) async fn sign(
     let SettingsDiff { before, after, .. } = diff;
     let keys = node.own_signer().await?.keys();
     let now = node.clock.now();
+
+    // `signed` has the stored versions of the lists.
     let filter = Filter::default().kinds([MEMBERS, ROLE, ROOM_CREATORS]);
     let mut signed = SignedLists::read(&*node.store, keys.public(), filter).await?;
-    let affected = affected(&diff);
+    let affected_keys = affected(&diff);
 
-    // A list that a wrong clock has dated would win over every later version, so it is deleted (RELAY-97).
+    // A list that is dated more than a day ahead comes from a wrong clock, and would win over every later version
+    // (RELAY-97). Delete it, and also the affected keys' notices that are as far ahead. `take_after` removes the list
+    // from `signed`, so the next step treats it as missing.
     let misdated = signed.take_after(now.saturating_add(DAY));
     if !misdated.is_empty() {
         let notices = Filter::default()
             .authors([keys.public()])
             .kinds([MEMBER_ADDED, MEMBER_REMOVED]);
-        let notices = notices.tag('p', affected.iter().map(ToString::to_string));
+        let notices = notices.tag('p', affected_keys.iter().map(ToString::to_string));
         let notices = turn.query([notices.since(now.saturating_add(DAY))]).await?;
         turn.delete(misdated.iter().chain(&notices).map(Event::id))
             .await?;
     }
 
-    // Replace the outdated lists. Those of roles are signed further down, because each must be dated after any
+    // Replace the stale lists. Those of roles are signed further down, because each must be dated after any
     // earlier deletion of its role.
-    let mut lists = lists(after);
-    lists.retain(|list| !signed.has(list));
-    let mut changed: Vec<_> = lists.iter().map(|list| (list.kind, list.name.clone())).collect();
-    let (roles, lists): (Vec<_>, Vec<_>) = lists.into_iter().partition(|list| list.kind == ROLE);
-    signed.replace(turn, keys, &lists, now).await?;
+    let mut stale = lists(after);
+    stale.retain(|list| !signed.has(list));
+    let mut changed: Vec<_> = stale.iter().map(|list| (list.kind, list.name.clone())).collect();
+    let (roles, others): (Vec<_>, Vec<_>) = stale.into_iter().partition(|list| list.kind == ROLE);
+    signed.replace(turn, keys, &others, now).await?;
+
+    // Notices and the lists of roles exist only on a relay that publishes its members.
     if !after.rules.has_members {
         return Ok(changed);
     }
@@ -207,10 +225,12 @@ pub(super) async fn sign(
             [true, false] => Some((MEMBER_REMOVED, key.to_string())),
             _ => None,
         };
-    let notices: Vec<_> = affected.into_iter().filter_map(notice).collect();
+    let notices: Vec<_> = affected_keys.into_iter().filter_map(notice).collect();
 
     let address = |role: &str| format!("{ROLE}:{}:{role}", keys.public());
-    // Only events that are dated now or later can compete with the new ones.
+
+    // Find the notices and deletions that the new events must be dated after. Only those that are dated now or later
+    // matter.
     let own = Filter::default().authors([keys.public()]).since(now);
     let dates = NewestDates::read(
         turn,
@@ -224,11 +244,13 @@ pub(super) async fn sign(
     )
     .await?;
 
-    let sign = |kind, at, about| Arc::new(keys.sign(kind, at, &[tag(["-"]), about], ""));
+    // Sign the notices and the lists of roles. `event` signs a protected event with one tag that names its subject.
+    let event = |kind, at, about| Arc::new(keys.sign(kind, at, &[tag(["-"]), about], ""));
     let mut events = Vec::new();
     for (kind, key) in &notices {
-        events.push(sign(*kind, dates.after(key, now), tag(["p", key])));
+        events.push(event(*kind, dates.after(key, now), tag(["p", key])));
     }
+    // A role's list is dated after both its stored version (`next_time`) and its last deletion.
     for role in &roles {
         events.push(role.sign(
             keys,
@@ -241,7 +263,7 @@ pub(super) async fn sign(
     for role in signed.events().filter(is_gone) {
         let at = now.max(role.created_at().saturating_add(1));
         let name = role.identifier();
-        events.push(sign(kind::DELETION, at, tag(["a", &address(name)])));
+        events.push(event(kind::DELETION, at, tag(["a", &address(name)])));
         changed.push((ROLE, name.to_owned()));
     }
 

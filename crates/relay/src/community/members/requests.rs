@@ -2,6 +2,10 @@
 //!
 //! An *invite* is a code with which keys become members of the relay (NIP-43). It *lapses* when it is used up or
 //! expires. The relay answers the request with an event that it signs, which has the code in its `claim` tag.
+//!
+//! Invites are part of the relay's `Settings`, which `Invites` reads. A change of the settings is stored as `Record`s.
+//! The `Node` is the state of this relay process. An `Operator` is whoever makes a change: in this file, the client's
+//! key.
 
 use esker_nostr::{Event, Filter, PublicKey};
 
@@ -16,16 +20,17 @@ use crate::{
     settings::{Operator, Record, Settings},
 };
 
-/// The seconds for which such an invite is valid.
+/// The seconds for which a requested invite is valid.
 const WEEK: i64 = 7 * 86_400;
-/// The number of keys that such an invite admits. A client shows one link, which its user may send to several
+/// The number of keys that a requested invite admits. A client shows one link, which its user may send to several
 /// friends.
 const USES: u32 = 10;
 
-/// Returns the event with an invite code for a client that has authenticated these keys.
+/// Returns the event with an invite code for a client that has authenticated these keys. `filters` are those of its
+/// `REQ`.
 ///
-/// The client gets the same code until somebody has used it, or it is a day old. A client that may not invite
-/// is refused, unless its request has other filters too.
+/// The client gets the same code until somebody has used it, or it is a day old. If none of the keys may invite, the
+/// request is refused. If it has other filters too, the result is `None` instead, so that those are still served.
 pub(super) async fn invite_for(
     node: &Node,
     keys: &[PublicKey],
@@ -44,7 +49,8 @@ pub(super) async fn invite_for(
         };
     };
 
-    // Invites have no mark of their origin, so those from such requests are recognised by their limits.
+    // Invites do not record how they were made, so requested ones are recognised by their limits: no role, no end of
+    // the membership, and `USES` uses, or the single use that earlier versions gave them.
     let now = node.clock.now();
     let is_requested = |invite: &&Invite| {
         matches!(invite.uses, Some(1 | USES)) && invite.role.is_none() && invite.member_secs.is_none()
@@ -75,13 +81,14 @@ pub(super) async fn invite_for(
             let mut entries: Vec<_> = lapsed
                 .map(|old| InviteRecord::Uninvite(old.code.clone()))
                 .collect();
-            // Replacing lapsed invites does not raise their number, so it needs no check against the limit.
+            // `check` enforces the limit on a creator's invites. Replacing lapsed invites does not raise their number.
             if entries.is_empty() {
                 Invites(settings).check(&invite)?;
             }
             entries.push(InviteRecord::Invite(invite.clone()));
             Ok(entries.into_iter().map(Record::from).collect())
         };
+        // This calls `decide` with the newest settings while no other change can commit, and stores its records.
         node.change_in_turn(decide)
             .await
             .map_err(|error| PrefixedReason::failure(&error))?;

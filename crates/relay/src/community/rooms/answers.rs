@@ -1,14 +1,22 @@
 //! Applies a room's rules to *answers*: the replies, reactions, zaps and reports that name an event of the
 //! room, but not the room itself (RELAY-117).
 //!
-//! A *room* is what NIP-29 calls a group. The events that an answer names are its *parents*. The store files an
-//! answer under its parent's room, which is called its *audience*. A reply is *held*, so that only its author can
-//! read it, while its parent is missing and may belong to a private room. A room is *damaged*, and closed to
-//! everybody, if a stored change of it may be lost.
+//! A *room* is what NIP-29 calls a group, and an event names its room in an `h` tag. An answer has no such tag. It only
+//! names other events, its *parents*, and the store files it under their room. The room under which an event is filed
+//! is its *audience*, and `Audiences` is the store's interface for such lookups. In the code, "reply" means any answer.
 //!
-//! `Rooms` is this node's copy of the rooms' state, which can lag behind other nodes. A lookup in the store
-//! therefore returns the offset of the change log that it has seen (`as_of`), and `Rooms::catch_up` brings the copy
-//! up to that offset.
+//! `AnswerRules` is the entry point. It makes one of two checks:
+//!
+//! - `decide` checks an answer as if the answer had named the room of its parents.
+//! - `check_address` keeps an addressable event from taking other people's public answers with it into a room.
+//!
+//! An answer can arrive before its parent. If that parent may belong to a private room, the store *holds* the answer,
+//! so that only its author can read it. A room is *damaged*, and closed to everybody, if a stored change of it may be
+//! lost.
+//!
+//! A *node* is one of the relay's processes. `Rooms` is its copy of the rooms' state, which can lag behind the store. A
+//! lookup in the store therefore returns the offset of the change log that it has seen (`as_of`), and `Rooms::catch_up`
+//! brings the copy up to that offset.
 
 use std::{fmt, sync::Arc};
 
@@ -27,25 +35,27 @@ use crate::{
     settings::{Operator, signers},
 };
 
-/// True if an event without an `h` tag may belong to a room.
+/// Returns `true` if an event may be an answer in a room, so that `decide` must check it. This does not read the store.
 pub(super) fn may_answer(node: &Node, event: &Event) -> bool {
     let rooms = node.part::<Rooms>();
     if kind::is_ephemeral(event.kind()) {
+        // An ephemeral event matters only if it may answer a private event. The messages of wallets and remote signers
+        // are encrypted, and exempt.
         return !signers::is_message(event.kind())
             && rooms.has_private()
             && room_of(event).is_none()
             && parent_tags(event).next().is_some();
     }
 
-    // Another node may just have made the first room.
-    // `has_records` is true once this node knows of a room. Without one, a reply still counts if the store files
-    // events by room (`are_assigned`), and the reply's `k` or `K` tag gives its parent a kind that rooms use.
+    // `has_records` is true once this node knows of a room. But another node may just have made the first room. So an
+    // answer is also checked if the store files events by room (`are_assigned`), and the answer's `k` or `K` tag gives
+    // its parent a kind that only rooms use (`names_room_kind`).
     let may_have_rooms = rooms.has_records() || rooms.are_assigned() && held::names_room_kind(event);
     may_have_rooms && audience::is_reply(event)
 }
 
-/// Decides about an event for which [`may_answer`] is true. `now` is its time of arrival, or `None` if it
-/// comes from another relay.
+/// Accepts or refuses an event for which [`may_answer`] is true. `now` is the time at which a client has sent it, or
+/// `None` if it comes from another relay.
 pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Result<(), AdmissionError> {
     let refuse = |reason: PrefixedReason| Err(AdmissionError::Refused(reason));
     let Some(audiences) = node.store.audiences() else {
@@ -61,18 +71,21 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
         return Ok(());
     }
 
+    // Look up the parents.
     let answered = Answered::by(audiences, event).await?;
     let rooms = node.part::<Rooms>();
     // `answered.rooms` has the rooms of the parents. It is empty if they are public, missing or held.
     let id = match &answered.rooms[..] {
+        // A parent was deleted from a room, and the store does not know which room.
         [] if answered.is_deleted => {
             return refuse(PrefixedReason::invalid("the event that this answers was deleted"));
         }
-        // Whether the reply is held depends on private rooms that other nodes may have made (RELAY-154).
+        // The parent has a room's kind, but this node knows of no private room. Accept the answer, but catch up first:
+        // if another node has made a private room, the answer may have to be held (RELAY-154).
         [] if !answered.is_held && held::names_room_kind(event) && !rooms.has_private() => {
             return Ok(rooms.catch_up(node, answered.as_of).await?);
         }
-        // A client's reply that may be held counts against a limit.
+        // A client's answer may be held, because its parent is held, or is missing and has a room's kind.
         [] if now.is_some() && (answered.is_held || answered.is_missing && held::names_room_kind(event)) => {
             return Box::pin(check_hold_limit(node, event, answered.as_of)).await;
         }
@@ -83,13 +96,15 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
 
     rooms.catch_up(node, answered.as_of).await?;
     let settings = node.settings();
+    // While rooms are switched off, the existing rooms accept no answers.
     if !settings.rules.has_rooms {
         return rooms
             .get(id)
             .map_or(Ok(()), |_| refuse(PrefixedReason::blocked(Request::SWITCHED_OFF)));
     }
 
-    // Decide as if the answer named the room itself. `keeps_private` and `targets` matter only for events that
+    // Apply the room's rules to a copy of the answer that is filed under the room. `None` and `false` say that it was
+    // not stored before, and did not precede its parent. `keeps_private` and `targets` matter only for events that
     // change a room.
     let request = Request {
         event: &event.with_audience(id, None, false),
@@ -106,7 +121,8 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
     })
 }
 
-/// The tags with the ids and addresses that an ephemeral event answers.
+/// The name and value of each tag that names a parent of an ephemeral event: by id (`e`, `E`) or by address (`a`, `A`).
+/// A tag with the marker `mention` (NIP-10) names no parent.
 fn parent_tags(event: &Event) -> impl Iterator<Item = (char, &str)> {
     event
         .tags()
@@ -132,6 +148,7 @@ async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -
         filters.push(Filter::default().ids(ids.clone()));
     }
 
+    // Find the stored parents, whether public or in any room, and the former rooms of deleted parents.
     let (parents, as_of) = audience::read(store, filters, &Reach::ALL).await?;
     let removed = if ids.is_empty() {
         Vec::new()
@@ -147,12 +164,13 @@ async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -
             .get(id)
             .is_none_or(|room| room.is(Flag::Private) || room.is_damaged)
     };
+    // `remembered` returns the room that a parent passes on to its answers.
     Ok(parents.iter().any(held::is_held)
         || parents.iter().filter_map(audience::remembered).any(is_private)
         || removed.iter().any(|(_, id)| is_private(id)))
 }
 
-/// Refuses a reply that would be held, if many replies are held already and its author is in no room
+/// Refuses an answer that would be held, if the limit on held answers is reached. Members of any room are exempt
 /// (RELAY-154).
 async fn check_hold_limit(node: &Node, event: &Event, as_of: i64) -> Result<(), AdmissionError> {
     let rooms = node.part::<Rooms>();
@@ -178,11 +196,15 @@ fn address_in_room(node: &Node, event: &Event) -> Option<Address> {
 }
 
 /// Refuses a version of an addressable event that would move other people's public answers into a room.
+///
+/// For example, an article is public and has comments, and its author then posts a new version with an `h` tag. The
+/// comments name the article by its address, so they would follow it into the room.
 async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(), AdmissionError> {
     let Some(audiences) = node.store.audiences() else {
         return Ok(());
     };
 
+    // Read the public version at this address, if there is one, and a bounded sample of the public answers to it.
     let named = address.to_string();
     let version = Filter::default().kinds([address.kind]).authors([address.pubkey]);
     let answers = ['a', 'A'].map(|name| Filter::default().tag(name, [&*named]).limit(100));
@@ -196,12 +218,12 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
     let was_public = found
         .iter()
         .any(|other| Address::of(other).is_some_and(|own| own.to_string() == named));
-    let is_taken = |other: &Event| {
+    let would_move = |other: &Event| {
         other.pubkey() != event.pubkey()
             && audience::parent_references(other).any(|(_, value)| value == named)
             && (was_public || other.created_at() < event.created_at())
     };
-    if found.iter().any(is_taken) {
+    if found.iter().any(would_move) {
         return Err(AdmissionError::Refused(PrefixedReason::invalid(
             "this event has public comments; to post it in a group, give it a new `d` tag",
         )));
@@ -209,8 +231,10 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
     Ok(())
 }
 
-/// The policy that applies these rules to events from clients and from mirrored relays. A policy runs before the
-/// write transaction, which suits answers, because most of them concern no room.
+/// The policy that applies these rules to events from clients and from mirrored relays.
+///
+/// A policy is a check that runs before the write transaction. That suits answers, because most of them concern no
+/// room. The type `Answer` is a policy's result, and is unrelated to the answers in rooms.
 pub(crate) struct AnswerRules(pub(crate) Arc<Node>);
 
 impl fmt::Debug for AnswerRules {
@@ -225,6 +249,7 @@ impl Policy for AnswerRules {
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
+        // `client` is `None` for an event from another relay, whose address is not checked.
         let address = offered
             .client
             .and_then(|_| address_in_room(&self.0, offered.event));

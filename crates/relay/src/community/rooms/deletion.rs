@@ -5,13 +5,17 @@
 //!
 //! A *room* is what NIP-29 calls a group. A *record* is a numbered event in which the relay signs a change of its
 //! rooms, as a list of edits. A *turn* (write turn) is a transaction during which all other writers wait. Dropping
-//! it rolls it back. A `RoomDraft` collects the edits of one turn: `edit` returns their record, `confirm` returns
-//! their notices, and `finish` signs the lists that are out of date.
+//! it rolls it back. A `RoomDraft` collects the edits of one turn. Its `edit` applies them and returns their record,
+//! which `insert_own` stores. Its `finish` removes the erased events, and signs anew the outdated events that list a
+//! room's metadata or members.
 //!
 //! A room's `about` is its description, which `Edit::About` replaces as a whole. A deleted room has `deleted_at`
 //! until it is purged, and keeps its former description in `before_deletion`. A room is *damaged*, and closed to
 //! everybody, if a stored change of it may be lost. The *leader* is the one node of a relay that does the shared
 //! background work.
+//!
+//! Rooms form a tree: a room may have a parent, and its children are its *subgroups*. A deletion takes the room out of
+//! the tree. A room with `Flag::Hidden` must not be revealed by the metadata of a visible room.
 
 use std::iter::successors;
 
@@ -28,7 +32,7 @@ use crate::{
 
 const NOT_UNDOABLE: &str = "no deleted room has this id, or the room is already purged";
 
-/// Brings back a deleted room with its description, members, codes and events.
+/// Brings back a deleted room with its description, members, invite codes and events.
 pub(crate) async fn undelete(node: &Node, id: &str) -> Result<(), ChangeError> {
     let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
@@ -52,8 +56,8 @@ pub(crate) async fn undelete(node: &Node, id: &str) -> Result<(), ChangeError> {
     Ok(turn.commit().await?)
 }
 
-/// Returns the edits that give a room its description back, and its parent and subgroups as far as they still
-/// fit.
+/// Returns the edits that give a deleted room its former description back. They also link it to its former parent
+/// and subgroups, where those still exist and the link is still allowed.
 fn undeletion_edits(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
     let living = |id: &str| {
         draft
@@ -62,7 +66,8 @@ fn undeletion_edits(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
     };
     let is_hidden = room.is(Flag::Hidden);
     let mut about = room.before_deletion.as_deref().cloned().unwrap_or_default();
-    // A restore compares this counter between two stores, to tell whether a deletion was undone.
+    // Count this undo. `esker restore` compares the counter in a backup with that in the previous store, to tell
+    // whether a deletion was undone.
     about.undeletions = about.undeletions.max(room.about.undeletions + 1);
     let mut edits = Edits::new();
 
@@ -77,7 +82,8 @@ fn undeletion_edits(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
         about.parent = Some(parent_id);
     }
 
-    // A subgroup returns unless it has another parent, would form a cycle, or would reveal a hidden room.
+    // A subgroup returns unless it has another parent, would form a cycle, or is visible while this room is hidden.
+    // A subgroup without a parent forms a cycle only if it is the root of this room's tree, `top_ancestor`.
     let top_ancestor = successors(about.parent.clone(), |id| draft.get(id)?.about.parent.clone()).last();
     let mut children = std::mem::take(&mut about.children);
     children.append(&mut about.hidden_children);
@@ -98,6 +104,8 @@ fn undeletion_edits(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
     edits
 }
 
+/// Lists a room once among the subgroups of `parent`. Hidden subgroups have a list of their own, which the parent's
+/// metadata does not show.
 fn add_child(parent: &mut Description, id: &str, is_hidden: bool) {
     parent.forget_child(id);
     let children = if is_hidden {
@@ -119,12 +127,14 @@ pub(crate) async fn purge(node: &Node, id: &str) -> Result<(), ChangeError> {
 
 /// Makes a deletion final. Returns `false` if the room has no deletion that can be undone.
 ///
-/// `expired` is `None` for an operator's purge. Otherwise, it is the time of a deletion whose undo period is
-/// over, and a later deletion is left alone.
+/// `expired` is `None` for an operator's purge. For an automatic purge, it is the `deleted_at` of the deletion whose
+/// undo period is over. If the room was brought back and deleted again meanwhile, the times differ, and this returns
+/// `false` too.
 pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Result<bool, ChangeError> {
     let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
     let room = draft.get(id).unwrap_or_default();
+    // This is `deleted_at`, or `None` for a damaged room.
     let since = room.undoable_since();
     if since.is_none() || expired.is_some() && expired != since {
         return Ok(false);
@@ -143,6 +153,7 @@ pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Res
 /// Purges the rooms that were deleted at least `moderation.undo_days` ago. Only time during which the relay ran
 /// counts.
 pub(super) async fn purge_expired(node: &Node) -> Result<(), ServiceError> {
+    // The rooms whose deletion can be undone, each with the time of that deletion.
     let rooms = node.part::<Rooms>().undoable();
     if rooms.is_empty() {
         return Ok(());
@@ -158,7 +169,8 @@ pub(super) async fn purge_expired(node: &Node) -> Result<(), ServiceError> {
     Ok(())
 }
 
-/// The line of the health report. It names no room, because moderators read it too.
+/// Returns a warning for the health report if any deleted rooms await their purge. It names no room, because
+/// moderators read the report too.
 pub(super) async fn finding(node: &Node) -> Result<Option<Finding>, ServiceError> {
     let rooms = node.part::<Rooms>().undoable();
     let Some(oldest) = rooms.values().min().copied() else {

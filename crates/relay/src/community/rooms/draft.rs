@@ -1,13 +1,17 @@
-//! The changes of rooms within one write turn, and the events that the relay signs for them (RELAY-57).
+//! A *draft* collects the changes of rooms within one write transaction, and signs the relay's events for them
+//! (RELAY-57).
 //!
-//! A draft copies each room that it changes. The node's own state changes only when the records of those
-//! changes have been committed, so a draft whose turn rolls back leaves nothing behind.
+//! A *room* is what NIP-29 calls a group. A `Node` is one running relay, and several nodes may share a store. A `Turn`
+//! is a transaction during which all other writers wait. Dropping it rolls it back. The relay signs three types of
+//! events:
 //!
-//! A *room* is what NIP-29 calls a group. A *turn* (write turn) is a transaction during which all other writers
-//! wait. Dropping it rolls it back. A *record* is a numbered event in which the relay signs a change of its rooms,
-//! as a list of edits. A *list* is a replaceable event in which the relay describes a room to clients, such as its
-//! metadata or members. A *notice* is an event that announces that a key was added to a room (kind 9000) or removed
-//! (kind 9001).
+//! - A *record* is a numbered event with a series of `Edit`s. Every node builds its state of the rooms from the
+//!   records.
+//! - A *list* is a replaceable event that describes a room to clients, such as its metadata or members.
+//! - A *notice* announces to clients that a key was added to a room (kind 9000) or removed (kind 9001).
+//!
+//! A draft copies each room that it changes. The node's own state changes only when the records have been committed, so
+//! a draft whose turn rolls back leaves nothing behind.
 //!
 //! A caller begins a draft, calls `edit` and stores the record that it returns, and then calls `finish` before it
 //! commits. A room is *damaged*, and closed to everybody, if a stored change of it may be lost.
@@ -34,10 +38,11 @@ pub(crate) struct RoomDraft<'n> {
     known: &'n Rooms,
     /// The relay's own keys.
     keys: &'n Keys,
+    /// The time at which the draft began, in Unix seconds. It dates the records and lists.
     pub(crate) now: i64,
     /// The rooms that the draft has touched, with its edits applied.
     changed: BTreeMap<String, Arc<Room>>,
-    /// The number of rooms that count towards `rooms.max`.
+    /// The number of rooms that count towards the configured limit `rooms.max`, including the draft's new ones.
     pub(crate) rooms: usize,
     /// The number of the last record.
     records: u64,
@@ -48,7 +53,8 @@ pub(crate) struct RoomDraft<'n> {
 }
 
 impl<'n> RoomDraft<'n> {
-    /// Begins with every change that any node has committed. The turn excludes further changes.
+    /// Begins a draft, after reading every record that any node has committed. The unused `Turn` proves that the caller
+    /// holds the turn, so no further record can appear.
     pub(crate) async fn begin(node: &'n Node, _: &mut Turn<'_>) -> Result<Self, TurnError> {
         let keys = node.own_signer().await?.keys();
         let known = node.part::<Rooms>();
@@ -72,7 +78,8 @@ impl<'n> RoomDraft<'n> {
         self.changed.get(id).cloned().or_else(|| self.known.get(id))
     }
 
-    /// Adds a room to the draft, so that [`finish`](Self::finish) checks its lists.
+    /// Adds a room to the draft, so that [`finish`](Self::finish) checks its lists, and returns the draft's copy. An
+    /// unknown id creates an empty room, and counts it in `rooms`.
     pub(crate) fn touch(&mut self, id: &str) -> &mut Arc<Room> {
         self.changed.entry(id.to_owned()).or_insert_with(|| {
             let known = self.known.get(id);
@@ -81,7 +88,7 @@ impl<'n> RoomDraft<'n> {
         })
     }
 
-    /// Gives the lists of a touched room a new date.
+    /// Makes `finish` sign the lists of a touched room with a new date, even if they are unchanged.
     pub(super) fn renew_lists(&mut self, id: &str) {
         self.renewed.insert(id.to_owned());
     }
@@ -92,8 +99,8 @@ impl<'n> RoomDraft<'n> {
         self.record(edits, None)
     }
 
-    /// Like [`edit`](Self::edit), for a repair. It reopens the damaged rooms that the edits name. `lost` is the
-    /// number of records ever lost, which the new record declares as replaced.
+    /// Like [`edit`](Self::edit), for a repair. It reopens the damaged rooms that the edits name. `lost` is the number
+    /// of records that were ever lost. The new record stores that number, to declare those losses repaired.
     pub(super) fn repair(&mut self, edits: Edits, lost: u64) -> Arc<Event> {
         for (id, _) in &edits {
             Arc::make_mut(self.touch(id)).is_damaged = false;
@@ -111,7 +118,8 @@ impl<'n> RoomDraft<'n> {
                 self.erased.extend(EventId::from_hex(erased));
             }
 
-            // A new member of a hidden room has never seen its lists, so they are sent again.
+            // Only members can read the lists of a hidden room. If this edit makes a non-member (`Rank::Stranger`) a
+            // member, the lists are signed again, so that they are sent to the new member.
             if let Edit::Person(key, person) = &edit
                 && let Some((key, room)) = PublicKey::from_hex(key).zip(self.get(&id))
                 && room.is(Flag::Hidden)
@@ -126,8 +134,9 @@ impl<'n> RoomDraft<'n> {
         Arc::new(record)
     }
 
-    /// Signs a notice for each edit of a member. `cause` is the event that led to the edits. If it already has the
-    /// notice's kind and date, it serves as the notice, and none is signed.
+    /// Signs a notice for each edit of a member, with the date that the edit gives (`dated`). `cause` is the event that
+    /// led to the edits, such as a moderator's request. If it already has the notice's kind and date, it serves as the
+    /// notice, and none is signed.
     pub(crate) fn confirm(&self, edits: &Edits, cause: &Event) -> Vec<Arc<Event>> {
         let confirm = |(id, edit): &(String, Edit)| {
             let Edit::Person(key, person) = edit else {
@@ -138,6 +147,7 @@ impl<'n> RoomDraft<'n> {
             } else {
                 REMOVE_USER
             };
+            // The tags are `["h", room]` and `["p", key, roles…]`.
             let tags = [tag(["h", id]), [tag(["p", key]), person.roles.clone()].concat()];
             ((kind, person.dated) != (cause.kind(), cause.created_at()))
                 .then(|| Arc::new(self.keys.sign(kind, person.dated, &tags, "")))
@@ -145,8 +155,8 @@ impl<'n> RoomDraft<'n> {
         edits.iter().filter_map(confirm).collect()
     }
 
-    /// Removes the erased events, and signs each list that differs from the state. Returns the kind and room
-    /// of each such list.
+    /// Removes the erased events, and replaces each stored list that differs from its room in the draft. Returns the
+    /// kind and the room's id of each replaced list.
     pub(crate) async fn finish(mut self, turn: &mut Turn<'_>) -> Result<Vec<(u16, String)>, TurnError> {
         // Keep the lists of a damaged room unchanged, because a repair rebuilds the room from them.
         self.changed.retain(|_, room| !room.is_damaged);
@@ -154,6 +164,7 @@ impl<'n> RoomDraft<'n> {
             return Ok(Vec::new());
         }
 
+        // Read the stored lists of the touched rooms. A list's `d` tag is its room's id.
         let own: PublicKey = self.keys.public();
         let filter = Filter::default()
             .kinds(ROOM_LISTS)
@@ -172,6 +183,7 @@ impl<'n> RoomDraft<'n> {
             turn.delete(self.erased).await?;
         }
 
+        // Compute the lists that the rooms should have, and sign those that are not stored yet or must be renewed.
         let mut lists: Vec<_> = self
             .changed
             .iter()

@@ -1,8 +1,8 @@
 //! Reads stored events together with their audiences.
 //!
 //! A *room* is what NIP-29 calls a group. An event's *audience* is the room under which the store files it: the
-//! room in its `h` tag, or else the room of the event that it answers. A *reach* says where a query looks: among
-//! the public events, which have no audience, and among those of which rooms.
+//! room in its `h` tag, or else the room of the event that it replies to. Public events have no audience. A *reach*
+//! says whether a query looks at the public events, and at the events of which rooms.
 
 use esker_events_api::{
     Error, EventStore, Query,
@@ -16,12 +16,15 @@ use super::rooms_of;
 /// The events of a room with their audiences, a page at a time.
 pub(crate) struct RoomEvents<'s> {
     store: &'s dyn EventStore,
+    /// The room's id.
     id: &'s str,
     /// The remaining queries, with the next one at the end.
     queries: Vec<(Pager, Reaches)>,
 }
 
 impl<'s> RoomEvents<'s> {
+    /// Prepares the queries for the room `id`. They are *unbudgeted*: each page gets the store's whole time limit for a
+    /// query, because a room may have any number of events.
     pub(crate) fn new(store: &'s dyn EventStore, id: &'s str) -> Self {
         // Events from before the store assigned audiences are found only by their tag.
         let tagged = Query::new([Filter::default().tag('h', [id])]);
@@ -56,6 +59,7 @@ impl<'s> RoomEvents<'s> {
 pub(super) async fn with_audiences(store: &dyn EventStore, filter: Filter) -> Result<Vec<Event>, Error> {
     let mut events = Vec::new();
     let mut pager = Pager::new(Query::new([filter]));
+    // The default sets no reach, so the query looks at the public events and at those of all rooms.
     let read = |query| audience::page(store, query, Reaches::default());
     while let Some(page) = pager.read(read).await? {
         events.extend(page.events.into_iter().flat_map(Event::from_canonical));

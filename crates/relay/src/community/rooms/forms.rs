@@ -1,12 +1,17 @@
 //! The forms with which the relay's admins revoke codes, and delete and adopt rooms (RELAY-114).
 //!
 //! A *room* is what NIP-29 calls a group. A *code* is an invite to a room. To *adopt* is to make a room for stored
-//! events that name it. A deleted room keeps its events, hidden, and can be brought back until it is *purged*. A
-//! deleted room also counts towards the limit `rooms.max` until an admin *frees its place*.
+//! events that name a room which does not exist.
 //!
-//! The *console* is the relay's web interface for operators. `Console` is one request to it, and `console.by` is
-//! the operator who is signed in. `foreign` renders text that somebody else wrote, isolated so that it cannot
-//! reorder the text around it.
+//! A room can be deleted in two ways:
+//!
+//! - If the room's own admin deletes it, its events are only hidden. The deletion can be undone until the room is
+//!   *purged*. The room still counts towards the limit `rooms.max`, until an admin of the relay purges it or *frees its
+//!   place*.
+//! - If an admin of the relay deletes it with these forms, it is purged at once.
+//!
+//! The *console* is the relay's web interface for operators, and `Console` is one request to it. `foreign` renders text
+//! that somebody else wrote, isolated so that it cannot reorder the text around it.
 
 use axum::body::Bytes;
 use esker_nostr::{EventFields as _, Filter};
@@ -42,7 +47,7 @@ fn form(action: &str, fields: &Markup) -> Markup {
     html! { form.line method="post" action="/admin/rooms" { (hidden("action", action)) (fields) } }
 }
 
-/// A room's codes, and the button that deletes it.
+/// Renders the part of a room's page that has its codes, and the button that deletes it.
 pub(super) async fn of_room(console: &Console, id: &str) -> Result<Markup, Failed> {
     let all = operator_actions::invites(&console.site.node, id).await?;
     let (shown, pages) = paged(console, "codes", &all, ROWS);
@@ -66,12 +71,13 @@ pub(super) async fn of_room(console: &Console, id: &str) -> Result<Markup, Faile
     })
 }
 
-/// The rooms that their admins have deleted, each with its buttons.
+/// Renders the rooms that their own admins have deleted, each with its buttons.
 pub(super) async fn deleted(console: &Console, ids: &[String]) -> Result<Markup, Failed> {
     let (shown, pages) = paged(console, "deleted", ids, ROWS);
     let mut items = Vec::new();
     for id in shown {
         let room = console.site.node.part::<Rooms>().get(id).unwrap_or_default();
+        // While the deletion can be undone, `due` is a text that says when the events will be deleted.
         let due = match room.undoable_since() {
             Some(since) => Some(deadline(&console.site.node, since).await?),
             None => None,

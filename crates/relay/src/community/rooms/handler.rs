@@ -55,6 +55,7 @@ impl Handler for RoomHandler {
             || room_of(event).is_some()
     }
 
+    /// The most events that share a turn. Many can, because `RoomBatch` shows each event the effects of earlier ones.
     fn batch(&self) -> usize {
         1024
     }
@@ -98,11 +99,12 @@ struct RoomBatch<'n> {
     draft: RoomDraft<'n>,
     /// True if the disk is full.
     is_full: bool,
-    /// True if the events are the relay's own, which have the rights of its admins.
+    /// True if the relay has signed the events for an operator. They then have an admin's rights.
     is_own: bool,
     /// The events to insert, including the relay's records and notices.
     accepted: Vec<Arc<Event>>,
-    /// The events that the accepted deletion requests name, each with the request's author.
+    /// The ids that this batch's accepted deletion requests name, each with the request's author. An event is withdrawn
+    /// only if that author is its own.
     withdrawn: HashSet<(PublicKey, EventId)>,
     /// A cache of query results. A turn does not see its own writes, so each result is valid for the whole
     /// batch.
@@ -155,11 +157,13 @@ impl<'n> RoomBatch<'n> {
             });
         }
 
+        // The loop has checked only the incoming events. Each record must have been stored too.
         let mut all = self.accepted.iter().zip(&outcomes);
         if all.any(|(event, outcome)| event.kind() == ROOM_RECORD && *outcome != Outcome::Stored) {
             return Err("the store refused the record of a room's change".into());
         }
 
+        // Remove the events that moderators have deleted, and sign the lists that have changed.
         self.draft.finish(turn).await?;
         Ok(answers)
     }
@@ -167,6 +171,7 @@ impl<'n> RoomBatch<'n> {
     /// Queues an event with its record and notices. Returns the event's index in `accepted`, and whether it
     /// changes a room.
     fn accept(&mut self, event: &Arc<Event>, edits: Edits) -> (usize, bool) {
+        // `confirm` signs the notices for changed memberships. `edit` applies the edits, and returns their record.
         let notices = self.draft.confirm(&edits, event);
         let changes = !edits.is_empty();
         if changes {
@@ -221,7 +226,8 @@ impl<'n> RoomBatch<'n> {
             (Ok(edits), Some(id)) if event.kind() == CREATE_ROOM => {
                 self.check_creation(turn, event, id).await?.map_or(Ok(edits), Err)
             }
-            // An author can always withdraw (RELAY-36).
+            // A withdrawal that covers a stored event passes even if the room's rules refuse it, because authors can
+            // always delete their events (RELAY-36). It makes no edits.
             (Err(_), _) if is_withdrawal(event.kind()) && withdraws_stored(self.node, event).await? => {
                 Ok(Vec::new())
             }
@@ -229,12 +235,15 @@ impl<'n> RoomBatch<'n> {
         })
     }
 
-    /// Returns the events that the decision about `event` depends on, including those of this batch.
+    /// Returns the other events that the decision about `event` depends on, including those of this batch. Examples are
+    /// the events that a moderator wants to delete, and the invite whose code a request to join presents.
     async fn evidence(&mut self, event: &Event) -> Result<Vec<Arc<Event>>, HandlerError> {
+        // `permissions::evidence` returns the filters for those events. An ordinary message needs none.
         let room = room_of(event).and_then(|id| Some((id, self.draft.get(id)?)));
         let filters = room.map_or_else(Vec::new, |(id, room)| evidence(event, id, &room, self.draft.now));
 
-        // The store does not show this batch's events yet, so they are matched in memory.
+        // The store does not show this batch's events yet, so they are matched in memory. `take_while` skips that scan
+        // if there are no filters.
         let is_wanted = |fresh: &&Arc<Event>| filters.iter().any(|filter| filter.matches(&***fresh));
         let fresh = self.accepted.iter().take_while(|_| !filters.is_empty());
         let mut events: Vec<_> = fresh.filter(is_wanted).cloned().collect();
@@ -243,6 +252,7 @@ impl<'n> RoomBatch<'n> {
             let stored = match self.stored.entry(filter) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
+                    // An event's audience is the room under which the store has filed it.
                     let found = events::with_audiences(&*self.node.store, new.key().clone()).await?;
                     new.insert(found.into_iter().map(Arc::new).collect())
                 }
@@ -250,7 +260,7 @@ impl<'n> RoomBatch<'n> {
             events.extend(stored.iter().cloned());
         }
 
-        // A moderator can also delete an event that is no longer in force.
+        // Expired, banned and withdrawn events do not count, except as the targets of a moderator's deletion.
         if event.kind() != DELETE_EVENT {
             events.retain(|event| {
                 is_in_force(&self.settings, event, self.draft.now)
@@ -278,7 +288,8 @@ impl<'n> RoomBatch<'n> {
             return Ok(Some(PrefixedReason::blocked(detail)));
         }
 
-        // The creator would become the admin of events that were stored before the relay hosted rooms.
+        // Refuse an id that stored events already name, for example from before the relay hosted rooms. The creator
+        // would otherwise become the admin of those events.
         let earlier = turn.query([Filter::default().tag('h', [id]).limit(1)]).await?;
         Ok(earlier.first().map(|_| PrefixedReason::duplicate(Request::TAKEN)))
     }

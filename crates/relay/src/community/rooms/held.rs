@@ -39,7 +39,7 @@ use crate::{
 /// The shortest and the longest pause between two passes through the held replies.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The pause after a pass is the pass's duration times the number of held replies, but at most this many times.
+/// The pause after a pass is the pass's duration times the number of held replies, but the factor is at most this.
 /// Passes through many replies therefore take about 1% of the time.
 const PAUSE_FACTOR: u32 = 100;
 /// The most held replies that the health report counts.
@@ -129,6 +129,7 @@ impl HeldAuthors {
     }
 }
 
+/// Returns the background service that makes the passes on the leader.
 pub(crate) fn service() -> Service {
     Service::on_leader("held replies", settle)
 }

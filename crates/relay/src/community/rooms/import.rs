@@ -5,7 +5,8 @@
 //! its metadata, admins, members or pins. The moderation events add a member (`PUT_USER`, kind 9000), remove one
 //! (`REMOVE_USER`, 9001), or delete an event. The first two are also called *notices*.
 //!
-//! A key's *standing* is `Member`, `Left` or `Removed`. A key that has left may join again, but only a moderator
+//! The result is a series of `Edit`s, the changes from which this relay builds a room. It has a `Participant` for each
+//! key. A key's *standing* is `Member`, `Left` or `Removed`. A key that has left may join again, but only a moderator
 //! can bring back a removed one. `dated` is the date of the newest notice about the key, or 0 without one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,7 @@ impl RoomImport<'_> {
             let known = moderators.len();
             for event in self.events.iter().filter(|event| event.kind() == PUT_USER) {
                 if moderators.contains(&event.pubkey()) {
+                    // A tag is `["p", key, roles…]`. Any role other than plain membership counts.
                     let has_role = |tag: &Tag<'_>| {
                         tag.name() == "p"
                             && tag.elements().skip(2).any(|role| !["", "member"].contains(&role))
@@ -63,8 +65,8 @@ impl RoomImport<'_> {
         }
     }
 
-    /// Returns the keys that clients take for members, because the newest notice about them adds them, whoever
-    /// signed it.
+    /// Returns the keys that clients regard as members: the newest notice about each adds it, whoever signed that
+    /// notice. The caller publishes a removal for those that are not members after the import.
     pub(crate) fn seeming_members(&self) -> BTreeSet<&str> {
         let mut newest = BTreeMap::new();
         for event in self
@@ -85,7 +87,10 @@ impl RoomImport<'_> {
             .collect()
     }
 
-    /// Returns the edits that create the room here. Invites and subgroups are not imported.
+    /// Returns the edits that create the room on this relay. Invites and subgroups are not imported.
+    ///
+    /// The standings come from three sources, in this order: the moderators' events, the list of members, and the list
+    /// of admins.
     pub(crate) fn edits(&self) -> Result<Vec<Edit>, String> {
         let list = |kind| self.list(kind);
         let moderators = self.moderators();
@@ -115,11 +120,12 @@ impl RoomImport<'_> {
             roles: Vec::new(),
             dated,
         };
-        // A relay signs a 9001 when somebody leaves, but may also repeat a moderator's removal. This map has
-        // the time of each moderator's removal, to tell the two apart.
+        // The other relay signs a `REMOVE_USER` when somebody leaves, but may also sign one to repeat a moderator's
+        // removal. To tell the two apart, this map has the time of each moderator's removal that is still in force.
         let mut removals = BTreeMap::new();
 
-        // The order within a second is unknown, so a removal counts as the later event.
+        // Replay the moderators' events by time. The order within a second is unknown, so a removal counts as the later
+        // event.
         let mut events: Vec<&Event> = self
             .events
             .iter()
@@ -130,22 +136,26 @@ impl RoomImport<'_> {
             let kind = event.kind();
             let time = event.created_at();
             if kind == DELETE_EVENT {
+                // `Erase` blocks the deleted event permanently.
                 edits.extend(values(event, "e").map(|id| Edit::Erase(id.to_owned())));
             }
             for key in keys(event) {
                 let standing = match kind {
                     PUT_USER => {
+                        // An addition in a later second ends a moderator's removal.
                         if removals.get(&key).is_some_and(|removed| *removed < time) {
                             removals.remove(&key);
                         }
                         Standing::Member
                     }
-                    // A moderator has removed the key. In the next two arms, the other relay has signed the event.
+                    // A moderator has removed the key.
                     REMOVE_USER if event.pubkey() != self.origin => {
                         removals.insert(key, time);
                         Standing::Removed
                     }
+                    // The other relay repeats a moderator's removal.
                     REMOVE_USER if removals.contains_key(&key) => Standing::Removed,
+                    // The other relay announces that the key has left.
                     REMOVE_USER => Standing::Left,
                     // Other kinds change no membership.
                     _ => break,
@@ -154,11 +164,12 @@ impl RoomImport<'_> {
             }
         }
 
-        // Where a key's last event and the list of members disagree, the newer one wins. An empty list was
-        // withheld and a long one may be cut short, so neither ends a membership.
+        // Where a key's last notice and the list of members disagree, the newer one wins.
         if let Some(members) = list(ROOM_MEMBERS) {
             let listed: BTreeSet<_> = keys(members).collect();
-            // A list has at most `TAGS_MAX` tags, one of which is its `d` tag.
+            // A member that a newer list omits has left, as of that list's date. This needs a complete list: an empty
+            // one was withheld, and a full one may be cut short. A list has at most `TAGS_MAX` tags, one of which is
+            // its `d` tag.
             if (1..TAGS_MAX - 1).contains(&listed.len()) {
                 for (_, omitted) in people.iter_mut().filter(|(key, _)| !listed.contains(key)) {
                     if omitted.standing == Standing::Member && omitted.dated < members.created_at() {
@@ -166,6 +177,8 @@ impl RoomImport<'_> {
                     }
                 }
             }
+
+            // A listed key is a member, unless its last notice is at least as new as the list.
             for key in keys(members) {
                 let known = people.entry(key).or_insert_with(|| person(Standing::Member, 0));
                 if known.dated < members.created_at() {

@@ -1,16 +1,17 @@
 //! Rebuilds the rooms from all their records, and closes the rooms that a damaged or missing record may have
 //! changed (RELAY-101).
 //!
-//! A *record* is an event in which the relay has signed one change of its rooms. Records are numbered from 1
-//! without gaps, and the id of each is its checksum. So the number of *lost* records, which are damaged or
-//! missing, is the highest number minus the records that can be applied.
+//! A *room* is what NIP-29 calls a group. To *close* a room is to mark it as damaged, so that nobody reads or writes in
+//! it. That is the safe choice, because a lost record may have removed a member or made the room private.
 //!
-//! A repair (`esker check --repair`) writes a record that accepts the losses so far. Only further losses
-//! close rooms. A room's lists commit with its records, so a list that differs from the rebuilt room shows
-//! which room has lost one.
+//! A *record* is an event in which the relay has signed one change of its rooms, as a JSON array of room ids with their
+//! edits. Records are numbered from 1 without gaps, and the id of each is its checksum. So the number of *lost*
+//! records, which are damaged or missing, is the highest number minus the records that can be applied. A repair
+//! (`esker check --repair`) writes a record that accepts the losses so far. Only *unrepaired* losses close rooms.
 //!
-//! A *room* is what NIP-29 calls a group. A *list* is a replaceable event in which the relay describes a room to
-//! clients, such as its metadata or members.
+//! A *list* is a replaceable event in which the relay describes a room to clients, such as its metadata or members. A
+//! room's lists commit with its records, so a stored list that differs from the rebuilt room shows that this room has
+//! lost a record.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -29,7 +30,7 @@ use crate::{
     node::Node,
 };
 
-/// Parses an event, unless its id is not the hash of its content.
+/// Parses an event. Returns `None` if it is damaged: `Event::parse` also checks that the id is the event's hash.
 pub(super) fn intact(json: &Bytes) -> Option<Event> {
     Event::parse(json).ok()
 }
@@ -63,7 +64,8 @@ pub(super) async fn load(node: &Node, own: PublicKey) -> Result<RoomsState, Erro
             return Ok(state);
         }
 
-        // A commit between these reads would look like damage, so they are repeated after one.
+        // Records seem to be lost. But a record that was committed between the reads of the count, the records and the
+        // lists would also look like damage. So the loop starts over if the count has changed.
         let lists = SignedLists::read(store, own, Filter::default().kinds(ROOM_LISTS)).await?;
         if count_records(store).await? == stored_records {
             close_rooms(&mut state, &lists, node.damaged().await?);
@@ -102,6 +104,7 @@ fn close_rooms(state: &mut RoomsState, lists: &SignedLists, damaged: Vec<(i64, B
     // A damaged record may still show which rooms it has changed.
     let mut named = HashSet::new();
     for (offset, json) in damaged {
+        // A damaged event counts as a record if either its content or its kind still looks like a record's.
         let rooms = rooms_named_in(&json);
         if rooms.is_some() || Canonical::new(&json).kind() == ROOM_RECORD {
             state.damaged_offsets.push(offset);

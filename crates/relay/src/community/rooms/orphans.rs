@@ -1,7 +1,8 @@
 //! Finds *orphaned* events: stored events that are hidden because their `h` tag names no room of this relay
 //! (RELAY-172).
 //!
-//! Each node scans for them in the background, and keeps the counts for the console and the health report.
+//! Each *node*, one running instance of the relay, scans for them in a background `Service`. It keeps the counts in
+//! memory, for the operators' web console and the health report.
 //!
 //! A *room* is what NIP-29 calls a group. An event's *audience* is the room under which the store files it: the
 //! room in its `h` tag, or else the room of the event that it answers. An operator can *adopt* orphaned events by
@@ -50,20 +51,20 @@ const IDS_IN_CONSOLE: usize = 50;
 /// The most ids that the health report names.
 const IDS_IN_REPORT: usize = 5;
 
-/// The most ids that one query counts again.
+/// The most room ids in one query of a recount.
 const IDS_AT_ONCE: usize = 100;
 
 /// The pause between two checks whether the counts are outdated. It is also the longest rest after a page.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A running relay rests this many times as long as a page took, because a scan reads the events of all
-/// rooms.
+/// A running relay rests after each page, this many times as long as the page took. A scan reads the events of all
+/// rooms, and would otherwise compete with clients.
 const REST_FACTOR: u32 = 50;
 
 /// The result of a node's last scan.
 #[derive(Default)]
 pub(super) struct Orphans {
-    /// The number of orphaned events for each id. `None` until the first scan has ended.
+    /// The number of orphaned events for each room id. `None` until the first scan has ended.
     counts: Mutex<Option<Vec<(String, u64)>>>,
     /// True if an orphaned event was stored since the scan, which needs a full scan.
     has_additions: AtomicBool,
@@ -74,6 +75,8 @@ pub(super) struct Orphans {
 /// Returns the id of the missing room of an orphaned event. An operator can adopt the event under that id.
 fn missing_room(rooms: &Rooms, event: &impl EventFields) -> Option<String> {
     let id = event.audience()?;
+    // The id must have a length that a room can have. The event must name it in an `h` tag of its own, and not only
+    // have inherited it as an answer.
     let is_orphaned = rooms.get(&id).is_none()
         && (1..=ID_BYTES).contains(&id.len())
         && !is_withdrawal(event.kind())
@@ -81,13 +84,14 @@ fn missing_room(rooms: &Rooms, event: &impl EventFields) -> Option<String> {
     is_orphaned.then(|| id.into_owned())
 }
 
-/// The ids of the missing rooms with their numbers of events, the largest first. The stored events must have
-/// their audiences.
+/// Returns the ids of the missing rooms with their numbers of events, the largest first. The stored events must have
+/// been assigned their audiences already.
 pub(crate) async fn scan(node: &Node) -> Result<Vec<(String, u64)>, Error> {
     count_among(node, vec![Among::Everything]).await
 }
 
-/// Like [`scan`], but reads only the events of an earlier result, unless that was cut short.
+/// Like [`scan`], but reads only the events of the rooms in `earlier`. If that result was cut short at `MAX_IDS`, it
+/// scans everything.
 async fn recount(node: &Node, earlier: &[(String, u64)]) -> Result<Vec<(String, u64)>, Error> {
     if earlier.len() >= MAX_IDS {
         return scan(node).await;
@@ -110,8 +114,8 @@ async fn count_among(node: &Node, parts: Vec<Among>) -> Result<Vec<(String, u64)
     let mut counts = BTreeMap::<String, u64>::new();
 
     for part in parts {
-        // `false` leaves out the events without an audience. The store may return events beyond the reach, so each
-        // one is checked against it below.
+        // A `Reach` selects events by their audience, and `false` leaves out those without one. The store may return
+        // further events, so each one is checked against the reach below.
         let reach = Reach::new(false, part);
         let mut pager = Pager::unbudgeted(Query::new([Filter::default()]));
         let read_page = |query| audience::page(&*node.store, query, [reach.clone()].into());
@@ -139,7 +143,8 @@ async fn count_among(node: &Node, parts: Vec<Among>) -> Result<Vec<(String, u64)
     Ok(counts)
 }
 
-/// Returns the service that keeps the counts current. Call this after the rooms observe the store.
+/// Returns the service that keeps the counts current. Its observer of the store looks up rooms, so call this after
+/// `Rooms` has registered its own observer.
 pub(crate) fn service(node: &Arc<Node>) -> Service {
     let observer = Arc::downgrade(node);
     let observing = Observing::new(&node.store, move |changes| {
@@ -163,7 +168,7 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
     })
 }
 
-/// Scans once rooms are on, and again when the result may have changed.
+/// Scans as soon as the settings enable rooms, and again whenever the result may have changed.
 async fn watch(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let orphans = &rooms.orphans;
@@ -193,7 +198,8 @@ fn known(node: &Node) -> Option<Vec<(String, u64)>> {
     Some(counts)
 }
 
-/// Returns the line of the health report. The ids are in its remedy, which the console shows only to admins.
+/// Returns the line of the health report. The ids are in its *remedy*, the advice on how to fix the problem, which the
+/// console shows only to admins.
 pub(super) fn finding(node: &Node) -> Option<Finding> {
     if !node.settings().rules.has_rooms {
         return None;

@@ -68,6 +68,7 @@ fn facts(console: &Console, room: &Room) -> Markup {
 pub(crate) async fn page(console: Console) -> Page {
     let node = &console.site.node;
     let id = console.parameter("id");
+    // `Rooms` is this process's copy of all rooms. Update it with what any process has stored.
     node.part::<Rooms>().read(node).await?;
 
     if !id.is_empty() {
@@ -98,6 +99,7 @@ pub(crate) async fn page(console: Console) -> Page {
             div.small { (foreign(&excerpt(room.text("about").unwrap_or_default(), 200))) }
         }
     };
+    // Admins also see the *orphans*, stored events whose room does not exist, and a form that creates a room for them.
     let body = html! {
         @if console.settings.rules.has_rooms {
             p { "A room is what NIP-29 calls a group. People create and manage rooms in their clients." }
@@ -111,7 +113,7 @@ pub(crate) async fn page(console: Console) -> Page {
     console.page("Rooms", "Rooms", body).await
 }
 
-/// The page of one room: its description, members, codes and latest events.
+/// The page of one room: its description, members, invite codes and latest events.
 async fn room_page(console: &Console, id: &str, room: &Room) -> Page {
     let keys = room
         .members()

@@ -1,16 +1,17 @@
 //! Rooms as a part of the relay's state: how they are checked, repaired, copied and restored, and how they
 //! forget a key (RELAY-100 to 103).
 //!
-//! The state consists of *records*, the numbered events in which the relay signs each change of a room.
+//! A `Part` is one kind of the relay's stored state, and a `Node` is the relay on one store. A *room* is what NIP-29
+//! calls a group. The rooms are stored as *records*: numbered events in which the relay signs each change of a room.
+//! `Rooms` is the state in memory, and `Rooms::read` brings it up to date with the records.
 //!
-//! A *part* is one kind of the relay's stored state, which knows how it is loaded, checked and copied. A *room* is
-//! what NIP-29 calls a group. A *list* is a replaceable event in which the relay describes a room to clients, such
-//! as its metadata or members. A *notice* is an event that announces that a key was added to a room (kind 9000) or
-//! removed (kind 9001). A room is *damaged*, and closed to everybody, if a stored change of it may be lost.
+//! A *list* is a replaceable event in which the relay describes a room to clients, such as its metadata or members. A
+//! *notice* is an event that announces that a key was added to a room (kind 9000) or removed (kind 9001).
+//! A room is *damaged*, and closed to everybody, if a stored change of it may be lost.
 //!
 //! A *turn* (write turn) is a transaction during which all other writers wait. Dropping it rolls it back. A
-//! `RoomDraft` collects the edits of one turn: `edit` returns their record, `confirm` returns their notices, and
-//! `finish` signs the lists that are out of date.
+//! `RoomDraft` collects the changes of one turn: `touch` adds a room to it, `edit` applies edits and returns their
+//! record, and `finish` signs those lists of its rooms that are out of date.
 //!
 //! A *merge* brings in the events of another store, the *source*. A key has *vanished* if it has asked the relay to
 //! delete its data (NIP-62). A *withdrawal* is such a request, or a deletion request.
@@ -41,12 +42,12 @@ use crate::{
     tags::{owned, values},
 };
 
-/// The rooms that one turn checks or changes.
+/// The most rooms that one turn checks or changes.
 const AT_ONCE: usize = 100;
 
 impl Part for Rooms {
-    /// The records are events. The only other stored item is the blob that says how far older events have been
-    /// filed under their rooms. It holds an offset of this store's log, so a copy makes its own.
+    /// The records are events. The only other stored item is the blob `audiences`, which says how far older events have
+    /// been filed under their rooms. That is a position in this store's change log, so it is not copied.
     fn owns(&self, item: Item<'_>) -> bool {
         matches!(item, Item::Blob("audiences"))
     }
@@ -59,21 +60,23 @@ impl Part for Rooms {
         Box::pin(async move { Ok(self.read(node).await?) })
     }
 
+    /// Reports lost records, and lists that differ from the state. With `repair`, it also corrects them.
     fn check<'n>(&'n self, node: &'n Node, repair: bool) -> Work<'n, Vec<Problem>> {
         Box::pin(async move {
             if !node.settings().rules.has_rooms && !has_records(node).await? {
                 return Ok(Vec::new());
             }
 
+            // Load the relay's own key, which signs the records and the lists.
             node.signer().await?;
             self.read(node).await?;
             let mut problems = Vec::from_iter(self.check_records(node, repair).await?);
 
             // The check signs the wrong lists in a turn, and commits that turn only for a repair.
-            for part in self.all().chunks(AT_ONCE) {
+            for chunk in self.all().chunks(AT_ONCE) {
                 let mut turn = node.begin_short().await?;
                 let mut draft = RoomDraft::begin(node, &mut turn).await?;
-                for (id, _) in part {
+                for (id, _) in chunk {
                     draft.touch(id);
                 }
                 problems.extend(lists::problems(draft.finish(&mut turn).await?, repair));
@@ -85,6 +88,7 @@ impl Part for Rooms {
         })
     }
 
+    /// Returns the rooms' lines of the health report.
     fn findings<'n>(&'n self, node: &'n Node) -> Work<'n, Vec<Finding>> {
         Box::pin(super::health::findings(node))
     }
@@ -93,10 +97,12 @@ impl Part for Rooms {
         self.health().unrepaired_records > 0
     }
 
+    /// Repeats in a restored store the later changes that a restore must not undo.
     fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(super::restore::carry_over(restore))
     }
 
+    /// Reports the members and roles that only the other store has, and grants them again if the operator asks for it.
     fn carry_grants<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(super::restore::carry_grants(restore))
     }
@@ -111,12 +117,18 @@ impl Part for Rooms {
         })
     }
 
+    /// Signs the events that clients need after a merge, or after a restore if the store `went_back` in time.
     fn republish<'n>(&'n self, node: &'n Node, went_back: bool) -> Work<'n> {
         Box::pin(super::republishing::republish(node, went_back))
     }
 
-    /// Refuses to merge an event that changes a room, because it would contradict the state. An invite that
-    /// the state has is the exception.
+    /// Returns `true` if a merge may add this event. A record is never added. Any other event must be accepted by each
+    /// room that it names and that this store has:
+    ///
+    /// - A deleted room accepts every withdrawal.
+    /// - An event that changes the room is refused, because it would contradict the state. An invite that the room
+    ///   knows is the exception.
+    /// - An event that nobody could read is refused, such as one that the room has *erased* (blocked permanently).
     fn admits(&self, event: &Event) -> bool {
         let is_welcome = |id: &str| {
             self.get(id).is_none_or(|room| {
@@ -132,8 +144,8 @@ impl Part for Rooms {
         event.kind() != ROOM_RECORD && rooms_of(event).all(is_welcome)
     }
 
-    /// Returns `true` if more people could read an event here than in the source. For example, nothing would
-    /// protect an event whose room is missing here.
+    /// Returns `true` if more people could read an event in this store than in the source. For example, nothing
+    /// would protect an event whose room this store lacks.
     fn exposes(&self, source: &Node, event: &Event) -> bool {
         let theirs = source.part::<Self>();
         let is_exposed = |id: &str| match (self.get(id), theirs.get(id)) {
@@ -150,6 +162,7 @@ impl Part for Rooms {
         rooms_of(event).any(is_exposed)
     }
 
+    /// The kinds that a new relay key must sign again. Lists are not among them, because they follow from the state.
     fn signed_kinds(&self) -> &'static [u16] {
         &[ROOM_RECORD, PUT_USER, REMOVE_USER]
     }
@@ -165,11 +178,11 @@ impl Part for Rooms {
             let mut rooms = self.all();
             let now = node.clock.now();
             rooms.retain(|(_, room)| leavers(room, vanished, now).next().is_some());
-            for part in rooms.chunks(AT_ONCE) {
+            for chunk in rooms.chunks(AT_ONCE) {
                 let mut edits = Edits::new();
                 let mut turn = node.begin_short().await?;
                 let mut draft = RoomDraft::begin(node, &mut turn).await?;
-                for (id, _) in part {
+                for (id, _) in chunk {
                     edits.extend(leavers(draft.touch(id), vanished, now).map(|edit| (id.clone(), edit)));
                 }
                 insert_own(&mut turn, vec![draft.edit(edits)]).await?;
@@ -185,6 +198,7 @@ impl Part for Rooms {
     }
 }
 
+/// Returns `true` if the store has any record of a room.
 async fn has_records(node: &Node) -> Result<bool, esker_events_api::Error> {
     let kinds = node.store.stats().await?.kinds;
     Ok(kinds.iter().any(|stats| stats.kind == ROOM_RECORD))
@@ -203,7 +217,8 @@ fn leavers(room: &Room, vanished: &Vanished, now: i64) -> impl Iterator<Item = E
             roles: Vec::new(),
             dated: member.dated,
         };
-        // `at` is the time of the request to vanish. A membership that began well after that time stays.
+        // `at` is the time of the request to vanish, and `dated` that of the newest notice about the key. A membership
+        // that began well after the request stays.
         ends_membership(*at, member.dated, now).then(|| Edit::Person(key.to_string(), left))
     })
 }
@@ -271,9 +286,10 @@ impl Rooms {
 }
 
 /// Returns the edits that make a room agree with its signed lists. If the list with its metadata is gone, the
-/// room gets every flag, so that only its members can use it.
+/// room gets every flag (private, restricted, hidden and closed), so that only its members can use it.
 fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
     let list = |kind| lists.get(kind, id);
+    // The rebuilt room is not deleted, so it counts towards `rooms.max` again (`has_freed_place`).
     let mut about = Description {
         is_deleted: false,
         deleted_at: None,
@@ -310,8 +326,8 @@ fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
         )
     };
 
-    // Every known member is removed first, and the edits after that bring back the listed ones. A list that
-    // is cut short proves nobody's removal.
+    // Every known member is removed first, and the edits after that bring back the listed ones. A list with
+    // `TAGS_MAX` tags may be truncated, so nobody is removed then.
     if members.tags().count() < TAGS_MAX {
         edits.extend(
             room.members()
@@ -319,6 +335,7 @@ fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
         );
     }
     edits.extend(values(members, "p").map(|key| person(key, Standing::Member, Vec::new())));
+    // Each tag in the list of admins is `["p", key, role, …]`.
     let admins = list(ROOM_ADMINS).into_iter().flat_map(Event::tags).map(owned);
     for tag in admins.filter(|tag| tag[0] == "p" && tag.len() > 2) {
         edits.push(person(&tag[1], Standing::Member, tag[2..].to_vec()));
@@ -326,8 +343,8 @@ fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
     edits
 }
 
-/// The records are copied with the other events. This copier only checks that they continue the destination's
-/// records.
+/// The records are copied with the other events. This copier only checks that the source's records are intact,
+/// and continue those of the destination (`target`).
 struct RoomCopier;
 
 impl Copier for RoomCopier {
@@ -337,6 +354,7 @@ impl Copier for RoomCopier {
                 return Ok(());
             }
 
+            // `inspect` loads the source's state without writing to its store.
             transfer.source.inspect().await?;
             if transfer.source.part::<Rooms>().health().unrepaired_records > 0 {
                 return Err("a record of the rooms is damaged or missing, and the copy could open a private one; run `esker check` first".into());

@@ -1,18 +1,24 @@
-//! May this author send this event to a room, and what does it change? (RELAY-55, 56)
+//! Decides whether an author may send an event to a room, and what the event changes (RELAY-55, 56).
 //!
-//! [`evidence`] names the stored events that a decision needs, and [`Request::decide`] makes the decision.
-//! Neither does I/O or reads a clock. Comments name NIP-29's events by their kinds: 9000 adds a member, 9001
-//! removes one, 9002 edits the metadata, and 9009 creates an invite.
+//! [`evidence`] names the stored events that a decision needs, and [`Request::decide`] makes the decision. Neither does
+//! I/O or reads a clock. Comments name NIP-29's events by their kinds: 9000 adds a member, 9001 removes one, 9002 edits
+//! the metadata, and 9009 creates an invite.
 //!
-//! A *room* is what NIP-29 calls a group. An accepted event results in *edits* of the rooms' state, or in none if
-//! it is an ordinary message. `ROOM_CONTROL` has the kinds that change a room, and `ROOM_LISTS` those in which the
-//! relay describes one.
+//! A *room* is what NIP-29 calls a group. An accepted event results in *edits* of the rooms' state, or in none if it is
+//! an ordinary message. `ROOM_CONTROL` has the kinds that change a room, and `ROOM_LISTS` those in which the relay
+//! describes one. Rooms form a tree of parents and subgroups.
 //!
-//! A key's *rank* is stranger, member, moderator or admin. A room's flags limit it to members: for reading
-//! (*private*), for writing (*restricted*), and for seeing that it exists (*hidden*). Joining a *closed* room needs
-//! an invite code. A *notice* is a 9000 or 9001, and a participant's `dated` is the date of the newest notice about
-//! them, by which clients go. `erased` has the events that moderators have deleted. A room is *damaged*, and closed
-//! to everybody, if a stored change of it may be lost.
+//! A *key* is a user's public key. `room.people` has each present and former member, with a *standing* (member, left or
+//! removed) and *roles* (names such as `admin`). These two give the key's *rank*, on which its permissions depend:
+//! stranger, member, moderator or admin, in ascending order. An *operator* is an admin of the whole relay.
+//!
+//! A *notice* is a 9000 or 9001. Clients learn a key's membership from the newest notice about it, and the key's
+//! `dated` is the date of that notice.
+//!
+//! `room.about` has the room's metadata and its place in the tree. Flags in the metadata limit the room to members: for
+//! reading (*private*), for writing (*restricted*), and for seeing that it exists (*hidden*). Joining a *closed* room
+//! needs an invite code. `room.erased` has the events that moderators have deleted. A room is *damaged*, and refuses
+//! everybody, if a stored change of it may be lost.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -45,15 +51,18 @@ const CONTROL_AGE: i64 = 600;
 /// The most bytes of a room's id, and of an event that changes a room. Every node keeps these in memory.
 pub(super) const ID_BYTES: usize = 256;
 const CONTROL_BYTES: usize = 64 << 10;
+// The store files a reply that waits for its parent under the pseudo-room `HELD`.
 const _: () = assert!(HELD.len() > ID_BYTES, "no room may have the id of held replies");
 /// The most keys that a room remembers, and its most open invites.
 const PEOPLE_MAX: usize = 100_000;
 const INVITES_MAX: usize = 1000;
 /// The most requests to join that a closed room keeps in a day.
 const REQUESTS_MAX: usize = 100;
-/// An admin whose client cannot send the tag `public` adds this to the room's name.
+/// Confirms that a private room is to become public. An admin whose client cannot send the tag `public` adds this text
+/// to the room's name.
 const CONFIRMATION: &str = "[public]";
-/// The tags of a 9002 that do not become metadata. The relay's list must neither expire nor be protected.
+/// The tags of a 9002 that do not become metadata. The relay copies the metadata into an event of its own, which must
+/// neither expire (`expiration`) nor be protected (`-`).
 const NOT_METADATA: [&str; 9] = [
     "h",
     "d",
@@ -94,12 +103,13 @@ pub(super) fn evidence(event: &Event, id: &str, room: &Room, now: i64) -> Vec<Fi
     let in_room = Filter::default().tag('h', [id]);
 
     match event.kind() {
+        // The events to delete, whose rooms and authors `erase` checks.
         DELETE_EVENT => vec![Filter::default().ids(values(event, "e").filter_map(EventId::from_hex))],
-        // At the limit, the invites that are no longer stored make way for the new one.
+        // At the limit, `invite` needs to know which invites are still stored, so that it can drop the others.
         CREATE_INVITE if room.invites.size() >= INVITES_MAX => {
             vec![Filter::default().ids(room.invites.keys().copied())]
         }
-        // A member who asks again may lack the notice that says so.
+        // If a member asks to join again, `join` checks whether the newest notice about them is a 9000.
         JOIN_ROOM if room.rank(&author) > Rank::Stranger => {
             let notices = in_room.kinds([PUT_USER, REMOVE_USER]);
             vec![notices.tag('p', [author.to_string()]).limit(1)]
@@ -140,6 +150,7 @@ impl Request<'_> {
             }
             (Some(room), _) if room.is_damaged => Err(PrefixedReason::error(DAMAGED)),
             (_, CREATE_ROOM) => Err(PrefixedReason::duplicate(Self::TAKEN)),
+            // Any more specific refusal would tell a stranger that a hidden room exists.
             (Some(room), _) if !room.about.is_deleted => self.decide_in(id, &room).map_err(|reason| {
                 let is_stranger = self.rank(&room) == Rank::Stranger;
                 if is_stranger && room.is(Flag::Hidden) {
@@ -152,10 +163,11 @@ impl Request<'_> {
         }
     }
 
-    /// The refusal of a room's id that is in use. The client Flotilla ignores this refusal, because it has the word
-    /// `already`.
+    /// The refusal of a room's id that is in use. The client Flotilla ignores this refusal, because its text has the
+    /// word `already`.
     pub(crate) const TAKEN: &'static str = "a group with this id already exists";
 
+    /// The refusal that callers give when rooms are turned off in the configuration.
     pub(super) const SWITCHED_OFF: &'static str = "this relay no longer hosts groups";
 
     /// The answer to a request to join that is stored for the moderators. NIP-29 demands a refusal.
@@ -211,6 +223,7 @@ impl Request<'_> {
         Ok(id)
     }
 
+    /// The rank of the event's author in `room`.
     fn rank(&self, room: &Room) -> Rank {
         if self.is_operator {
             Rank::Admin
@@ -229,7 +242,8 @@ impl Request<'_> {
                 (Rank::Moderator, "admins and moderators may do this")
             }
             EDIT_METADATA | DELETE_ROOM | SET_PINS => (Rank::Admin, "admins may do this"),
-            // An answer without an `h` tag shows only that its sender knows an event's id.
+            // Without an `h` tag, a zap receipt or report has inherited the room from the event that it names. Anybody
+            // who knows that event's id may send one.
             ZAP_RECEIPT | REPORT if values(event, "h").next().is_none() => (Rank::Stranger, ""),
             // A member's wallet signs the receipt, and wallets are not members.
             ZAP_RECEIPT
@@ -239,6 +253,8 @@ impl Request<'_> {
             {
                 (Rank::Stranger, "")
             }
+            // Requests to join or leave need no rank, and neither does a message to an unrestricted room. Unknown kinds
+            // of `ROOM_CONTROL` are refused below.
             _ if ROOM_CONTROL.contains(&kind) || !room.is(Flag::Restricted) => (Rank::Stranger, ""),
             _ => (Rank::Member, "members may write"),
         };
@@ -306,6 +322,7 @@ impl Request<'_> {
     /// Its date must be later than that of the key's previous notice. If the event is a notice with such a date,
     /// that date is used. Otherwise, the edit gets a new date, with which the relay signs a notice itself.
     fn person(&self, room: &Room, key: PublicKey, standing: Standing, roles: Vec<String>) -> Edit {
+        // Without a previous notice, -1 lets any date from 0 on count as later.
         let before = room.people.get(&key).map_or(-1, |person| person.dated);
         let own = Some(self.event.created_at())
             .filter(|own| *own > before && matches!(self.event.kind(), PUT_USER | REMOVE_USER));
@@ -337,6 +354,7 @@ impl Request<'_> {
             return Err(PrefixedReason::invalid("name a member in a `p` tag"));
         }
 
+        // A key involves a role if the event gives it one, or if it ranks above a member already.
         let has_role =
             |(key, roles): (&PublicKey, &Vec<String>)| !roles.is_empty() || room.rank(key) > Rank::Member;
         if self.rank(room) < Rank::Admin && named.iter().any(has_role) {
@@ -344,7 +362,8 @@ impl Request<'_> {
                 "only admins may give roles, or change those who have one",
             ));
         }
-        // Unless the event names an admin, every named key ends up without that role.
+        // The event replaces the roles of every named key. Unless it makes one of them an admin, another admin must
+        // remain.
         if !named.values().flatten().any(|role| role == ADMIN) {
             keep_an_admin(room, |key| named.contains_key(key))?;
         }
@@ -361,6 +380,8 @@ impl Request<'_> {
     /// Returns the edit that admits the author, or `None` if the request waits for a moderator.
     fn join(&self, room: &Room) -> Result<Option<Edit>, PrefixedReason> {
         let key = self.event.pubkey();
+        // For a stranger, `targets` has the invites with the request's code, and recent requests to join. `code_of`
+        // accepts only an invite that is still in force.
         let is_invited = self
             .targets
             .iter()
@@ -369,8 +390,8 @@ impl Request<'_> {
         let known = room.people.get(&key);
         match known.map(|person| (person.standing, &person.roles)) {
             Some((Standing::Member, roles)) => {
-                // Without a stored 9000, the client takes its user for a stranger, so the relay signs a new
-                // one.
+                // For a member, `targets` has the newest notice about them. Unless that is a 9000, the client takes its
+                // user for a stranger. An edit that only renews the date makes the relay sign a new one.
                 let newest = self.targets.iter().max_by_key(|notice| notice.created_at());
                 if newest.is_some_and(|notice| notice.kind() == PUT_USER) {
                     return Err(PrefixedReason::duplicate("you are already a member"));
@@ -390,8 +411,9 @@ impl Request<'_> {
         Ok(Some(self.person(room, key, Standing::Member, Vec::new())))
     }
 
-    /// Fails unless a request to join a closed room is to be stored. A hidden room stores none, because that
-    /// would show that the room exists.
+    /// Returns `Ok` if a request to join a closed room is to be stored for the moderators. It is refused if too many
+    /// requests wait, or if one of its author does. A hidden room stores none, because that would show that the room
+    /// exists.
     fn keep_request(&self, room: &Room) -> Result<(), PrefixedReason> {
         // A request waits unless its author's membership has changed since.
         let is_waiting = |request: &&Arc<Event>| {
@@ -420,6 +442,7 @@ impl Request<'_> {
         Ok(self.person(room, key, Standing::Left, Vec::new()))
     }
 
+    /// Returns the edits of a 9009: the new invite, and at the limit the removal of those that are no longer in force.
     fn invite(&self, room: &Room) -> Result<Vec<Edit>, PrefixedReason> {
         let Some(code) = values(self.event, "code").find(|code| (1..=ID_BYTES).contains(&code.len())) else {
             let detail = format!("an invite needs a `code` tag of 1 to {ID_BYTES} bytes");
@@ -453,7 +476,8 @@ impl Request<'_> {
             let is_target = |target: &&Arc<Event>| {
                 Some(target.id()) == EventId::from_hex(named) && room_of(target) == Some(id)
             };
-            // The 9009 of an invite may be gone, while its code still holds.
+            // An event that is not stored can still be named if it is erased already, or if it is an invite, which the
+            // room remembers even after its 9009 is gone.
             let is_known = |id: EventId| room.erased.contains(&id) || room.invites.contains_key(&id);
             match self.targets.iter().find(is_target) {
                 // A moderator may not delete another author's event if that author has a role, or if it is a
@@ -481,7 +505,8 @@ impl Request<'_> {
         Ok(edits)
     }
 
-    /// Replaces the metadata, and moves the room to its new parent.
+    /// Returns the edits of a 9002, or of the event that creates a room. They replace the room's metadata, and move the
+    /// room if the event names another parent.
     fn describe(&self, id: &str, room: &Room) -> Result<Edits, PrefixedReason> {
         let has = |name| self.event.tags().any(|tag| tag.name() == name);
         let mut metadata = metadata(self.event);
@@ -496,9 +521,10 @@ impl Request<'_> {
             )));
         }
 
+        // The `child` tags may only reorder the visible subgroups. A subgroup joins or leaves by its own `parent` tag.
         let children: Vec<_> = values(self.event, "child").map(str::to_owned).collect();
-        let before = &room.about.children;
-        if children.len() != before.len() || !before.iter().all(|child| children.contains(child)) {
+        let subgroups = &room.about.children;
+        if children.len() != subgroups.len() || !subgroups.iter().all(|child| children.contains(child)) {
             return Err(PrefixedReason::invalid(
                 "the `child` tags must name each of the group's subgroups once",
             ));
@@ -525,11 +551,12 @@ impl Request<'_> {
 
         let is_hidden = has("hidden");
 
-        // The metadata of a visible subgroup would name its hidden parent.
+        // The metadata of a visible subgroup would name its hidden parent. So a hidden room may have no visible
+        // subgroups, and a visible room no hidden parent.
         let has_hidden_parent = parent
             .and_then(self.rooms)
             .is_some_and(|parent| parent.is(Flag::Hidden));
-        if is_hidden && !before.is_empty() || !is_hidden && has_hidden_parent {
+        if is_hidden && !subgroups.is_empty() || !is_hidden && has_hidden_parent {
             return Err(PrefixedReason::invalid(
                 "the subgroups of a hidden group must be hidden too",
             ));
@@ -576,12 +603,13 @@ impl Request<'_> {
         Some((id.to_owned(), Edit::About(about)))
     }
 
+    /// Returns the edit that takes the room `id` out of its current parent's subgroups, if it has a parent.
     fn leave_parent(&self, id: &str, room: &Room) -> Option<(String, Edit)> {
         self.edit_about(room.about.parent.as_ref()?, |about| about.forget_child(id))
     }
 
-    /// Returns the edits that delete a room. It keeps its id, and the flags and members that decide who
-    /// learns of the deletion.
+    /// Returns the edits that delete a room. The room keeps its id, flags and members, because they decide who may
+    /// learn of the deletion.
     fn delete(&self, id: &str, room: &Room) -> Edits {
         let flags = room
             .about
@@ -592,7 +620,9 @@ impl Request<'_> {
             metadata: flags.cloned().collect(),
             is_deleted: true,
             deleted_at: Some(self.now),
+            // The number of earlier deletions that were undone.
             undeletions: room.about.undeletions,
+            // A deleted room still counts towards the limit on rooms, unless an operator has deleted it.
             has_freed_place: self.is_operator,
             ..Description::default()
         };
@@ -655,6 +685,7 @@ fn keep_an_admin(room: &Room, loses_roles: impl Fn(&PublicKey) -> bool) -> Resul
     Ok(())
 }
 
+/// Fails if the room cannot remember `newcomers` more keys.
 fn check_capacity(room: &Room, newcomers: usize) -> Result<(), PrefixedReason> {
     if newcomers > 0 && room.people.size() + newcomers > PEOPLE_MAX {
         let detail = format!("a group may have {PEOPLE_MAX} present and former members");

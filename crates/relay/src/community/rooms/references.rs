@@ -1,11 +1,14 @@
 //! Refuses an event of a room whose `previous` tags name events that the relay has never had (RELAY-59).
 //!
-//! NIP-29 calls these tags timeline references. Each has the first four bytes of an id, which no index can
-//! look up. The policy therefore caches the prefixes of recent events, and searches the newest events for a
-//! prefix that the cache lacks.
+//! NIP-29 calls these tags timeline references. With them, a client names events that it has seen in the room, so that
+//! its event cannot be replayed on another relay. Each reference is the first four bytes of an id, which no index can
+//! look up. The policy therefore caches the prefixes of recent events, and searches the newest events for a prefix that
+//! the cache lacks. If the search is inconclusive, the event is accepted.
 //!
-//! A *room* is what NIP-29 calls a group. The *change log* has the store's accepted events and removals in commit
-//! order, each at an *offset*. A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
+//! A *room* is what NIP-29 calls a group, and its events have the room's id in their `h` tag. A *stranger* is not a
+//! member of the room. `node.part::<Rooms>()` returns the state of all rooms. The *change log* has the store's accepted
+//! events and removals in commit order, each at an *offset*. A *withdrawal* is a deletion request (NIP-09) or a request
+//! to vanish (NIP-62).
 
 use std::{collections::HashSet, fmt, hash::BuildHasher, hash::RandomState, sync::Arc};
 
@@ -69,6 +72,7 @@ impl TimelineReferences {
         known[0].insert(self.hasher.hash_one((room, prefix(id))));
     }
 
+    /// Returns `true` if the cache has the prefix, for this room or for all rooms.
     fn knows(&self, room: &str, prefix: Prefix) -> bool {
         let hashes = [Some(room), None].map(|room| self.hasher.hash_one((room, prefix)));
         let known = self.known.lock();
@@ -77,8 +81,8 @@ impl TimelineReferences {
             .any(|known| hashes.iter().any(|hash| known.contains(hash)))
     }
 
-    /// Searches for the `missing` prefixes. Returns `false` if one of them matches no event that the client
-    /// could have seen.
+    /// Searches for the `missing` prefixes of an event by `author` in the room `id`. Returns `false` if one of them
+    /// matches no event that the client could have seen.
     async fn look_up(
         &self,
         id: &str,
@@ -86,11 +90,11 @@ impl TimelineReferences {
         author: PublicKey,
         mut missing: Vec<Prefix>,
     ) -> Result<bool, Error> {
-        // Most references are to the newest events.
+        // Most references are to the newest events, so a short search comes before the full one.
         for limit in [100, SEARCHED] {
             let mut pager = Pager::new(Query::new([Filter::default().tag('h', [id]).limit(limit)]));
-            // An outline with positions returns the ids from the index, without reading the events.
             let mut read = 0;
+            // An outline with positions returns the ids from the index, without reading the events.
             let outline = |query| self.node.store.outline(query, Detail::Positions);
             while let Some(part) = pager.read(outline).await? {
                 for position in part.positions.into_iter().flatten() {
@@ -150,8 +154,8 @@ impl TimelineReferences {
             let LogPage::Changes { changes, next, .. } =
                 log.changes(Some(position), PageLimits::default()).await?
             else {
-                // The log has forgotten the oldest of these removals, so the search skips half of what is
-                // left.
+                // The log keeps removals only for a while, and refuses a position from before the oldest that it has.
+                // The search tries again halfway to the end. The `+ 1` makes it always advance.
                 position = position.at(position.offset().midpoint(end.offset() + 1));
                 continue;
             };
@@ -186,7 +190,8 @@ impl Policy for TimelineReferences {
 
     fn check(&self, OfferedEvent { event, client, .. }: &OfferedEvent<'_>) -> Answer {
         let rooms = self.node.part::<Rooms>();
-        // Events from mirrors are exempt, because a mirror brings the newest events first.
+        // `has_records` is false on a relay that has never had a room. Events without a client are exempt: they are
+        // copied from another relay, newest first, and so arrive before the events that they name.
         let id = (rooms.has_records() && client.is_some())
             .then(|| room_of(event))
             .flatten();
@@ -194,7 +199,8 @@ impl Policy for TimelineReferences {
             return Answer::ACCEPT;
         };
 
-        // A refusal would tell a stranger which events the room has.
+        // A refusal would reveal which events the room has. A stranger must not learn that about a private or hidden
+        // room, and nobody may read a room whose stored state is damaged.
         let is_secret = room.is_damaged
             || (room.is(Flag::Private) || room.is(Flag::Hidden))
                 && room.rank(&event.pubkey()) == Rank::Stranger;
@@ -202,6 +208,7 @@ impl Policy for TimelineReferences {
             return Answer::ACCEPT;
         }
 
+        // Later events may refer to this one.
         self.remember(Some(id), event.id());
         let references = event
             .tags()

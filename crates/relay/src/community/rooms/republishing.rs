@@ -24,6 +24,7 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
 
     for part in rooms.chunks(AT_ONCE) {
         let mut turn = node.begin_short().await?;
+        // A draft collects the changes of rooms within one turn.
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
         for (id, _) in part {
             // `finish` signs the outdated lists of every touched room.
@@ -36,8 +37,8 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
         turn.commit().await?;
     }
 
-    // Hooks turn new events into jobs. Announcing the ids first tells them that these notices are not new. The
-    // empty announcement at the end says that no more follow.
+    // The operator's hooks run a job for each new event. Announcing the ids first tells the hooks that these notices
+    // are not new. The empty announcement at the end says that no more follow.
     for (id, room) in &rooms {
         let notices = missing_notices(node, id, room).await?;
         for part in notices.chunks(AT_ONCE) {
@@ -49,9 +50,10 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
     Ok(node.announce(&[]).await?)
 }
 
-/// Signs a notice (kind 9000) for each member whose latest one is gone. Without it, a client takes its user
-/// for a stranger.
+/// Signs a notice (kind 9000) for each member whose latest one is gone. Without it, a client concludes that
+/// its user is not a member.
 async fn missing_notices(node: &Node, id: &str, room: &Room) -> Result<Vec<Arc<Event>>, ServiceError> {
+    // The keys whose latest notice is still stored. A notice names its room in an `h` tag, and its keys in `p` tags.
     let mut confirmed: HashSet<PublicKey> = HashSet::new();
     let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds([PUT_USER]).tag('h', [id])]));
     while let Some(page) = pager.page(&*node.store).await? {
@@ -70,6 +72,7 @@ async fn missing_notices(node: &Node, id: &str, room: &Room) -> Result<Vec<Arc<E
         }
     }
 
+    // Each other member gets a notice with the original date, so an unchanged notice has its original id.
     let keys = node.signer().await?.keys();
     let mut notices = Vec::new();
     for (key, person) in room.members().filter(|(key, _)| !confirmed.contains(*key)) {

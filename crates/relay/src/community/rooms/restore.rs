@@ -1,24 +1,28 @@
 //! Carries the later changes of rooms over into a restored store (RELAY-104, 163).
 //!
-//! A restore replaces the *previous* store by an older backup. In this file, `room` is a room's state in the
-//! restored store, and `later` is its state in the previous store, or in the source of a merge.
+//! A *room* is what NIP-29 calls a group. A *restore* replaces the store by an older backup, and a *merge* adds the
+//! events of another store. `restore.node` is the restored store, or the destination of a merge. `restore.previous` is
+//! the replaced store, or the source of a merge. `part::<Rooms>()` returns the rooms of either store. Throughout this
+//! file, `room` is a room's state in `node`, and `later` is its state in `previous`.
 //!
-//! - Restrictions always carry over: removals, lost roles, flags such as `private`, and deletions. A restore
-//!   must not let anybody read what they have lost the right to.
-//! - Grants, which are new members and roles, carry over only if the operator asks for them.
+//! - Restrictions always carry over into a restored store: removals, lost roles, flags such as `private`, and
+//!   deletions. A restore must not let anybody read what they have lost the right to.
+//! - *Grants*, which are new members and roles, carry over only if the operator asks for them (`takes_grants`).
 //! - A room that the backup lacks is created again without its messages, so that nobody else can take its id.
 //!
-//! A *merge* brings in the events of another store. A *room* is what NIP-29 calls a group. A *record* is a numbered
-//! event in which the relay signs a change of its rooms, as a list of edits. A *list* is a replaceable event in
-//! which the relay describes a room to clients, such as its metadata or members. A *notice* is an event that
-//! announces that a key was added to a room (kind 9000) or removed (kind 9001). A deleted room keeps its events,
-//! hidden, and can be brought back until it is *purged*. A room is *damaged*, and closed to everybody, if a stored
-//! change of it may be lost.
+//! Both operations begin with `carry_grants`, and a restore then calls `carry_over`. Each compares the two states,
+//! and commits the differences as `Edit`s. The methods `keep`, `lose`, `lose_to_damage`, `note_grant` and
+//! `refuse_grant` of `Restore` only add to the report for the operator.
 //!
-//! In `Restore`, `node` is the restored store and `previous` the other one. Its methods `keep`, `lose`,
-//! `lose_to_damage`, `note_grant` and `refuse_grant` only add to the report for the operator. A participant's
-//! `dated` is the date of their last change, and a room's `undeletions` counts its undone deletions. Both tell
-//! which of two states is newer. A key has *vanished* if it has asked the relay to delete its data (NIP-62).
+//! # A room's state
+//!
+//! - `about` is its description: its metadata, parent and subgroups, and whether it is deleted.
+//! - `people` has its present and former members. A person's *rank* is stranger, member, moderator or admin, in
+//!   ascending order. `dated` is the date of the person's last change, and so tells which of two entries is newer.
+//! - `erased` has the ids of the events that moderators have deleted.
+//! - A deleted room can be brought back, with the description in `before_deletion`, until it is *purged*.
+//!   `undeletions` counts how often that was done, and so tells whether a deletion in the other store still applies.
+//! - A room is *damaged*, and closed to everybody, if a stored change of it may be lost.
 
 use esker_nostr::{EventFields as _, PublicKey};
 
@@ -29,7 +33,7 @@ use crate::{
     services::ServiceError,
 };
 
-/// The most edits in one record.
+/// The most edits in one *record*: an event in which the relay signs and stores a change of its rooms.
 const AT_ONCE: usize = 500;
 
 /// Repeats the later restrictions of all rooms, and creates the rooms that the restored store lacks.
@@ -37,7 +41,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
     let node = &*restore.node;
     let previous = restore.previous.part::<Rooms>();
 
-    // Nothing was lost if the restored store has the last record.
+    // Nothing was lost if the restored store has the previous store's last record.
     let Some(last) = previous.last_record() else {
         return Ok(());
     };
@@ -75,6 +79,8 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
         "unreadable changes of rooms",
         usize::try_from(previous.health().unrepaired_records)?,
     );
+
+    // Load the new records into the rooms' state in memory.
     Ok(node.part::<Rooms>().read(node).await?)
 }
 
@@ -108,6 +114,7 @@ pub(super) fn note_members_of_missing_rooms(restore: &Restore) {
             continue;
         }
         for (key, person) in later.members() {
+            // Leave out a key that is banned, or has asked for the deletion of its data (NIP-62).
             if !restore.shuts_out(key, person.dated) {
                 restore.note_grant(*key, Some(&id));
             }
@@ -115,8 +122,8 @@ pub(super) fn note_members_of_missing_rooms(restore: &Restore) {
     }
 }
 
-/// Returns the edits for the keys whose rank is higher in the later state, unless they were removed or
-/// banned, or have vanished.
+/// Reports the keys whose entry in `later` is newer and has a higher rank, and returns the edits that grant that rank.
+/// It refuses a key that was removed from `room`, is banned, or has asked for the deletion of its data (NIP-62).
 fn grant_edits(restore: &Restore, id: &str, room: &Room, later: &Room) -> Vec<Edit> {
     let mut edits = Vec::new();
     for (key, person) in later.members() {
@@ -135,7 +142,11 @@ fn grant_edits(restore: &Restore, id: &str, room: &Room, later: &Room) -> Vec<Ed
     edits
 }
 
-/// Commits edits with their notices and lists.
+/// Commits edits, each paired with the id of its room. Each transaction (`turn`) stores three kinds of events:
+///
+/// - The record with the edits.
+/// - The *notices*, which announce that a key was added to a room (kind 9000) or removed (kind 9001).
+/// - The changed *lists*, which describe a room to clients. `draft.finish` signs them.
 async fn commit_edits(node: &Node, edits: &[(String, Edit)]) -> Result<(), ServiceError> {
     for part in edits.chunks(AT_ONCE).map(<[_]>::to_vec) {
         let mut turn = node.begin_short().await?;
@@ -155,15 +166,18 @@ async fn commit_edits(node: &Node, edits: &[(String, Edit)]) -> Result<(), Servi
         draft.finish(&mut turn).await?;
         turn.commit().await?;
     }
+
+    // Load the new records into the rooms' state in memory.
     Ok(node.part::<Rooms>().read(node).await?)
 }
 
 /// Returns `true` if `room` lets somebody read who may not read in its `other` state.
 pub(super) fn has_more_readers(room: &Room, other: &Room) -> bool {
-    // A key that is out in `other`, but still a member in `room` by a change that is not newer.
+    // True for a key that has left `other` or was removed from it, while `room` still has an entry from that time or
+    // earlier in which the key is a member.
     let is_shut_out = |(key, person): (&PublicKey, &Participant)| {
-        let is_back = |own: &Participant| own.standing == Standing::Member && own.dated <= person.dated;
-        person.standing != Standing::Member && room.people.get(key).is_some_and(is_back)
+        let is_in = |own: &Participant| own.standing == Standing::Member && own.dated <= person.dated;
+        person.standing != Standing::Member && room.people.get(key).is_some_and(is_in)
     };
     other.is(Flag::Private) && (!room.is(Flag::Private) || other.people.iter().any(is_shut_out))
 }
@@ -192,6 +206,8 @@ fn creation_edits(restore: &Restore, later: &Room) -> Vec<Edit> {
         restore.keep("new rooms, without their messages", 1);
     }
 
+    // Copy the people, except those who have since asked for the deletion of their data (`has_vanished`, NIP-62). A
+    // removal is copied even then, so that the key stays out.
     for (key, person) in &later.people {
         if person.standing == Standing::Removed || !restore.has_vanished(key, person.dated) {
             edits.push(Edit::Person(key.to_string(), person.clone()));
@@ -212,11 +228,13 @@ pub(super) fn is_deleted_later(room: &Room, later: &Room) -> bool {
 /// The edits that give a room the flags and the deletion of its later state.
 fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> {
     let previous = restore.previous.part::<Rooms>();
+    // True for a room that both stores have, and whose deletion in the previous store still applies.
     let is_gone = |id: &str| {
         let states = restore.node.part::<Rooms>().get(id).zip(previous.get(id));
         states.is_some_and(|(room, later)| is_deleted_later(&room, &later))
     };
 
+    // The flags that only `later` has. Every flag is a restriction. The report counts the room once.
     let flags: Vec<_> = later
         .flags()
         .filter(|flag| room.flags().all(|own| own != *flag))
@@ -243,6 +261,8 @@ fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<E
         || !concealed.is_empty()
         || lost_parent.is_some()
         || about.undeletions != room.about.undeletions;
+
+    // The subgroups that `later` has as hidden ones stay attached, in the list that the metadata does not reveal.
     concealed.retain(|id| later.about.hidden_children.contains(id));
     about.hidden_children.extend(concealed);
 
@@ -253,6 +273,7 @@ fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<E
         restore.keep("deleted rooms", usize::from(!room.about.is_deleted));
         edits.push(Edit::About(later.about.clone()));
     } else if room.about.is_deleted && differs {
+        // The room is already deleted, and the first edit would bring it back. So delete it again.
         let mut deleted = room.about.clone();
         deleted.metadata.extend(flags);
         edits.push(Edit::About(deleted));
@@ -265,6 +286,8 @@ fn restriction_edits(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> 
     let mut edits = restricted_description(restore, room, later);
 
     for (key, person) in &later.people {
+        // `own` is the key's entry in the restored store. A new removal is a restriction even if the key has no rank to
+        // lose, because only a moderator can let a removed key back in.
         let own = room.people.get(key);
         let is_removed =
             person.standing == Standing::Removed && own.is_none_or(|own| own.standing != Standing::Removed);
@@ -282,12 +305,13 @@ fn restriction_edits(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> 
             && own.is_none_or(|own| own.dated < person.dated)
             && !restore.has_vanished(key, person.dated)
         {
-            // The key has gained and lost a rank since the backup. The later date keeps a merge of a backup
-            // from that time from granting the rank again.
+            // The rank is the same, but the later entry is newer: the key has gained and lost a rank since the backup.
+            // Copy the entry for its date. Otherwise, merging a backup from in between would grant that rank again.
             edits.push(Edit::Person(key.to_string(), person.clone()));
         }
     }
 
+    // Repeat the later deletions of events.
     let erased: Vec<_> = later
         .erased
         .iter()

@@ -1,7 +1,8 @@
 //! The state of one room, who sees which of its events, and the lists that the relay signs for it.
 //!
-//! Comments name NIP-29's events by their kinds: 9000 adds a member, 9001 removes one, and 9009 creates an
-//! invite.
+//! Comments name NIP-29's events by their kinds: 9000 (`PUT_USER`) adds a member, 9001 (`REMOVE_USER`) removes one, and
+//! 9009 (`CREATE_INVITE`) creates an invite, which has a secret *code*. A *key* is a user's public key. An *operator*
+//! runs the relay, while admins and moderators run one room.
 //!
 //! A *room* is what NIP-29 calls a group. The state results from applying `Edit`s. A *record* is a numbered event
 //! in which the relay signs a change of its rooms, as a list of edits. A *list* is a replaceable event in which the
@@ -71,10 +72,11 @@ pub(crate) struct Description {
     /// The time of its deletion, until it is purged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) deleted_at: Option<i64>,
-    /// The number of its deletions that were undone. A restore compares these numbers to tell whether a
-    /// deletion still counts.
+    /// The number of its deletions that were undone. When a backup is restored, the numbers in the two stores show
+    /// whether a deletion still counts.
     pub(super) undeletions: u32,
-    /// True if an operator has deleted it, so that it does not count towards `rooms.max`.
+    /// True if an operator has deleted it. Other deleted rooms still count towards `rooms.max`, the limit on the number
+    /// of rooms.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_freed_place: bool,
     /// The key of the relay from which it has moved here.
@@ -86,6 +88,7 @@ pub(crate) struct Description {
 }
 
 impl Description {
+    /// Removes a subgroup, whether it is visible or hidden.
     pub(super) fn forget_child(&mut self, id: &str) {
         self.children.retain(|child| child != id);
         self.hidden_children.retain(|child| child != id);
@@ -98,7 +101,7 @@ impl Description {
 pub(crate) enum Standing {
     Member,
     Left,
-    /// Only a moderator can bring the key back.
+    /// A moderator has removed the key, and only a moderator can bring it back.
     Removed,
 }
 
@@ -107,7 +110,7 @@ pub(crate) enum Standing {
 pub(crate) struct Participant {
     pub(crate) standing: Standing,
     pub(crate) roles: Vec<String>,
-    /// `created_at` of the newest 9000 or 9001 about the key, which clients take for its membership.
+    /// `created_at` of the newest 9000 or 9001 about the key. Clients decide by that event whether the key is a member.
     pub(crate) dated: i64,
 }
 
@@ -131,7 +134,7 @@ pub(crate) enum Edit {
     About(Description),
     /// Sets the standing and roles of a key.
     Person(String, Participant),
-    /// The id of a 9009, and its code.
+    /// Adds an invite: the id of its 9009, and its code.
     Invite(String, String),
     /// Blocks an event permanently. If the event is an invite, this revokes it.
     Erase(String),
@@ -248,23 +251,27 @@ impl Room {
             .filter(|_| !self.has_removed(&invite.pubkey()))
     }
 
+    /// True if a moderator has removed the key from the room.
     pub(crate) fn has_removed(&self, key: &PublicKey) -> bool {
         self.people
             .get(key)
             .is_some_and(|person| person.standing == Standing::Removed)
     }
 
-    /// True if the room would have accepted an ordinary event at its time, as far as the present state shows.
+    /// True if the author of an ordinary event had the right to send it to the room at the event's date, as far as the
+    /// present state shows.
     pub(crate) fn took(&self, event: &impl EventFields) -> bool {
         let standing = self
             .people
             .get(&event.pubkey())
             .map(|person| (person.standing, person.dated));
         match standing {
+            // Zap receipts and reports need no membership.
             _ if matches!(event.kind(), ZAP_RECEIPT | REPORT) => true,
-            // A former member's events count up to the date at which the membership ended.
+            // A member's events always count, and a former member's count up to the end of the membership.
             Some((standing, dated)) if standing == Standing::Member || event.created_at() <= dated => true,
             Some((Standing::Removed, _)) => false,
+            // The author has left or has never joined, which is enough unless only members may write.
             _ => !self.is(Flag::Restricted),
         }
     }
@@ -274,12 +281,14 @@ impl Room {
         admins.map(|(_, key)| key)
     }
 
-    /// The rank that a reader with these keys needs to see an event of the room. `None` if nobody sees the
-    /// event (RELAY-58).
+    /// The rank that a reader needs to see an event of the room, or `None` if nobody sees it (RELAY-58). `keys` are the
+    /// keys with which the reader has authenticated.
     ///
     /// `Rank::Stranger` means that this reader needs no rank.
     pub(crate) fn rank_to_read(&self, event: &impl EventFields, keys: &[PublicKey]) -> Option<Rank> {
         let kind = event.kind();
+        // Nobody sees the events of a damaged room, those of a deleted room except the deletion itself, or an event
+        // that a moderator has deleted.
         if self.is_damaged
             || self.about.is_deleted && kind != DELETE_ROOM
             || !self.erased.is_empty() && self.erased.contains(&event.id())
@@ -296,7 +305,8 @@ impl Room {
             _ => false,
         };
 
-        // The events that change a hidden room would reveal as much as its lists.
+        // A hidden room shows its lists only to members. The events that change the room would reveal as much, so they
+        // count as describing it too, except for the deletion of an event.
         let describes = ROOM_CONTROL.contains(&kind) && kind != DELETE_EVENT || ROOM_LISTS.contains(&kind);
 
         Some(match kind {
@@ -310,6 +320,7 @@ impl Room {
                 Rank::Moderator
             }
             _ if describes && self.is(Flag::Hidden) => Rank::Member,
+            // Even a private room shows its metadata, unless it is hidden.
             ROOM_METADATA => Rank::Stranger,
             _ => self.readers(),
         })

@@ -1,14 +1,15 @@
 //! The background services of rooms (RELAY-56). They keep a node's state current, assign the audiences of
 //! older events, and remove the events of purged rooms.
 //!
-//! A *room* is what NIP-29 calls a group. A *record* is a numbered event in which the relay signs a change of its
-//! rooms, as a list of edits. An event's *audience* is the room under which the store files it: the room in its `h`
-//! tag, or else the room of the event that it answers. A deleted room keeps its events, hidden, and can be brought
-//! back until it is *purged*.
+//! A *room* is what NIP-29 calls a group. A relay can run as several processes, its *nodes*, and each keeps the state
+//! of all rooms in memory (`node.part::<Rooms>()`). That state is built from *records*: numbered events in which the
+//! relay signs a change of its rooms. The *leader* is the one node that does the shared background work.
 //!
-//! `Rooms::news` signals each change of the rooms' state, and `Node::swaps` each change of the settings. The
-//! *leader* is the one node of a relay that does the shared background work. A *fail-over* replaces the database by
-//! a replica, which may lack the last records.
+//! An event's *audience* is the room under which the store files it: the room in its `h` tag, or else the room of the
+//! event that it answers. A deleted room keeps its events, hidden, and can be brought back until it is *purged*.
+//!
+//! `Rooms::news` signals each change of the rooms' state, and `Node::swaps` each change of the settings. A *fail-over*
+//! replaces the database by a replica, which may lack the last records.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,13 +25,14 @@ use crate::{
     settings::is_withdrawal,
 };
 
-/// The pause between two checks for purged rooms. Nobody sees their events meanwhile.
+/// The shortest time between two checks for purged rooms. The delay is harmless, because their events are hidden.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The seconds between two checks for deletions that can no longer be undone.
+/// The seconds between two checks for deleted rooms whose undo period is over, while nothing else changes.
 const EXPIRY_INTERVAL: i64 = 600;
 
-/// Registers the observer that applies each committed record, and returns the three services.
+/// Registers an observer, which the store calls with each commit and which applies the new records. Returns the three
+/// services.
 pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
     let observer = Arc::downgrade(node);
     let observing = Observing::new(&node.store, move |changes| {
@@ -40,7 +42,7 @@ pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
     });
 
     let follow = Service::on_every_node("rooms", move |node| {
-        // The service owns the observer, so both end together.
+        // This moves `observing` into the closure. Dropping it unregisters the observer, so that ends with the service.
         let _ = &observing;
         follow(node)
     });
@@ -71,7 +73,7 @@ async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
     }
 }
 
-/// Assigns the stored events to their rooms, as soon as the relay hosts any.
+/// Waits until the relay uses rooms, and then assigns audiences to the events that are already stored.
 async fn assign(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let mut news = rooms.news.subscribe();
@@ -89,8 +91,9 @@ async fn assign(node: Arc<Node>) -> Result<(), ServiceError> {
 async fn remove_purged(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let mut news = rooms.news.subscribe();
-    // The purged rooms whose events are removed. It is a prefix of the state's list of purged rooms, which normally
-    // only grows.
+    // The purged rooms that this loop has dealt with. The state lists the purged rooms in the order of their records,
+    // and `purged_from(n)` returns that list from index `n` on. The list normally only grows, so `cleared` is a prefix
+    // of it.
     let mut cleared = Vec::new();
     let mut swaps = node.swaps();
 
@@ -98,13 +101,14 @@ async fn remove_purged(node: Arc<Node>) -> Result<(), ServiceError> {
         let next_check = node.clock.now().saturating_add(EXPIRY_INTERVAL);
         deletion::purge_expired(&node).await?;
 
-        // Check that the list still has the last cleared room in the same place. If a fail-over has changed that,
-        // start again.
-        let known = cleared.len().saturating_sub(1);
-        if rooms.purged_from(known).first() != cleared.last() {
+        // A fail-over can lose records, and so change the list. Start again unless the last cleared room is still at
+        // its index.
+        let last_index = cleared.len().saturating_sub(1);
+        if rooms.purged_from(last_index).first() != cleared.last() {
             cleared.clear();
         }
 
+        // A *damaged* room may have lost a record. Its state is uncertain, so its events stay.
         for id in rooms.purged_from(cleared.len()) {
             if rooms
                 .get(&id)

@@ -1,16 +1,16 @@
-//! The rooms as this node knows them (RELAY-57).
+//! The rooms as this node, one process of the relay, knows them (RELAY-57).
 //!
-//! Each change is a numbered *record*: an event that the relay signs, and stores right before the event that
-//! causes it. So the rooms change at the same offset of the change log on every node, and a copy of the store
-//! has them too.
+//! A *room* is what NIP-29 calls a group. Each change of the rooms is a numbered *record*: an event that the relay
+//! signs, with its number in the tag `n` and its edits as the content. It is stored right before the event that causes
+//! it. The *change log* lists the store's events in commit order, each at an *offset*. So the rooms change at the same
+//! offset on every node, and a copy of the store has them too.
 //!
-//! [`Rooms::observe`] applies each record as it commits. [`Rooms::read`] fetches the records that the
-//! observer has missed, and `loading.rs` rebuilds everything at the start, after a gap and after a fail-over.
+//! [`Rooms::observe`], the *observer*, is called for each commit, and applies its records. [`Rooms::read`] fetches the
+//! records that the observer has missed. `loading.rs` rebuilds the state from all records at the start, after a gap in
+//! the numbers, and after a *fail-over*, which replaces the database by a replica that may lack the last records.
 //!
-//! A *room* is what NIP-29 calls a group. The *change log* has the store's accepted events in commit order, and the
-//! *observer* is the callback that hears of each commit. A *fail-over* replaces the database by a replica, which
-//! may lack the last records. A record is *lost* if it is damaged or missing. A repair writes a record that
-//! rebuilds the affected rooms.
+//! A record is *lost* if it is damaged or missing. The rooms that it may have changed are then marked as damaged, and
+//! nobody can read or write in them. A *repair* writes a record that rebuilds those rooms.
 //!
 //! An event's *audience* is the room under which the store files it: the room in its `h` tag, or else the room of
 //! the event that it answers. A reply is *held*, so that only its author can read it, while its parent is missing
@@ -39,10 +39,11 @@ use tokio::sync::{Mutex, watch};
 use super::{Edit, Edits, Flag, Room, Standing, held::HeldAuthors, loading};
 use crate::{kinds::ROOM_RECORD, node::Node, settings::Settings, tags::values};
 
-/// The number of records that one query asks for: in the first query, and in each further one.
+/// The number of records that one query of `Rooms::read` asks for: in the first query, and in each further one.
 const WINDOWS: [u64; 2] = [4, 256];
-/// The most times that one call loads all records. In a damaged file, two queries may never agree.
+/// The most times that one `Rooms::read` loads all records. In a damaged file, two queries may never agree.
 const MAX_LOADS: u32 = 4;
+/// The error after `MAX_LOADS` loads.
 const UNSTEADY: &str = "the records of the rooms differ from one query to the next; run `esker check`";
 
 /// All rooms of a relay.
@@ -55,6 +56,7 @@ pub(crate) struct Rooms {
     /// The authors of held replies.
     pub(super) held_authors: HeldAuthors,
     state: RwLock<RoomsState>,
+    /// True once this node has seen any record.
     has_records: AtomicBool,
     /// True once each stored event of a room has its audience.
     are_assigned: AtomicBool,
@@ -92,11 +94,12 @@ pub(super) struct RoomsState {
     undoable: BTreeSet<String>,
     /// The ids of the purged rooms, in the order of the records.
     purged: Vec<String>,
-    /// How many deleted rooms do not count towards `rooms.max`.
+    /// How many rooms have *freed their place*, because an operator has deleted or purged them. Unlike other deleted
+    /// rooms, they do not count towards the configured limit `rooms.max`.
     freed: usize,
 }
 
-/// The condition of the records, for a check.
+/// The numbers of lost records, for the checks of the relay's state.
 pub(super) struct RecordHealth {
     /// How many records were lost since the last repair.
     pub(super) unrepaired_records: u64,
@@ -107,11 +110,12 @@ pub(super) struct RecordHealth {
     pub(super) is_foreign: bool,
 }
 
-/// Parses the number in one of a record's tags.
+/// Parses the number in a record's tag with this name.
 fn count_in(record: &Event, tag: &str) -> Option<u64> {
     values(record, tag).next()?.parse().ok()
 }
 
+/// The number of a record, or 0 if it has none.
 pub(super) fn number_of(record: &Event) -> u64 {
     count_in(record, "n").unwrap_or_default()
 }
@@ -148,6 +152,7 @@ impl RoomsState {
 
         self.last_number = number_of(record);
         self.last_applied = Some((self.last_number, record.id()));
+        // Only the record of a repair has this tag. It says how many lost records are repaired in total.
         let lost = count_in(record, "lost");
         self.repaired_records = lost.unwrap_or(self.repaired_records);
 
@@ -155,6 +160,8 @@ impl RoomsState {
             let room = Arc::make_mut(self.rooms.entry(id.clone()).or_default());
             let was_purged = room.is_purged();
             let had_freed = room.about.has_freed_place;
+
+            // Keep `joined` up to date if the edit changes a person's membership.
             if let Edit::Person(key, person) = &edit
                 && let Some(key) = PublicKey::from_hex(key)
             {
@@ -165,7 +172,7 @@ impl RoomsState {
             room.apply(edit);
             include(&mut self.open, &id, !room.is(Flag::Private));
             self.freed = self.freed + usize::from(room.about.has_freed_place) - usize::from(had_freed);
-            // The record of a repair reopens the rooms that it edits.
+            // A room that the record of a repair edits is no longer damaged.
             room.is_damaged &= lost.is_none();
             include(&mut self.undoable, &id, room.about.deleted_at.is_some());
             if room.is_purged() && !was_purged {
@@ -187,8 +194,8 @@ impl Rooms {
         self.has_records() || settings.rules.has_rooms || self.held_authors.has_any()
     }
 
-    /// True if a room is private, deleted ones included. A record that is lost or not yet applied may have
-    /// made one so.
+    /// True if any room is private, deleted rooms included. Also true if a record is lost or not yet applied, because
+    /// that record may have made a room private.
     pub(super) fn has_private(&self) -> bool {
         let state = self.state.read();
         state.open.len() < state.rooms.len()
@@ -214,7 +221,7 @@ impl Rooms {
         self.are_assigned.load(SeqCst)
     }
 
-    /// Assigns the stored events to their rooms, unless the relay has no rooms or has done that already.
+    /// Gives the stored events their audiences, unless the relay has no rooms or has done that already.
     pub(crate) async fn assign(&self, node: &Node) -> Result<(), Error> {
         if !self.are_assigned() && self.is_active(&node.settings()) {
             self.are_assigned
@@ -223,8 +230,8 @@ impl Rooms {
         Ok(())
     }
 
-    /// Calls `take` with the ids of the rooms whose ordinary events these keys may read. An id may occur
-    /// twice.
+    /// Calls `take` with the ids of the rooms that are not private, and of those in which one of these keys is a
+    /// member. An id may occur more than once.
     ///
     /// `take` runs under the state's read lock.
     pub(super) fn readable_by<T>(
@@ -241,8 +248,8 @@ impl Rooms {
         self.state.read().rooms.get(id).cloned()
     }
 
-    /// Returns the result of `question` for a room, which is `None` if it does not exist. Returns `false` instead
-    /// while the state is behind.
+    /// Calls `question` with a room, or with `None` if the room does not exist, and returns the result. While the state
+    /// is behind, returns `false` instead.
     pub(super) fn ask(&self, id: &str, question: impl FnOnce(Option<&Room>) -> bool) -> bool {
         let state = self.state.read();
         state.newest_heard <= state.last_number && question(state.rooms.get(id).map(|room| &**room))
@@ -276,7 +283,7 @@ impl Rooms {
         }
     }
 
-    /// The ids of the rooms whose deletion can be undone, each with its time.
+    /// The ids of the rooms whose deletion can be undone, each with the time of that deletion.
     pub(crate) fn undoable(&self) -> BTreeMap<String, i64> {
         let state = self.state.read();
         let since = |id: &String| Some((id.clone(), state.rooms.get(id)?.undoable_since()?));
@@ -296,6 +303,7 @@ impl Rooms {
     /// Applies the records among a commit's changes. Call this before the commit's events are sent to subscribers,
     /// so that a removed member gets no later event.
     pub(crate) fn observe(&self, changes: &[Change]) {
+        // The authors of held replies follow the same commits.
         if self.held_authors.observe(changes) {
             self.news.send_replace(());
         }
@@ -331,7 +339,7 @@ impl Rooms {
         }
     }
 
-    /// Returns when the state has every record up to an offset that was committed.
+    /// Makes sure that the state has every record up to `offset`, which must be committed already.
     pub(super) async fn catch_up(&self, node: &Node, offset: i64) -> Result<(), Error> {
         if offset > self.known_to.load(SeqCst) || self.is_behind() {
             self.read(node).await?;
@@ -378,7 +386,7 @@ impl Rooms {
                 (state.last_number, state.last_applied, state.newest_heard)
             };
 
-            // The last record is read again, which shows that the store still has it.
+            // Ask for the next numbers, and for the last applied record, to check that the store still has that one.
             let numbers = (from + 1..=from + window).chain(last.map(|(number, _)| number));
             let filter = Filter::default()
                 .kinds([ROOM_RECORD])
@@ -389,6 +397,8 @@ impl Rooms {
             records.sort_by_key(number_of);
 
             let mut state = self.state.write();
+            // There are three outcomes: the last applied record is gone, there are new records, or there are none. If
+            // there are none but the observer has heard of one during the query, the loop asks again.
             if last.is_some_and(|(_, last)| records.iter().all(|record| record.id() != last)) {
                 tracing::warn!(
                     "changes to rooms were lost, as happens in a fail-over; reading the rest again"
@@ -398,8 +408,9 @@ impl Rooms {
                 self.has_records.store(true, SeqCst);
                 for record in &records {
                     let number = number_of(record);
-                    // Skip a record that is already applied, and apply the next one. After a gap or an unreadable
-                    // record, everything is loaded again, because only that shows which rooms are affected.
+                    // Skip a record that is already applied, and apply the next one. A gap or an unreadable record
+                    // clears `is_loaded`, which skips the remaining records. The next round then loads everything
+                    // again, because only that shows which rooms are affected.
                     *is_loaded = *is_loaded
                         && (number <= state.last_number
                             || number == state.last_number + 1 && state.apply(record));

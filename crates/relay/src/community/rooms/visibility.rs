@@ -1,19 +1,23 @@
-//! Decides which events of rooms a reader sees (RELAY-58).
+//! Decides which events of rooms a reader sees (RELAY-58), and which events from other relays may enter a room.
 //!
-//! `sees` is the authority, and checks every event that a reader gets. `reach` only narrows the index scans,
-//! so it may include too much, but must include everything that `sees` allows.
+//! `sees` is the authority, and checks every event that a reader gets. `reach` only narrows the index scans, so it may
+//! include too much, but must include everything that `sees` allows.
 //!
-//! A *room* is what NIP-29 calls a group. An event's *audience* is the room under which the store files it: the
-//! room in its `h` tag, or else the room of the event that it answers. An event without one is *public*. A `Reach`
-//! names the audiences that a scan covers, and says whether it covers public events. A reply is *held*, so that
-//! only its author can read it, while its parent is missing and may belong to a private room. Its audience is
-//! `HELD`.
+//! # Terms
 //!
-//! A `Viewer` is a reader with its authenticated keys. Its `is_host` is true if this relay has rooms switched on,
-//! and its `guest_of` has the rooms that it reads like a member, whatever its keys. Only members read a *private*
-//! room, or see that a *hidden* one exists. A *record* is a numbered event in which the relay signs a change of its
-//! rooms, as a list of edits. A *list* is a replaceable event in which the relay describes a room to clients, such
-//! as its metadata or members. A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
+//! - A *room* is what NIP-29 calls a group. Only members read a *private* room, or see that a *hidden* one exists. A
+//!   key's `Rank` in a room ascends from `Stranger`, which everybody has, over `Member` and `Moderator` to `Admin`.
+//! - An event's *audience* is the room under which the store files it: the room in its `h` tag, or else the room of the
+//!   event that it replies to (*answers*). An event without an audience is *public*.
+//! - A reply is *held*, so that only its author can read it, while its parent is missing and may belong to a private
+//!   room. Its audience is `HELD`.
+//! - A `Viewer` is a reader with its authenticated keys. Its `is_host` is true if this relay has rooms switched on, and
+//!   its `guest_of` has the rooms that it reads like a member, whatever its keys.
+//! - A *record* is an event in which the relay stores a change of its rooms. A *list* is a replaceable event in which
+//!   it describes a room to clients, such as its metadata or members. Both are signed with the relay's `own_key`.
+//!
+//! Two kinds are public even with an `h` tag: `GROUP_MESSAGE`, whose tag names an encrypted group instead of a room,
+//! and `VANISH` (NIP-62).
 
 use std::sync::Arc;
 
@@ -37,7 +41,10 @@ use crate::{
 /// than by the rooms.
 const MANY_ROOMS: usize = 32;
 
-/// The node's rule for which events readers see, and which events from other relays enter a room.
+/// The relay's rule for which events readers see, and which events from other relays enter a room.
+///
+/// `self.0` is the state of all rooms, as built from the records. `self.0.ask(id, question)` calls `question` with the
+/// room, or with `None` if it is unknown. While the state is behind the store, `ask` returns `false` instead.
 pub(crate) struct RoomVisibility(pub(crate) Arc<Rooms>);
 
 /// Returns `true` if a viewer has at least a rank in a room. The relay's admins have every rank.
@@ -60,12 +67,15 @@ fn is_any(viewer: &Viewer, is: fn(&Settings, Operator) -> bool) -> bool {
 /// The rank that a viewer needs for an event of a room. `None` if nobody sees it.
 fn rank_to_read(viewer: &Viewer, room: &Room, event: Canonical<'_>) -> Option<Rank> {
     let needed = room.rank_to_read(&event, &viewer.keys)?;
+    // Reports usually need a room's moderator. Those who moderate for the whole relay need only the rank that reads the
+    // room's ordinary events (`readers`).
     if event.kind() == REPORT && (viewer.reads_reports || is_any(viewer, Settings::is_operator)) {
         return Some(needed.min(room.readers()));
     }
 
-    // An early answer arrived before its parent, so the room's rules could not refuse it. If they would have,
-    // only moderators see it (RELAY-117).
+    // An *early* reply arrived before its parent, so the room's rules could not refuse it. If the room would not have
+    // accepted it (`took`), only moderators see it (RELAY-117). Two cases are exempt: the reply is from before the room
+    // was made for events that were already stored (`adopted_at`), or its author is an admin of the relay.
     let is_unwelcome = event.is_early()
         && !room.took(&event)
         && room
@@ -77,7 +87,8 @@ fn rank_to_read(viewer: &Viewer, room: &Room, event: Canonical<'_>) -> Option<Ra
 }
 
 impl RoomVisibility {
-    /// Returns `false` if the relay has no rooms and no held replies, so that every event is visible.
+    /// Returns `false` if rooms are switched off, and the store has neither records nor held replies. Every event is
+    /// visible then.
     fn is_needed(&self, viewer: &Viewer) -> bool {
         viewer.is_host || self.0.has_records() || self.0.held_authors.has_any()
     }
@@ -96,10 +107,12 @@ impl RoomVisibility {
         })
     }
 
-    /// Returns `true` if a filter asks only for rooms that are closed to this reader.
+    /// Returns `true` if a filter asks only for rooms that are *closed* to this reader, who may be told so instead of
+    /// getting an empty result. This is unrelated to NIP-29's flag `closed`.
     ///
-    /// The answer must not tell a hidden room from one that does not exist. For an anonymous reader, a
-    /// missing room therefore counts as closed. For a reader with a key, a hidden room does not.
+    /// A private room is closed to readers who are not members. But the result must not tell a hidden private room from
+    /// a room that does not exist. So both count as closed for an anonymous reader, and neither does for a reader with
+    /// a key.
     fn is_closed(&self, viewer: &Viewer, filter: &Filter) -> bool {
         // A filter with a `p` tag is never closed, because a former member may still find the events about their
         // own key.
@@ -108,6 +121,7 @@ impl RoomVisibility {
         };
 
         let is_anonymous = viewer.keys.is_empty() && viewer.is_host;
+        // A deleted or damaged room counts as one that does not exist.
         let is_shut = |id: &str, room: Option<&Room>| match room
             .filter(|room| !room.about.is_deleted && !room.is_damaged)
         {
@@ -128,7 +142,11 @@ fn named(filter: &Filter, name: char) -> Option<&SortedList<Box<str>>> {
         .map(|tag| &tag.values)
 }
 
-/// The ids of the rooms to whose events and private lists a filter is limited.
+/// Returns the ids of the rooms to which a filter is limited: its `d` values if it asks only for lists, and otherwise
+/// its `h` values.
+///
+/// Returns `None` if it names no rooms, or asks for a kind that needs no membership: `GROUP_MESSAGE`, or the metadata,
+/// which even a private room shows unless it is hidden.
 fn rooms_of(filter: &Filter) -> Option<&SortedList<Box<str>>> {
     match &filter.kinds {
         Some(kinds) if has(kinds, &kind::GROUP_MESSAGE) || has(kinds, &ROOM_METADATA) => None,
@@ -163,6 +181,7 @@ impl VisibilityRule for RoomVisibility {
         match event.kind() {
             ROOM_RECORD => false,
             kind::GROUP_MESSAGE | kind::VANISH => true,
+            // One of the relay's own lists. Its `d` tag (`identifier`) is the id of its room.
             kind if ROOM_LISTS.contains(&kind) && self.0.own_key.get() == Some(&event.pubkey()) => {
                 self.sees_in(viewer, &event.identifier(), event)
             }
@@ -181,15 +200,18 @@ impl VisibilityRule for RoomVisibility {
         }
     }
 
+    /// Returns the parts of the index that a scan for this filter must cover: whether the public events, and which of
+    /// the events with an audience. The index has the latter under a `Name`, such as that of their room.
     fn reach(&self, viewer: &Viewer, filter: &Filter) -> Reach {
-        // Nothing is narrowed for a viewer who may read beyond its own rooms, or until all stored events have their
-        // audiences (`are_assigned`).
+        // Nothing is narrowed for a viewer who may read beyond its own rooms, or until all stored events have been
+        // filed under their audiences (`are_assigned`).
         let reads_all = !viewer.is_host || !viewer.guest_of.is_empty() || is_any(viewer, Settings::is_admin);
         if reads_all || !self.0.are_assigned() {
             return Reach::ALL;
         }
 
-        // Only two kinds can have an `h` tag and be public.
+        // `asked` has the rooms that the filter names. Such a filter matches public events only of the two kinds that
+        // are public despite an `h` tag.
         let kinds = filter.kinds.as_deref();
         let asked = named(filter, 'h');
         let public = asked.is_none()
@@ -199,7 +221,8 @@ impl VisibilityRule for RoomVisibility {
                     .any(|kind| kinds.contains(kind))
             });
 
-        // The readable rooms that the filter can match, or `None` if they are too many to be worth naming.
+        // `names` has the readable rooms that the filter can match. It is `None` if they are more than `MANY_ROOMS` and
+        // the filter is *selective*: it has authors or other tags, by which its events are found faster.
         let is_selective = filter.authors.is_some() || asked.is_none() && !filter.tags.is_empty();
         let names = self.0.readable_by(&viewer.keys, |ids| {
             let ids = ids
@@ -210,7 +233,8 @@ impl VisibilityRule for RoomVisibility {
             names.collect::<Option<SortedList<Box<str>>>>()
         });
 
-        // Naming the rooms gains nothing if the filter has ids, or asks only for readable rooms.
+        // Naming the rooms gains nothing if the filter has ids, or asks only for readable rooms. The scan then covers
+        // all audiences, and `sees` removes what the viewer may not read.
         let is_narrower = |names: &SortedList<_>| {
             filter.ids.is_none() && asked.is_none_or(|asked| asked.len() > names.len())
         };
@@ -218,8 +242,9 @@ impl VisibilityRule for RoomVisibility {
             return Reach::new(public, Among::Everything);
         };
 
-        // In other rooms, a reader still sees the metadata and the events about their own keys. Their own
-        // held replies are visible too.
+        // Beyond the readable rooms, a reader sees three things: the events about their own keys (`Name::Person`), the
+        // rooms' metadata, and their own held replies. Each is added only if the filter can match it. The metadata is
+        // signed by the relay, and neither it nor a held reply has an `h` tag.
         let own_key = self.0.own_key.get().filter(|_| self.0.has_records());
         let is_by_relay =
             own_key.is_some_and(|own| filter.authors.as_ref().is_none_or(|authors| has(authors, own)));
@@ -240,7 +265,8 @@ impl VisibilityRule for RoomVisibility {
         )
     }
 
-    /// True if the rule hides no event without an audience.
+    /// Returns `true` if every viewer sees all public events. That holds once all stored events of rooms have their
+    /// audiences.
     fn sees_public(&self) -> bool {
         self.0.are_assigned()
     }
@@ -267,11 +293,14 @@ impl VisibilityRule for RoomVisibility {
     fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), PrefixedReason>> {
         let settings = node.settings();
         let kind = event.kind();
+        // Rooms do not restrict deletion requests (NIP-09) and requests to vanish, or events that `RoomHandler`, which
+        // handles the events that clients send to rooms, would not take.
         if is_withdrawal(kind) || kind != ROOM_RECORD && !RoomHandler.wants(node, event) {
             return None;
         }
 
-        // The order of these changes is unknown, so they could contradict the state.
+        // The kinds that change a room are accepted only from clients. From another relay, they arrive in an unknown
+        // order, and could contradict the state. With rooms switched off, no event of a room is accepted.
         if kind == ROOM_RECORD || ROOM_CONTROL.contains(&kind) || !settings.rules.has_rooms {
             return Some(Err(PrefixedReason::blocked(CLIENTS_ONLY)));
         }
@@ -281,6 +310,7 @@ impl VisibilityRule for RoomVisibility {
             )));
         }
 
+        // The event's own time stands in for `now`, so that its age does not count.
         let request = Request {
             event,
             rooms: &|id| self.0.get(id),

@@ -1,11 +1,12 @@
-//! The changes that operators make with the forms of the console, to one entry or to many (RELAY-67).
+//! Handles the forms with which operators change the relay's settings in the web console (RELAY-67).
 //!
 //! A *change* sets one *entry* of a *subject*: for example, it bans one key (the entry) among the authors (the
 //! subject). An *action* is the group of changes that one form makes. Each change has a number, and an action has that
-//! of its first change. `Console` is the request of a signed-in operator, and `console.by` is that operator.
+//! of its first change. The settings are stored as a stream of `Record`s, and a change is one kind of record.
+//! `Console` is the request of a signed-in operator, and `console.by` is that operator.
 //!
 //! A form with check boxes is a *selection*. It sends each ticked row as `entry` and every row as `listed`, and it
-//! sends `all` if "Select all" is ticked.
+//! sends `all` if "Select all" is ticked. Each of its buttons sends a `choice`: a subject, a space and a decision.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -36,6 +37,7 @@ pub(super) struct ChangeForm {
     pub(super) decision: String,
     /// The operator's reason, or the new text if the decision is `text`.
     pub(super) reason: String,
+    /// One change for each distinct entry. There is at least one.
     pub(super) changes: Vec<Change>,
 }
 
@@ -61,6 +63,7 @@ impl ChangeForm {
         };
 
         let right = field(form, "right");
+        // Converts a submitted value to the entry of a change. Only the values of a selection are split at a space.
         let entry = |entry: String| match (subject, entry.split_once(' ').filter(|_| !choice.is_empty())) {
             // A selected event is `AUTHOR ID`, and the button decides which of the two is meant.
             (Subject::Author, Some((part, _))) | (Subject::Event, Some((_, part))) => part.to_owned(),
@@ -96,9 +99,11 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
         Err(reason) => return console.refuse(reason).await,
     };
 
-    // A change needs confirmation in three cases. First, its form has the field `ask`, except that allowing an entry
-    // needs confirmation only if that overrides an earlier decision. Second, it has several entries. Third, it deletes
-    // the events that a ban has hidden in the quarantine, which cannot be undone.
+    // A form needs confirmation in three cases:
+    // 1. It has the field `ask`. An `allow` is exempt, unless it lifts a ban or removes a membership's end date.
+    // 2. It has several entries.
+    // 3. It deletes events from the quarantine, where a ban keeps the events that it hides. That cannot be undone.
+    // The confirmation page submits the form again, with the field `confirmed`.
     let needs_confirmation = !field(&form, "ask").is_empty()
         && (submitted.decision != "allow" || confirm::overridden(&console, &submitted.changes[0]).is_some())
         || submitted.changes.len() > 1
@@ -110,7 +115,8 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
     let mut changes = submitted.changes;
     let mut other_records = Vec::new();
     if submitted.decision == DISMISS {
-        // Ending a membership takes several records, which replace the form's changes.
+        // The form's changes only name the keys. Ending a membership takes other changes, which clear the key's rights
+        // and its `allow`, and a record that clears its end date, if it has one.
         let keys: Vec<_> = changes
             .iter()
             .filter_map(|change| Target::of(change)?.author())
@@ -137,16 +143,15 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
 
 /// `POST /admin/undo`: restores the settings from before the changes that the form lists.
 pub(super) async fn undo(console: Console, form: Bytes) -> Page {
-    // These are the numbers of the changes.
-    let mut offsets: Vec<i64> = fields(&form, "change")
-        .map(|offset| offset.parse().unwrap_or_default())
+    let mut numbers: Vec<i64> = fields(&form, "change")
+        .map(|number| number.parse().unwrap_or_default())
         .collect();
-    offsets.sort_unstable();
-    offsets.dedup();
+    numbers.sort_unstable();
+    numbers.dedup();
 
-    if let Some(reason) = offsets
+    if let Some(reason) = numbers
         .iter()
-        .find_map(|offset| console.settings.stored.history.undoable(*offset).err())
+        .find_map(|number| console.settings.stored.history.undoable(*number).err())
     {
         return console
             .problem(StatusCode::NOT_FOUND, &format!("Nothing was changed: {reason}."))
@@ -155,7 +160,7 @@ pub(super) async fn undo(console: Console, form: Bytes) -> Page {
 
     redirect_back(
         &console,
-        console.site.node.undo(console.by, &offsets).await,
+        console.site.node.undo(console.by, &numbers).await,
         &form,
     )
     .await
@@ -173,11 +178,14 @@ async fn redirect_back(console: &Console, changed: Result<i64, ChangeError>, for
                 .action(action)
                 .last()
                 .map_or(action, |made| made.number);
-            // Without this wait, the next page would still show the events that the change hides.
+            // Events are hidden or restored in the background, in the order of the changes. Wait for the action's last
+            // change, or the next page would still show the events that it hides.
             let _ = tokio::time::timeout(CARRY_OUT_TIMEOUT, node.carried_out(last)).await;
 
+            // Go back to the form's page. The URL parameter `DONE` makes that page show a notice about the action.
             let page = with(&console.back(form), DONE, &action.to_string());
-            // An undo form says how many changes it leaves in place. The notice on the next page shows that number.
+            // In `SPARED`, an undo form sends the number of the action's changes that cannot be undone. Pass it on for
+            // the notice. `see` is a redirect with the status 303.
             Ok(match field(form, SPARED).parse::<u64>() {
                 Ok(spared) => see(&format!("{page}&{SPARED}={spared}")),
                 Err(_) => see(&page),

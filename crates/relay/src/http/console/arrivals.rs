@@ -1,5 +1,9 @@
-//! The page on which an operator reviews a wave of spam: the new keys, or the arrivals with one text, word or IP address
-//! (RELAY-62). An *arrival* is an event that was stored recently, whatever date it claims.
+//! The page on which an operator reviews a wave of spam: the new keys, or the arrivals with one text, word or IP
+//! address (RELAY-62). An *arrival* is an event that was stored recently, whatever date it claims.
+//!
+//! The page belongs to the operators' web console, and `Console` is the request of an operator who is signed in. Each
+//! node (a process of the relay) remembers a limited number of arrivals. The `pub(super)` items also serve the
+//! console's other pages.
 //!
 //! A *new key* is an author whose first event arrived in the chosen period. An arrival holds only a summary of its
 //! event, so the event is read by its *offset*, its position in the store's change log.
@@ -47,6 +51,7 @@ impl Period {
             .unwrap_or(Self::ALL[1])
     }
 
+    /// The arrivals of this period that every reader may see, the newest first.
     pub(super) fn recent(self, console: &Console) -> RecentArrivals<'_> {
         RecentArrivals::new(&console.site.node, self.1)
     }
@@ -83,7 +88,8 @@ pub(super) fn coverage(console: &Console, recent: &RecentArrivals<'_>) -> Markup
     }
 }
 
-/// As [`RecentArrivals::new_keys`], but without the operators, who need no review.
+/// Returns the new keys, except those of operators, who need no review. Also returns the number of authors who may be
+/// new too, because the node has not looked for their earlier events yet.
 pub(super) fn new_keys(console: &Console, recent: &RecentArrivals<'_>) -> (HashSet<PublicKey>, usize) {
     let (mut keys, unknown_authors) = recent.new_keys();
     keys.retain(|key| !console.settings.is_operator(Operator::Key(*key)));
@@ -124,7 +130,8 @@ pub(super) async fn page(console: Console) -> Page {
     let [text, word, address] = ["text", "word", "address"].map(|name| console.parameter(name));
     let recent = period.recent(&console);
 
-    // A row is an arrival and a number of events. It stands for one event, or for all events of an author.
+    // Both closures make the list's rows from the arrivals that pass a test. A row is an arrival and a number of
+    // events. `each` makes a row for every arrival. `by_author` makes one for every author, with their latest arrival.
     let each = |test: &dyn Fn(&Arrival) -> bool| {
         recent
             .arrivals
@@ -139,6 +146,8 @@ pub(super) async fn page(console: Console) -> Page {
             .into_iter();
         tallies.map(|(_, tally)| (tally.latest, tally.events)).collect()
     };
+
+    // The first usable parameter selects the list. `about` is the note or button above it, and `found` has its rows.
     // The parameter `text` is the fingerprint of an event's content, in hexadecimal.
     let (title, about, is_by_author, found): (_, _, _, Vec<(Arrival, u64)>) =
         if let Ok(text) = u64::from_str_radix(&text, 16) {
@@ -161,6 +170,7 @@ pub(super) async fn page(console: Console) -> Page {
             };
             (format!("Arrivals with “{word}”"), about, false, each(&has))
         } else if let Ok(network) = address.parse::<IpNet>() {
+            // The empty entry asks whether the operator may block IP addresses in general.
             if !console.may(Subject::Address, "", Value::Denied) {
                 return console
                     .problem(
@@ -169,6 +179,7 @@ pub(super) async fn page(console: Console) -> Page {
                     )
                     .await;
             }
+            // `sender` returns the IP address from which an arrival came, if the node knows it.
             let sender = recent.senders();
             let block = decide(Subject::Address, &address, "deny", "Block this address…");
             (
@@ -187,8 +198,12 @@ pub(super) async fn page(console: Console) -> Page {
             )
         };
 
-    // `TOGETHER` is the most changes of one form, so an operator can ban a whole page at once.
+    // A page has `TOGETHER` rows. That is the most changes that one submitted form can make, so an operator can ban a
+    // whole page at once. `pages` has the links to the neighbouring pages.
     let (shown, pages) = paged(&console, "page", &found, TOGETHER);
+
+    // Read the events of the shown rows, and the names of the people in them. `at` reads events by offset, and keeps
+    // those that pass its test.
     let events = console
         .queries()
         .at(shown.iter().map(|(arrival, _)| arrival.offset).collect(), |_| {
@@ -200,6 +215,7 @@ pub(super) async fn page(console: Console) -> Page {
         .people(events::people_in(events.iter().map(|(_, event)| event)))
         .await?;
 
+    // An arrival gets no row if its event was removed or hidden since.
     let row = |(arrival, count): &(Arrival, u64)| {
         let (_, event) = events.iter().find(|(offset, _)| *offset == arrival.offset)?;
         let more = if *count > 1 {
@@ -214,6 +230,7 @@ pub(super) async fn page(console: Console) -> Page {
             &format!(", arrived {}{more}", ago(console.now - arrival.at)),
         ))
     };
+    // The buttons that act on the selected rows.
     let choices = if is_by_author {
         ban(&console, Subject::Author, "Ban authors…")
     } else {
@@ -225,5 +242,6 @@ pub(super) async fn page(console: Console) -> Page {
         (about)
         div.card #page { (selection(shown.iter().filter_map(row).collect(), &choices, "None in this period.")) (pages) }
     };
+    // "Overview" is the tab of the console that is highlighted.
     console.page("Overview", &title, body).await
 }

@@ -2,6 +2,8 @@
 //!
 //! `Console` is the request of a signed-in operator. `console.may(subject, "", Value::Denied)` asks whether that
 //! operator may ban things of that type, and decides whether a button is shown. `decide` draws such a button.
+//!
+//! The first argument of `console.page` is the tab to highlight. It is empty because these pages belong to no tab.
 
 use axum::extract::Path;
 use esker_nostr::{
@@ -86,6 +88,7 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
 
     // `Some(true)` if an operator has allowed the author, `Some(false)` for a ban, and `None` without a decision.
     let decided = console.settings.stored.allows(target[0]);
+    // The operator's permission is checked for the ban of this particular author, with an empty reason.
     let change = Change::new(Subject::Author, &entry, Some(Value::Denied(String::new())));
     let may_ban = decided != Some(false)
         && console

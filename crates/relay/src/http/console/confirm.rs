@@ -1,11 +1,14 @@
 //! The page that asks an operator to confirm a change. It says what the change affects, and which entries it skips (RELAY-67).
 //!
-//! A change applies a decision (`allow`, `deny`, `text`, `clear` or `dismiss`) to an *entry*, such as a key, of a
-//! *subject*, such as the authors. `clear` takes an earlier decision back, and `dismiss` ends a membership.
+//! A change applies a *decision* to an *entry*, such as a key, of a *subject*, such as the authors. `allow` admits the
+//! entry, and makes an author a *member*. `deny` bans it, `text` sets a text, `clear` takes an earlier decision back,
+//! and `dismiss` ends a membership. Operators' decisions are kept in `settings.stored`, and override the configuration
+//! file. `console.by` is the operator who is signed in.
 //!
 //! A ban does not delete events at once. It hides them in the *quarantine*, in a *case* that has the number of the
 //! ban's change, so that it can be undone for some days. A change of `Subject::Quarantine` deletes a case forever.
-//! Uploaded files are banned as `Subject::Event`, with their hash as the id.
+//! A `Target` is the author or event whose events a ban hides. Uploaded files are banned as `Subject::Event`, with
+//! their hash as the id.
 
 use esker_nostr::{PublicKey, text::without_secret_keys};
 use hyper::Uri;
@@ -34,6 +37,7 @@ type Question = (String, Markup, String);
 
 /// Shows the question for a form. Confirming sends the form again, without the entries that would fail or do nothing.
 pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Uri) -> Page {
+    // Validate each change for this operator, without making it.
     let checked = match console
         .site
         .node
@@ -71,6 +75,7 @@ pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Ur
         .map(|(entry, reason)| (named(console, submitted.subject, &entry), reason))
         .collect();
 
+    // Load the names of the authors that the page lists.
     let key =
         |(subject, entry): &(Subject, String)| author(entry).ok().filter(|_| *subject == Subject::Author);
     let keys = affected
@@ -80,13 +85,17 @@ pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Ur
         .collect();
     let people = console.queries().people(keys).await?;
 
-    // The form is sent again with `confirmed`, so that `actions.rs` makes the changes.
+    // The form is sent again with `confirmed`, so that `actions.rs` makes the changes. Only the reason of a ban can
+    // still be edited. The button looks dangerous unless it takes a decision back, but clearing a role deletes it.
     let fields = html! {
         @for change in &submitted.changes { (hidden("entry", &change.entry)) }
         (hidden("confirmed", "yes")) (hidden("back", &back.to_string()))
         @if submitted.decision == "deny" && submitted.subject != Subject::Quarantine { (reason(&submitted.reason)) } @else { (hidden("reason", &submitted.reason)) }
         button.main.danger[submitted.decision != "clear" || submitted.subject == Subject::Role] { (button) }
     };
+
+    // The page has the question, the skipped entries and the affected ones. Authors and cases are always listed as
+    // affected. Other entries are listed if there are several, except for events, of which the question shows examples.
     let body = html! {
         section.card { (text) (form(submitted.subject, &submitted.decision, &fields)) a href=(back) { "Cancel" } }
         @if !skipped.is_empty() {
@@ -106,6 +115,8 @@ pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Ur
             }
         }
     };
+
+    // The empty name highlights none of the console's tabs.
     console.page("", &title, body).await
 }
 
@@ -122,7 +133,8 @@ fn named(console: &Console, subject: Subject, entry: &str) -> (Subject, String) 
     }
 }
 
-/// Returns the question before an entry is allowed, if that would lift a ban or remove the end date of a membership.
+/// Returns the question for an `allow` that would override an earlier decision, by lifting a ban or by removing the end
+/// date of a membership. Returns `None` for any other `allow`.
 pub(super) fn overridden(console: &Console, change: &Change) -> Option<Question> {
     let settings = &console.settings;
     let change = change.clone().checked().ok()?;
@@ -178,6 +190,7 @@ fn check_effect(console: &Console, submitted: &ChangeForm, change: Change) -> Re
             .ok_or_else(|| "this key is not a member".into());
     }
 
+    // A change without a value is a `clear`, which does nothing unless a decision is stored.
     match settings.stored.get(change.subject, &change.entry) {
         None if change.value.is_none() => Err("no operator has decided about it".into()),
         _ => Ok(change),
@@ -200,7 +213,7 @@ async fn question(console: &Console, submitted: &ChangeForm) -> Result<Question,
     for change in submitted.changes.iter().filter(|change| change.denies()) {
         files += node.count_files(change).await?;
     }
-    // Adds the number of files to a text such as "3 events".
+    // Adds the number of files to a text such as "3 events", which is the second value of `events::affected`.
     let with_files = |events: String| match files {
         0 => events,
         _ if events == counted(0, "event") => counted(files, "file"),
@@ -337,6 +350,8 @@ async fn effect_of_ban(console: &Console, subject: Subject, entry: &str) -> Resu
     let review = |name| html! { " " a href=(Period::WEEK.link(name, entry)) { "Review them" } };
 
     let effect = if let (Subject::Address, Ok(network)) = (subject, entry.parse::<IpNet>()) {
+        // `sender` returns the network that an event came from: one IPv4 address, or an IPv6 /64. It matches if it
+        // overlaps the banned network.
         let sender = recent.senders();
         // All arrivals (recently stored events) from the network get the same key, `()`, so they form a single tally.
         let sent = recent.by(|arrival| {

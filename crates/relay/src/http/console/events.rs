@@ -1,5 +1,8 @@
 //! Shows each event in the operators' web console, in the form that suits its kind, such as a profile, a note or a
-//! reaction (RELAY-61). `foreign` marks text that somebody else wrote, and `People` has the names of keys.
+//! reaction (RELAY-61).
+//!
+//! `Console` is the request of a signed-in operator. `People` maps public keys to the names in their profiles.
+//! `foreign` renders text that somebody else wrote, isolated so that its writing direction cannot reorder the page.
 
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use maud::{Markup, html};
@@ -48,8 +51,10 @@ pub(super) fn noun(event: &Event) -> String {
         9735 => "Zap receipt",
         9802 => "Highlight",
         10_000 => "Mute list",
+        // Kind 10050 lists the relays for private messages (NIP-17).
         kind::RELAY_LIST | 10_050 => "Relay list",
         ARTICLE => "Article",
+        // The events that manage or describe a room (NIP-29 group).
         other if ROOM_CONTROL.contains(&other) || ROOM_LISTS.contains(&other) => {
             return format!("Room event (kind {other})");
         }
@@ -58,7 +63,8 @@ pub(super) fn noun(event: &Event) -> String {
     noun.to_owned()
 }
 
-/// Splits a text into words. A word that mentions a person (NIP-27) comes with the key, and the mention's length in bytes.
+/// Splits a text into words, each with its trailing whitespace. A word that begins with a mention of a person
+/// (`nostr:npub1…`, NIP-27) comes with the public key, and the mention's length in bytes.
 fn words(text: &str) -> impl Iterator<Item = (&str, Option<(PublicKey, usize)>)> {
     text.split_inclusive(char::is_whitespace).map(|word| {
         let mention = word.strip_prefix("nostr:").and_then(|rest| {
@@ -108,7 +114,7 @@ fn text(people: &People, content: &str, most: usize) -> Markup {
             Some((key, length)) => text.extend(["@", &people.name(key), &word[length..]]),
             None => text.push_str(word),
         }
-        // A character has at most four bytes.
+        // Stop once the text is certainly longer than `most` characters, each of which has at most four bytes.
         if text.len() > 4 * most {
             break;
         }
@@ -118,10 +124,14 @@ fn text(people: &People, content: &str, most: usize) -> Markup {
 
 /// Shows what an event says, with at most `most` characters of its text.
 ///
-/// For a kind without a form of its own, that is the title and one text. A short excerpt prefers the `summary` tag.
-/// Otherwise the text is the content, or the `alt` tag if the content is empty.
+/// A kind without a form of its own shows its `title` tag, and then the first of these that applies:
+///
+/// - its `summary` tag, if `most` is no more than a list shows;
+/// - its `alt` tag, if the content is empty;
+/// - its content.
 pub(super) fn content(people: &People, event: &Event, most: usize) -> Markup {
     let link = |id: EventId| html! { a href={ "/admin/event/" (id) } { "an event" } };
+    // The event that a reaction or a repost refers to, and its author: the last `e` and `p` tags.
     let target = || {
         html! {
             @match last_tag(event, "e").and_then(EventId::from_hex) { Some(id) => (link(id)), None => "something" }
@@ -129,7 +139,7 @@ pub(super) fn content(people: &People, event: &Event, most: usize) -> Markup {
         }
     };
     let content = event.content();
-    let tags = |name| values(event, name).count() as u64;
+    let count = |name| values(event, name).count() as u64;
 
     html! {
         @match event.kind() {
@@ -143,8 +153,8 @@ pub(super) fn content(people: &People, event: &Event, most: usize) -> Markup {
                 (target())
             }
             kind::REPOST | kind::GENERIC_REPOST => { "Reposts " (target()) }
-            kind::CONTACTS => { "Follows " (counted(tags("p"), "key")) }
-            kind::DELETION => { "Asks to delete " (counted(tags("e") + tags("a"), "event")) "\n" (text(people, &content, most)) }
+            kind::CONTACTS => { "Follows " (counted(count("p"), "key")) }
+            kind::DELETION => { "Asks to delete " (counted(count("e") + count("a"), "event")) "\n" (text(people, &content, most)) }
             kind::RELAY_LIST | 10_050 => {
                 (text(people, &values(event, "r").chain(values(event, "relay")).collect::<Vec<_>>().join(", "), most))
             }
@@ -166,7 +176,7 @@ pub(super) fn content(people: &People, event: &Event, most: usize) -> Markup {
     }
 }
 
-/// An event in a list, with further facts after its kind and age.
+/// Shows an event in a list: its author, kind and age, then any text that the caller passes in `facts`, and an excerpt.
 pub(super) fn item(console: &Console, people: &People, event: &Event, facts: &str) -> Markup {
     html! {
         div.row {
@@ -177,7 +187,8 @@ pub(super) fn item(console: &Console, people: &People, event: &Event, facts: &st
     }
 }
 
-/// An event as a row that can be selected.
+/// Shows an `item` as a row with a check box. `entry` is the value that the box submits, and `label` is its name for
+/// screen readers.
 pub(super) fn row(console: &Console, people: &People, event: &Event, facts: &str) -> Row {
     Row {
         entry: format!("{} {}", event.pubkey(), event.id()),
@@ -208,7 +219,8 @@ pub(crate) async fn selectable(console: &Console, events: &[Event]) -> Result<Ma
 /// Pages stop counting here, because the busiest authors have millions of events.
 const COUNT_MAX: u64 = 2_000;
 
-/// Counts the events that a ban would hide. Returns their number, or `None` if there are too many, and the same in words.
+/// Counts the events that a ban of `targets` would hide. Returns their number, or `None` if there are too many, and a
+/// text for the page, such as `3 events`.
 pub(super) async fn affected(console: &Console, targets: &[Target]) -> Result<(Option<u64>, String), Failed> {
     let count = moderation::count(&console.site.node, targets, Some(COUNT_MAX)).await?;
     let over = if count.is_none() { "over " } else { "" };

@@ -1,8 +1,11 @@
-//! The lists and forms that the pages of the console share.
+//! The lists and forms that the pages of the *console*, the relay's web interface for operators, share.
 //!
 //! The forms post to `/admin/change` (`actions.rs`). Each names a *subject* (such as authors or words), one or more
 //! *entries* of it (such as a key), and a *decision* (such as `allow`, `deny`, or `clear` to take a decision back). The
-//! field `ask` requests a confirmation page. `foreign` marks text that somebody else wrote.
+//! form field `ask` requests a confirmation page before the change is made.
+//!
+//! `Console` is the context of one request, with its URL and its operator. `People` renders links to authors, and
+//! `foreign` renders text that somebody else wrote.
 
 use axum::response::{IntoResponse, Response};
 use hyper::{
@@ -29,13 +32,15 @@ pub(crate) fn list(items: impl IntoIterator<Item = Markup>, none: &str) -> Marku
     }
 }
 
-/// Returns one page of a list, and the links to its neighbours. The URL's parameter `name` has the page's number.
+/// Returns one page of `size` items, and the links to its neighbours. The URL's parameter `name` has the page's number,
+/// counted from 1.
 pub(crate) fn paged<'i, T>(console: &Console, name: &str, items: &'i [T], size: usize) -> (&'i [T], Markup) {
     let last = items.len().div_ceil(size).max(1);
     let page = console.parameter(name).parse().unwrap_or(1).clamp(1, last);
     let start = (page - 1) * size;
     let end = items.len().min(page * size);
 
+    // A link is the present URL with another page number, and with `name` as its fragment.
     let link = |page: usize, label| html! { a href={ (console.with(name, &page.to_string())) "#" (name) } { (label) } };
     let links = html! {
         @if last > 1 {
@@ -51,7 +56,8 @@ pub(crate) fn paged<'i, T>(console: &Console, name: &str, items: &'i [T], size: 
 
 /// A row of a [`selection`].
 pub(crate) struct Row {
-    /// The value of its check box, which is empty if the row cannot be selected. For an event, it is `AUTHOR ID`.
+    /// The value of its check box, which is empty if the row cannot be selected. For an event, it is the author's key
+    /// and the event's id, separated by a space.
     pub(crate) entry: String,
     /// The name of its check box for screen readers.
     pub(crate) label: String,
@@ -65,7 +71,8 @@ pub(crate) fn selection(rows: Vec<Row>, choices: &Markup, none: &str) -> Markup 
         return list(rows.into_iter().map(|row| row.body), none);
     }
 
-    // Each row is also sent as `listed`, so that "Select all" works without a script.
+    // Each row is also sent in the hidden field `listed`, which the server uses if "Select all" is checked. That needs
+    // no script. The label loses its direction marks, which could reorder the text around it.
     let item = |row: Row| {
         html! {
             div.pick {
@@ -89,17 +96,21 @@ pub(crate) fn selection(rows: Vec<Row>, choices: &Markup, none: &str) -> Markup 
     }
 }
 
-/// A button that decides about the selected rows.
+/// A button that applies a decision to the selected rows. It is styled as dangerous unless it only clears a decision.
 pub(crate) fn choice(subject: Subject, decision: &str, label: &str) -> Markup {
     html! { button.danger[decision != "clear"] name="choice" value={ (subject.name()) " " (decision) } { (label) } }
 }
 
 /// A [`choice`] that bans the selected rows, if the operator may do that.
 pub(crate) fn ban(console: &Console, subject: Subject, label: &str) -> Markup {
+    // The empty entry asks about the subject in general.
     html! { @if console.may(subject, "", Value::Denied) { (choice(subject, "deny", label)) } }
 }
 
-/// The entry of a subject, with a link to its page if it has one.
+/// Shows an entry of a subject, with a link to its page if it has one.
+///
+/// An event's id is shortened to 12 characters. An entry of `Subject::Right` is a holder and the role or method granted
+/// to it, separated by a space. A single IPv4 address is shown without its `/32`.
 pub(crate) fn link(people: &People, subject: Subject, entry: &str) -> Markup {
     html! {
         @match (subject, author(entry), entry.split_once(' ')) {
@@ -137,7 +148,8 @@ pub(crate) fn form(subject: Subject, decision: &str, fields: &Markup) -> Markup 
     }
 }
 
-/// A [`form`] with one button. The operator must confirm if its label ends with an ellipsis, or if it lifts a ban.
+/// A [`form`] with one button, which applies a decision to one entry. The operator must confirm if its label ends with
+/// an ellipsis, or if the decision is `allow`, which can lift a ban.
 pub(crate) fn decide(subject: Subject, entry: &str, decision: &str, label: &str) -> Markup {
     let fields = html! {
         (hidden("entry", entry)) @if label.ends_with('…') || decision == "allow" { (hidden("ask", "yes")) }

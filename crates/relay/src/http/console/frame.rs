@@ -3,6 +3,10 @@
 //! The *console* is the web interface at `/admin`. Each of its handlers takes a `Console`, whose extraction checks that
 //! an operator is signed in. After an *action* (the changes of one form), the browser is redirected to the page that it
 //! came from, and the frame shows a notice about that action.
+//!
+//! An *operator* may change some of the relay's settings, and an *admin* is an operator with every permission. The
+//! `Site` is the state that all HTTP handlers share. `foreign` safely shows text that somebody else wrote, and `mark`
+//! is the relay's icon.
 
 use std::sync::Arc;
 
@@ -26,7 +30,8 @@ use crate::{
 /// The URL parameter with the number of the action that has redirected to a page.
 pub(crate) const DONE: &str = "done";
 
-/// The field and the parameter with the number of changes that an undo leaves in place.
+/// The name of a form field and of a URL parameter. When an operator undoes an action, they carry the number of its
+/// changes that cannot be undone, for the notice on the next page.
 pub(crate) const SPARED: &str = "spared";
 
 /// The names of the sections, with their paths.
@@ -103,10 +108,12 @@ impl FromRequestParts<Arc<Site>> for Console {
 }
 
 impl Console {
+    /// Returns the store's queries, made on behalf of this operator.
     pub(crate) fn queries(&self) -> ConsoleQueries<'_> {
         ConsoleQueries::new(&self.site.relay, self.by)
     }
 
+    /// The URL's query string.
     pub(crate) fn query(&self) -> &str {
         self.uri.query().unwrap_or_default()
     }
@@ -121,7 +128,10 @@ impl Console {
         with(&self.uri, name, value)
     }
 
-    /// Returns the page from which a form was sent. A confirmation page passes it on in the field `back`.
+    /// Returns the page from which a form was sent, or else `/admin`. `form` is the request's body, and may be empty.
+    ///
+    /// That page is normally the `Referer`. If a confirmation page came in between, it names the original page in the
+    /// field `back`.
     pub(crate) fn back(&self, form: &[u8]) -> Uri {
         let referer = self.headers.get(REFERER).and_then(|value| value.to_str().ok());
         let named = field(form, "back")
@@ -130,7 +140,7 @@ impl Console {
             .or_else(|| referer?.parse().ok());
         let path = named.and_then(|uri| uri.into_parts().path_and_query);
 
-        // Only a page of this console is a safe target. The paths of its forms have no page.
+        // Only a page of this console is a safe target. The three listed paths only receive forms, and have no page.
         let is_page = |path: &str| {
             super::has_path(path) && !["/admin/change", "/admin/undo", "/admin/session"].contains(&path)
         };
@@ -138,7 +148,8 @@ impl Console {
             .map_or(Uri::from_static("/admin"), Uri::from)
     }
 
-    /// Returns `true` for an admin. Only admins may *inspect*, which means to see the data of others, such as jobs.
+    /// Returns `true` for an admin. The test is the permission `Inspect`, to see other people's data, which only admins
+    /// have.
     pub(crate) fn is_admin(&self) -> bool {
         self.settings.may(self.by, Action::Inspect).is_ok()
     }
@@ -158,11 +169,12 @@ impl Console {
             Ok(action) => history::notice(self, action).await?,
             Err(_) => html! {},
         };
-        // If this page answers a form, the script puts the form's own page into the browser's history instead, so that
-        // going back does not send the form again.
+        // If this page answers a form, `page.js` puts the page that had the form into the browser's history instead, so
+        // that going back does not send the form again.
         let sent_from = (self.method == Method::POST).then(|| self.back(b""));
 
-        // The tab "Files" appears only if uploads are enabled. That feature is the site's `interceptor`.
+        // The tab "Files" appears only if uploads are enabled, in which case the site has an `interceptor` for their
+        // requests.
         let page = html! {
             header.top {
                 a.skip href="#main" { "Skip to the content" }

@@ -1,7 +1,13 @@
 //! The history of operators' actions, with what each did to events, and the buttons that undo them.
 //!
-//! An *action* is the group of changes that one form or command made. A ban moves its events into a *case* of the
-//! quarantine, which has the number of that change. They can be restored until the case is deleted.
+//! A *change* sets one *entry* of the relay's settings, such as the ban of one author. Its *subject* is the type of
+//! that entry. Changes are numbered, and the history has a `HistoryEntry`, or *record*, for each. An *action* is the
+//! group of changes that one form or command made.
+//!
+//! A ban does not delete events at once. It hides them in the *quarantine*, as a *case* that has the number of that
+//! change. An undo restores them, until the undo period ends or an admin *purges* the case, which deletes it.
+//!
+//! `Console` is the context of one request to the web console, and `console.by` is the signed-in operator.
 
 use esker_nostr::{Event, PublicKey};
 use maud::{Markup, html};
@@ -31,8 +37,8 @@ const EXAMPLES: usize = 3;
 
 /// `GET /admin/changes`: the actions, newest first.
 pub(super) async fn page(console: Console) -> Page {
-    let record: Vec<&HistoryEntry> = console.settings.stored.history.iter().collect();
-    let actions: Vec<_> = record
+    let records: Vec<&HistoryEntry> = console.settings.stored.history.iter().collect();
+    let actions: Vec<_> = records
         .chunk_by(|one, next| one.action == next.action)
         .rev()
         .collect();
@@ -41,11 +47,12 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Changes", "Changes", body).await
 }
 
-/// A summary of the action that redirected to this page.
+/// A summary of the action that redirected to this page. After an undo, the URL parameter `SPARED` has the number of
+/// changes that the undo has left in place.
 pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Failed> {
-    let record = console.settings.stored.history.action(action);
+    let records = console.settings.stored.history.action(action);
     Ok(html! {
-        @if !record.is_empty() { div.notice role="status" { @for item in describe(console, &[&record], false).await? { (item) } } }
+        @if !records.is_empty() { div.notice role="status" { @for item in describe(console, &[&records], false).await? { (item) } } }
         @if let Ok(spared) = console.parameter(SPARED).parse() {
             p.notice.problem role="alert" {
                 "This undo left " b { (counted(spared, "change")) } " in place. It spares entries that were changed since, and those that your role "
@@ -55,9 +62,11 @@ pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Fai
     })
 }
 
-/// Describes the change that has set an entry, unless the page's notice already describes it.
+/// Describes the latest change of an entry, for the page about that entry. Shows nothing if that change has cleared
+/// the entry, or if the page's notice already describes it.
 pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
     let latest = console.settings.stored.history.latest(subject, entry);
+    // The URL parameter `DONE` has the number of the action in the notice.
     let is_told = |record: &HistoryEntry| console.parameter(super::frame::DONE) == record.action.to_string();
     Ok(
         match latest.filter(|record| record.change.value.is_some() && !is_told(record)) {
@@ -67,9 +76,10 @@ pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -
     )
 }
 
-/// The people whom a change names.
+/// The people whose names a change's description needs: the person it is about, and the operator who made it.
 fn people_in(record: &HistoryEntry) -> impl Iterator<Item = PublicKey> {
     let is_about_key = matches!(record.change.subject, Subject::Author | Subject::Right);
+    // An author's entry is a public key. A right's entry is its holder, a space, and what the holder is given.
     let holder = record.change.entry.split(' ').next().filter(|_| is_about_key);
     holder
         .and_then(|holder| author(holder).ok())
@@ -110,20 +120,22 @@ async fn describe(
     let mut keys = Vec::new();
     let mut examples = Vec::new();
     for action in actions {
-        let mut hidden: Vec<Event> = Vec::new();
+        // The action's changes share the `EXAMPLES` among them.
+        let mut hidden_events: Vec<Event> = Vec::new();
         for record in action
             .iter()
             .filter(|record| deleted_at(record).is_some())
             .take(EXAMPLES)
         {
-            hidden.extend(
+            hidden_events.extend(
                 queries
                     .examples(record.number, EXAMPLES.div_ceil(action.len()))
                     .await?,
             );
         }
-        hidden.truncate(EXAMPLES);
+        hidden_events.truncate(EXAMPLES);
 
+        // Names are needed for the listed changes, and for the summary, which `groups` divides into similar changes.
         keys.extend(
             action
                 .iter()
@@ -132,11 +144,12 @@ async fn describe(
                 .chain(groups(action).iter().map(|group| group[0]))
                 .flat_map(people_in),
         );
-        keys.extend(events::people_in(&hidden));
-        examples.push(hidden);
+        keys.extend(events::people_in(&hidden_events));
+        examples.push(hidden_events);
     }
     let people = queries.people(keys).await?;
 
+    // Renders one action.
     let item = |(action, examples): (&&[&HistoryEntry], Vec<Event>)| {
         // The action's cases that can still be restored, each with the time of its deletion.
         let held: Vec<_> = action
@@ -147,6 +160,7 @@ async fn describe(
         let is_lost = |record: &&HistoryEntry| {
             settings.stored.bans.contains_key(&record.number) && record.events > Some(0)
         };
+        // The content of the form that purges these cases. To "deny" an entry of `Subject::Quarantine` is to purge it.
         let purge = html! { @for (case, _) in &held { (hidden("entry", &case.to_string())) } button.danger { "Delete forever…" } };
 
         html! {
@@ -184,14 +198,14 @@ async fn describe(
 /// The button for those changes of an action that the operator can undo.
 fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
     let settings = &console.settings;
-    // The operator needs the right to make the change that reverses this one.
+    // The operator needs the right to make the change that reverses this one, which comes first in `undoing`.
     let may = |record: &HistoryEntry| {
         settings
             .check_permission(console.by, &record.undoing()[0])
             .is_ok()
     };
     // The changes that the button undoes.
-    let open: Vec<_> = action
+    let undoable: Vec<_> = action
         .iter()
         .copied()
         .filter(|record| settings.stored.history.undoable(record.number).is_ok() && may(record))
@@ -204,14 +218,14 @@ fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
             .is_ok()
     };
     let mut spared = settings.stored.not_undone(action[0].action);
-    spared.retain(|record| is_in(action, record) && !is_in(&open, record));
+    spared.retain(|record| is_in(action, record) && !is_in(&undoable, record));
 
     html! {
-        @if !open.is_empty() {
+        @if !undoable.is_empty() {
             form method="post" action="/admin/undo" {
-                @for record in &open { (hidden("change", &record.number.to_string())) }
+                @for record in &undoable { (hidden("change", &record.number.to_string())) }
                 @if !spared.is_empty() { (hidden(SPARED, &spared.len().to_string())) }
-                button { "Undo" @if open.len() < action.len() { " " (open.len()) " of " (action.len()) } }
+                button { "Undo" @if undoable.len() < action.len() { " " (undoable.len()) " of " (action.len()) } }
             }
         }
     }
@@ -220,6 +234,7 @@ fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
 /// Says how many events an action has hidden, restored or deleted.
 fn outcome(action: &[&HistoryEntry]) -> String {
     type EffectTest = fn(Effect) -> bool;
+    // Each effect has its word for finished work, its word for work in progress, and its test.
     let effects: [(&str, &str, EffectTest); 3] = [
         ("hidden", "hiding", |effect| matches!(effect, Effect::Hide(_))),
         ("restored", "restoring", |effect| {

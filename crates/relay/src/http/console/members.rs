@@ -1,7 +1,11 @@
 //! The page of the operators' web console that lists the relay's members (RELAY-65).
 //!
-//! A *member* is an author whom an operator, the configuration or an invite has allowed. `Console` is the request of a
-//! signed-in operator, and `settings.stored` has the decisions that operators have made at run time.
+//! A *member* is an author whom an operator, the configuration or an invite has allowed, or who has a role. An
+//! *operator* may change the relay's settings, and a *role* is a named set of such permissions.
+//!
+//! `Console` is the request of a signed-in operator, and `settings.stored` has the decisions that operators have made
+//! at run time. Each decision is about one *entry* of a `Subject`, such as the key of an author. The forms on this page
+//! submit such decisions. `foreign` safely shows text that somebody else wrote.
 
 use esker_nostr::PublicKey;
 use maud::{Markup, html};
@@ -42,6 +46,7 @@ pub(super) async fn page(console: Console) -> Page {
     });
 
     let (shown, pages) = paged(&console, "page", &all, MEMBERS);
+    // Look up the display names of the shown members, and of the operators who may have added them.
     let people = console
         .queries()
         .people([shown, &origin::operators(&console)].concat())
@@ -70,12 +75,16 @@ pub(super) async fn page(console: Console) -> Page {
         }
     };
 
+    // The empty entry asks whether the operator may allow authors in general.
     let may_allow = console.may(Subject::Author, "", Value::Allowed);
+    // The field `ask` requests a confirmation page if adding the member overrides an earlier decision, such as a ban.
     let new = html! {
         (labelled("Public key", &html! { input name="entry" required placeholder="npub1…"; })) (reason(""))
         (hidden("ask", "yes")) button.main { "Add the member" }
     };
 
+    // A group of authors in the configuration can include everybody whom some keys follow (`follows_of`).
+    // `settings.members()` leaves those out, and the page says so.
     let body = html! {
         p {
             (counted(all.len() as u64, "member")) ". "
@@ -112,7 +121,8 @@ pub(super) fn badges(console: &Console, key: PublicKey) -> Markup {
     }
 }
 
-/// The form that gives a key a role.
+/// The form that gives a key a role, which is a decision about `Subject::Right`. An operator from the configuration has
+/// every permission, and so gets no form.
 pub(super) fn role_form(console: &Console, key: PublicKey) -> Markup {
     let fields = html! {
         (hidden("entry", &key.to_string()))
@@ -122,7 +132,7 @@ pub(super) fn role_form(console: &Console, key: PublicKey) -> Markup {
     html! { @if !console.settings.is_configured_operator(&key) { (form(Subject::Right, "allow", &fields)) } }
 }
 
-/// The relay's roles, as the options of a `select`.
+/// The relay's roles, as the options of a `select`. Each reads `id: description`, or `id` if the description is empty.
 pub(crate) fn role_options(console: &Console) -> Markup {
     html! {
         @for (id, text) in console.settings.stored.roles() {

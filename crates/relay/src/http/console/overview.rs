@@ -4,6 +4,8 @@
 //! An *arrival* is a recently stored event, whatever date it claims. It is known by its *offset* in the store's change
 //! log. A *finding* is the result of one health check. A `Tally` counts the arrivals that share an author, a text or an
 //! IP address.
+//! `Console` is the request of a signed-in operator. A *report* is a user's complaint about an event or an author
+//! (NIP-56). The *node* is this relay process, of which several may share a store.
 
 use esker_events_api::Stats;
 use esker_nostr::Event;
@@ -31,10 +33,11 @@ use crate::{
 /// The rows of each list.
 const ROWS: usize = 5;
 
-/// The fewest events that count as repeated.
+/// The fewest events with the same text for which that text is listed as repeated.
 const REPEATS: u64 = 3;
 
-/// The figures at the top of the page, which update themselves.
+/// `GET /admin/figures`: the alarms and figures at the top of the page. The page's script fetches them to keep them
+/// current.
 pub(super) async fn figures(console: Console) -> Page {
     let figures = figures_of(&console, &console.site.node.store.stats().await?);
     let findings = health::report(&console.site).await;
@@ -60,7 +63,8 @@ fn alarms(console: &Console, findings: &[Finding]) -> Markup {
     }
 }
 
-/// The other findings. They are outside the part that updates itself, because an update would close the list.
+/// The findings that need no attention. They are outside the part that updates itself, because an update would close
+/// the list.
 fn other_checks(findings: &[Finding]) -> Markup {
     html! {
         details {
@@ -83,6 +87,7 @@ fn with_code(text: &str) -> Markup {
     }
 }
 
+/// The relay's main figures, and a chart of the events in each of the last 24 hours.
 fn figures_of(console: &Console, stats: &Stats) -> Markup {
     let hours = console.site.activity.hours(console.now);
     let counters = &console.site.node.counters;
@@ -100,16 +105,20 @@ fn figures_of(console: &Console, stats: &Stats) -> Markup {
 /// `GET /admin`.
 pub(super) async fn page(console: Console) -> Page {
     let queries = console.queries();
+    // The span of time whose arrivals are shown, as chosen in the URL.
     let period = Period::of(&console);
     let (stats, reports) = tokio::try_join!(console.site.node.store.stats(), queries.reports())?;
+    // A notice if private rooms have open reports that this operator cannot read.
     let private = private_reports(&console).await?;
     let findings = health::report(&console.site).await;
 
     // Group the period's arrivals into four lists: new keys, repeated texts, active authors and busy addresses.
+    // `recent.by` returns a tally for each value, sorted by the number of authors and then of events, highest first.
     let recent = period.recent(&console);
     // `unknown` counts the authors who have not been checked for earlier events yet.
     let (new_keys, unknown) = arrivals::new_keys(&console, &recent);
     let mut authors = recent.by(|arrival| Some(arrival.author));
+    // The new keys, each with the offset of its latest event, newest first.
     let mut newest: Vec<_> = authors
         .iter()
         .filter(|(key, _)| new_keys.contains(key))
@@ -121,6 +130,7 @@ pub(super) async fn page(console: Console) -> Page {
     let mut texts = recent.by(|arrival| arrival.text);
     texts.retain(|(_, tally)| tally.events >= REPEATS);
 
+    // Only an operator who may block IP addresses gets to see them.
     let may_block = console.may(Subject::Address, "", Value::Denied);
     let mut addresses = if may_block {
         recent.by(recent.senders())
@@ -134,7 +144,8 @@ pub(super) async fn page(console: Console) -> Page {
     texts.truncate(ROWS);
     addresses.truncate(ROWS);
 
-    // Each row shows its latest event as a sample.
+    // Each row of an author or a text shows its latest event as a sample. Load those events, without filtering any out,
+    // and the names of the people in them.
     let latest = authors
         .iter()
         .map(|(_, tally)| tally)
@@ -148,9 +159,11 @@ pub(super) async fn page(console: Console) -> Page {
         .await?;
 
     let sample = |offset: i64| sample(&people, &found, offset);
+    // Shows a tally as a link to its arrivals, which the URL parameter `name` selects.
     let tallied = |name: &str, value: String, tally: &Tally| {
         html! { a href=(period.link(name, &value)) { (counted(tally.events, "event")) " by " (counted(tally.authors, "key")) } }
     };
+    // The number of reported events. The other entries of `reports` are about authors.
     let reported = reports
         .iter()
         .filter(|reported| reported.target.event().is_some())
@@ -202,7 +215,7 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Overview", "Overview", body).await
 }
 
-/// The beginning of the event at an offset.
+/// The first 100 characters of the event at an offset, if `found` has it.
 fn sample(people: &People, found: &[(i64, Event)], offset: i64) -> Markup {
     html! {
         @if let Some((_, event)) = found.iter().find(|(own, _)| *own == offset) { div.text.small { (events::content(people, event, 100)) } }

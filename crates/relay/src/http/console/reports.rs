@@ -25,13 +25,13 @@ use crate::{
 /// A dismissal is stored as a decision that allows the report's own event, with this text as its reason.
 pub(crate) const DISMISSED: &str = "dismissed report";
 
-/// The reported events and people on a page.
+/// The number of targets on a page.
 const TARGETS: usize = 20;
 
-/// The reports of a target that are visible before its list is expanded.
-const OPEN: usize = 3;
+/// The number of a target's reports that are visible before its list is expanded.
+const PREVIEWED: usize = 3;
 
-/// The reports of a target that are listed at all.
+/// The number of a target's reports that are listed at all.
 const LISTED: usize = 25;
 
 /// Returns a notice if private rooms have open reports that the operator cannot read. It is only for an admin who has
@@ -87,7 +87,11 @@ pub(super) async fn page(console: Console) -> Page {
 }
 
 /// Shows a reported event or person, the reports about it, and the buttons that settle them.
+///
+/// `foreign` isolates text that a client wrote. `console.may` with an empty entry asks whether the operator may make
+/// that kind of decision in general.
 fn card(console: &Console, people: &People, reported: &Reported, event: Option<&Event>) -> Markup {
+    // The keys that have given each reason. Up to eight reasons become badges, each with its number of keys.
     let mut reasons: BTreeMap<&str, BTreeSet<_>> = BTreeMap::new();
     for report in reported.reports.iter().filter(|report| !report.reason.is_empty()) {
         reasons.entry(&report.reason).or_default().insert(report.by);
@@ -120,11 +124,11 @@ fn card(console: &Console, people: &People, reported: &Reported, event: Option<&
                     @if let Some(event) = event { (events::item(console, people, event, "")) } @else if let Some(key) = author { (people.link(key)) }
                 }
                 li {
-                    (lines(0, OPEN))
-                    @if count > OPEN {
+                    (lines(0, PREVIEWED))
+                    @if count > PREVIEWED {
                         details {
-                            summary { (counted((count - OPEN) as u64, "more report")) }
-                            (lines(OPEN, LISTED - OPEN))
+                            summary { (counted((count - PREVIEWED) as u64, "more report")) }
+                            (lines(PREVIEWED, LISTED - PREVIEWED))
                             @if count > LISTED { p.small { "and " (number((count - LISTED) as u64)) " earlier ones" } }
                         }
                     }

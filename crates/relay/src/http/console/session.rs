@@ -155,8 +155,8 @@ async fn check_token(site: &Site, token: &str, purpose: &str) -> Result<Option<(
     Ok(operator.filter(is_valid).map(|operator| (operator, id)))
 }
 
-/// Creates a sign-in link, as a path with a query string. It works once, on any node of a relay that uses this
-/// store, and expires in ten minutes.
+/// Creates a sign-in link, as a path with a query string. It works once, on any node of a relay that uses this store,
+/// and expires in ten minutes. It signs in as `Operator::Local`: somebody who can open the store, and needs no key.
 pub async fn sign_in_path(store: &Store, clock: Clock) -> Result<String, Error> {
     sign_in_path_of(store, clock, Operator::Local).await
 }
@@ -263,7 +263,8 @@ async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
         site.node.clock.now().saturating_add(SESSION_SECONDS),
     );
 
-    // The cookie is restricted to HTTPS if a proxy, the relay's URL or the page's origin shows that the browser uses it.
+    // The cookie is restricted to HTTPS if the browser uses it. The evidence is a proxy's header, the page's origin, or
+    // one of the relay's configured URLs that names the requested host (`is_asked`).
     let origin = headers
         .get(ORIGIN)
         .and_then(|origin| Url::parse(origin.to_str().ok()?));

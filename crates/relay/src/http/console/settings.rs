@@ -5,6 +5,13 @@
 //!
 //! An override names a *subject* and an *entry* of it, such as `Subject::Relay` and `name`. A form with the decision
 //! `text` sends the new value in its field `reason`. The decision `clear` removes the override.
+//!
+//! A *right* is a role or a single management method (NIP-86). A *grant* gives a right to a *holder*, which is a key or
+//! a role. An *operator* may manage the relay, by a grant or by the configuration. An *admin* has every right.
+//!
+//! The helpers come from other modules. `console.may` tells whether the signed-in operator may set an entry.
+//! `form(subject, decision, fields)` renders a form, and `decide` a form with only a button. `foreign` shows text that
+//! somebody else wrote. `People` has the names with which keys are shown.
 
 mod lists;
 pub(super) mod origin;
@@ -28,8 +35,10 @@ use crate::{
 /// `GET /admin/settings`.
 pub(super) async fn page(console: Console) -> Page {
     let settings = &console.settings;
+    // The settings that are lists. Each gets a card.
     let lists = lists::all(&console);
 
+    // Look up the names of all keys that the page shows. `author` fails for a holder that is a role.
     let holders = settings
         .stored
         .grants()
@@ -74,8 +83,8 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Settings", "Settings", body).await
 }
 
-/// Says who has set one of the relay's own settings, with a button that returns it to the configuration. `key` is its key
-/// in the configuration, and `configured` is the value there.
+/// Shows the origin of the setting `entry` of `Subject::Relay`. An override gets a button that removes it. `key` is the
+/// setting's name in the configuration, and `configured` is its value in the configuration.
 fn origin_row(console: &Console, people: &People, entry: &str, key: &str, configured: &str) -> Markup {
     html! {
         div.row {
@@ -124,6 +133,7 @@ fn access_row(console: &Console, people: &People, entry: &str, is_limited: bool)
         WRITERS => ("write", "policy.writers", rules.lists.only_allowed),
         _ => ("read", "policy.readers", rules.only_allowed_read),
     };
+    // The end of the sentence that begins with "Everyone may write" or the like.
     let condition = match (entry, is_limited) {
         (WRITERS, true) if rules.accept_replies => ", and others may answer them",
         (WRITERS, false) if rules.demands.auth_to_write => " after authenticating",
@@ -132,7 +142,7 @@ fn access_row(console: &Console, people: &People, entry: &str, is_limited: bool)
         _ => "",
     };
 
-    // The button switches to the other choice.
+    // The button switches to the other choice. The field `ask` requests a confirmation page.
     let (other, whom) = if is_limited {
         (ALL, "everyone")
     } else {
@@ -154,6 +164,7 @@ fn operators(console: &Console, people: &People) -> Markup {
     let is_admin = console.is_admin();
     let row = |what: Markup, origin: Markup, button: Markup| html! { div.row { div.grow { (what) div.small { (origin) } } @if is_admin { (button) } } };
 
+    // Three kinds of rows: the operators that the configuration names, the grants made at run time, and the roles.
     let configured = settings.configured_operators().map(|(key, name)| {
         row(
             html! { (people.link(key)) " with every right" },
@@ -178,7 +189,7 @@ fn operators(console: &Console, people: &People) -> Markup {
         )
     });
 
-    // A role gets methods in the same way as a key.
+    // The fields of the forms that add a grant and a role. The methods that manage rights cannot be granted singly.
     let grant = html! {
         (labelled("Public key or role", &html! { input name="entry" required placeholder="npub1…"; }))
         (labelled("Permission", &html! {
@@ -204,6 +215,7 @@ fn operators(console: &Console, people: &People) -> Markup {
 
 /// The card with every key of the configuration. A key without an origin has its default, and is listed separately.
 fn configuration(values: &[Configured]) -> Markup {
+    // `rows(true)` are the keys that were set, and `rows(false)` those with their defaults.
     let rows = |is_chosen: bool| {
         let rows = values
             .iter()

@@ -1,7 +1,12 @@
-//! The work behind the relay: mirrors, hooks, services and slow queries, and the pages of `esker dashboard` for the jobs, streams, locks
-//! and schedules in its store (RELAY-66). Only admins see what may contain the data of others (RELAY-32).
+//! The "Work" page of the operators' web console, which shows the relay's background work (RELAY-66).
 //!
-//! This page belongs to the operators' web console. The dashboard's errors are pairs of an HTTP status and a text.
+//! The page has the status of the *services* (background tasks, such as mirrors and hooks) and the slow queries. It
+//! also embeds the pages of `esker dashboard` for the jobs, streams, locks and schedules in the relay's coordination
+//! store. These may contain the data of others, so operators who are not admins see only the job counts (RELAY-32).
+//!
+//! `Console` is the request of a signed-in operator. A *node* is one process of the relay. The dashboard's errors are
+//! pairs of an HTTP status and a text. `foreign` renders text that somebody else wrote, isolated so that it cannot
+//! reorder the text around it.
 
 use axum::body::Bytes;
 use esker_coord_api::internal::inspect_without_streams;
@@ -25,7 +30,7 @@ use crate::{
 
 const FOR_ADMINS: &str = "Only relay admins may do this.";
 
-/// `GET /admin/work`.
+/// `GET /admin/work`: the overview, or one of the dashboard's detail pages.
 pub(super) async fn page(console: Console) -> Page {
     let store = &console.site.node.coordination;
 
@@ -43,6 +48,7 @@ pub(super) async fn page(console: Console) -> Page {
         };
     }
 
+    // An inspection summarises the store. The streams are left out, because there may be very many.
     let inspection = inspect_without_streams(store).await?;
     let body = if console.is_admin() {
         match dashboard::overview(store, &inspection).await {
@@ -65,6 +71,7 @@ pub(crate) fn counts(queue: &QueueInspection) -> String {
     format!("{ready} ready, {scheduled} scheduled, {running} running, {dead} dead")
 }
 
+/// The coloured label for a service's health. `Elsewhere` means that the service does not run on this node.
 pub(crate) fn badge(health: Health) -> Markup {
     html! {
         @match health {
@@ -87,6 +94,7 @@ pub(crate) fn item(name: &str, badge: &Markup, text: &str) -> Markup {
 async fn services(console: &Console, inspection: &Inspection) -> Result<Markup, Failed> {
     let node = &console.site.node;
     let mut statuses = console.site.services.statuses(node, leader(inspection)).await?;
+    // The controls are the settings of the queues and the names of the paused schedules.
     let controls = node.coordination.controls().await?;
 
     // A *panel* draws the card of one feature, such as hooks. It takes the statuses that it shows out of `statuses`.
@@ -101,6 +109,7 @@ async fn services(console: &Console, inspection: &Inspection) -> Result<Markup, 
     })
 }
 
+/// The card with the slowest query of each recent minute that had a slow one on this node.
 fn slow_queries(console: &Console) -> Markup {
     let past = console.site.relay.slow_queries.past().into_iter();
     let items = past.map(|slow| {
@@ -127,7 +136,8 @@ pub(super) async fn change_dead_jobs(console: Console, form: Bytes) -> Page {
     act(&console, form.as_bytes(), "").await
 }
 
-/// Passes a form to the dashboard, if the operator is an admin.
+/// Passes a form to the dashboard if the operator is an admin, and redirects to the page that the dashboard names.
+/// `query` is the URL query of the page that has sent the form.
 async fn act(console: &Console, form: &[u8], query: &str) -> Page {
     if !console.is_admin() {
         return console.problem(StatusCode::FORBIDDEN, FOR_ADMINS).await;

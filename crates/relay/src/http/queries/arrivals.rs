@@ -1,7 +1,7 @@
-//! The *arrivals*, which are the events that were stored recently, counted by author, by text and by address (RELAY-62).
+//! Counts the *arrivals*, the recently stored events, by author, text or IP address, for the web console (RELAY-62).
 //!
-//! Each node remembers up to `REMEMBERED` arrivals in memory. An arrival's *offset* is its position in the store's
-//! change log, which begins at 1.
+//! Each *node* (process of the relay) remembers up to `REMEMBERED` arrivals in memory. An arrival's *offset* is its
+//! position in the store's change log, which begins at 1.
 
 use std::{
     cmp::Reverse,
@@ -18,7 +18,7 @@ use crate::{
     node::{Arrival, Node, REMEMBERED},
 };
 
-/// The arrivals of a period that every reader sees, the newest first.
+/// The arrivals of a period, the newest first. Only public events are included, which every reader may see.
 pub(crate) struct RecentArrivals<'n> {
     node: &'n Node,
     /// The time at which the period begins.
@@ -41,9 +41,11 @@ impl<'n> RecentArrivals<'n> {
         let mut arrivals = node.arrivals.all();
         let since = node.clock.now().saturating_sub(seconds);
 
-        // The node has probably forgotten arrivals of the period if its oldest one lies within the period, is not the
-        // log's first event, and the list is long. Removals shorten the list, so its length is judged by the span of
-        // its offsets, with a generous margin.
+        // The node has probably forgotten arrivals of the period if all of these hold:
+        // - Its oldest arrival lies within the period.
+        // - Its list may have been full. Removed events leave the list, so the test uses the span of the offsets rather
+        //   than the length. Half of `REMEMBERED` suffices, as a generous margin.
+        // - The log has changes before its oldest arrival.
         let ends = arrivals.first().zip(arrivals.last());
         let is_cut = |(newest, oldest): &(&Arrival, &Arrival)| {
             oldest.at > since
@@ -61,7 +63,8 @@ impl<'n> RecentArrivals<'n> {
         }
     }
 
-    /// Counts the arrivals that have a value, by that value. The values with the most authors come first, then those with the most events.
+    /// Groups the arrivals by the result of `value`, and skips those for which it is `None`. The groups with the most
+    /// authors come first, then those with the most events.
     pub(crate) fn by<V: Copy + Eq + Hash>(&self, value: impl Fn(&Arrival) -> Option<V>) -> Vec<(V, Tally)> {
         let mut tallies = HashMap::new();
         let mut seen = HashSet::new();
@@ -85,7 +88,9 @@ impl<'n> RecentArrivals<'n> {
         tallies
     }
 
-    /// The keys whose first event has arrived in the period, and the number of authors who are not looked up yet.
+    /// Returns the authors whose first event ever has arrived in the period, and the number of undecided authors.
+    ///
+    /// The node looks up each author's earlier events in the store. An author is undecided until that has happened.
     pub(crate) fn new_keys(&self) -> (HashSet<PublicKey>, usize) {
         let authors: HashSet<_> = self.arrivals.iter().map(|arrival| arrival.author).collect();
         // `first_seen` has each author who was looked up: with the time of their first event, or with `None` if the
@@ -103,6 +108,7 @@ impl<'n> RecentArrivals<'n> {
     /// Returns a function that finds the IP address from which an arrival came. For IPv6, that is the sender's /64 network.
     pub(crate) fn senders(&self) -> impl Fn(&Arrival) -> Option<IpNet> + use<> {
         let sender = self.node.arrivals.senders();
+        // `subscriber_network` clears the last 64 bits of an IPv6 address, and leaves an IPv4 address as it is.
         move |arrival| match subscriber_network(sender(arrival)?) {
             address @ IpAddr::V4(_) => Some(address.into()),
             network @ IpAddr::V6(_) => IpNet::new(network, 64).ok(),

@@ -94,6 +94,7 @@ impl Folder {
         blocking(move || fs::remove_file(path).and_then(|()| files::flush_folder(&folder))).await
     }
 
+    /// Fails with `StorageFull` if the disk has no more free space than `RESERVE`.
     pub(super) fn check_free_space(&self) -> io::Result<()> {
         if self.usable_space() == Some(0) {
             let text = format!("the disk of {} is nearly full", self.path.display());
@@ -114,6 +115,7 @@ impl Folder {
     }
 }
 
+/// Reads up to `CHUNK` bytes, and returns them with the reader of the remaining bytes.
 fn next_chunk(mut rest: io::Take<File>) -> io::Result<(Bytes, io::Take<File>)> {
     let mut chunk = vec![0; usize::try_from(rest.limit()).map_or(CHUNK, |left| left.min(CHUNK))];
     rest.read_exact(&mut chunk)?;

@@ -23,10 +23,11 @@ static FLUSHING: Semaphore = Semaphore::const_new(1);
 
 /// The bytes of an upload on a local disk, from where they can be read any number of times.
 pub(in crate::media) struct Spool {
-    /// The lock guards the file's position, because a failed request may still read while its retry begins.
+    /// The lock guards the file's position, because a failed request to a storage bucket may still read the file while
+    /// its retry begins.
     file: Arc<Mutex<File>>,
     folder: Folder,
-    /// The name under which it can be stored. A scratch file has none.
+    /// The name under which the upload will be stored, which the caller sets. `None` for a temporary file.
     pub(super) name: Option<String>,
     size: u64,
     unflushed: usize,

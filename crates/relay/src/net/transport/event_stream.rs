@@ -3,6 +3,9 @@
 //! `CHANGES` is the relay's request for events in the order in which they were stored, after a given *offset* in the
 //! store's change log. This transport feeds one such request to an ordinary session (a connection's protocol state),
 //! under the subscription id `changes`. It turns the session's answers into the records of the event stream.
+//!
+//! The session reads from a `StreamSource` and writes to a `StreamSink`, which passes chunks of records to the
+//! response's `StreamBody`.
 
 use std::{
     convert::Infallible,
@@ -120,6 +123,7 @@ pub(crate) struct StreamSink {
     settings: EventStreamOptions,
     /// Counts the chunks in flight against the connection's memory.
     memory: Charge,
+    /// Counts the bytes that are written, so that a long stream regularly yields to other tasks.
     budget: YieldBudget,
 }
 
@@ -176,7 +180,8 @@ impl StreamSink {
                     return !self.settings.is_live;
                 }
 
-                // Any other message is an error. Its reason is passed on only if the response has not begun.
+                // Any other message is an error, `["CHANGES", id, "ERR", reason]`. Its reason is passed on only if the
+                // response has not begun.
                 if let Some(begun_sender) = self.begun_sender.take() {
                     let reason = message[3].as_str().map(PrefixedReason::parse);
                     let reason = reason.unwrap_or_else(|| PrefixedReason::error("the relay gave no reason"));

@@ -234,6 +234,8 @@ impl WebSocketSink {
     }
 
     /// Appends a frame to the write buffer. A shared event body is copied only here on its way to a socket.
+    ///
+    /// `is_private` says that the frame may be secret, so its compressed size must not reveal its content.
     fn encode(&mut self, frame: &Frame, is_private: bool) {
         match frame {
             Frame::Ping(payload) => return self.control(Opcode::Ping, payload),
@@ -247,6 +249,7 @@ impl WebSocketSink {
             write_header(out, Opcode::Text, true, deflated.len());
             out.extend_from_slice(deflated);
         };
+        // `Sent::Nothing` means that the frame was not deflated, and is appended uncompressed below.
         let sent = self.deflate.as_mut().map_or(Sent::Nothing, |deflate| {
             deflate.deflate(frame, is_private, append)
         });

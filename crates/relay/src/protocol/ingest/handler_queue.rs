@@ -4,7 +4,8 @@
 //! even if no handler wants them, so that its events take effect in order.
 //!
 //! A *handler* is code that decides about events inside a *write turn*: a transaction in which it reads and writes
-//! while other writers wait.
+//! while other writers wait. An `Accepted` event has passed the signature check and the policies, and its *publisher*
+//! is the connection that sent it. To *answer* an event is to send that connection its `OK` message.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -46,9 +47,9 @@ impl HandlerQueue {
         Self { handlers, sender }
     }
 
-    /// Queues an event, after its connection's earlier ones were given to the store.
+    /// Queues an event. The connection's earlier events must already be in this queue, or submitted to the store.
     pub(super) fn push(&self, accepted: Accepted, handler: Option<usize>) {
-        // After the runtime has ended, dropping the event answers it.
+        // The send fails only after the runtime has ended. The event is then dropped, which answers it.
         drop(self.sender.send(QueuedEvent { accepted, handler }));
     }
 }
@@ -75,7 +76,8 @@ async fn run(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<QueuedEven
     }
 }
 
-/// Takes the next batch for one handler. Once an event is skipped, so are its connection's later events.
+/// Takes up to `most` events for one handler, and leaves the others in their order. Once an event is skipped, so are
+/// its connection's later events.
 fn take_batch(waiting: &mut VecDeque<QueuedEvent>, handler: Option<usize>, most: usize) -> Vec<Accepted> {
     let mut batch = Vec::new();
     let mut skipped = Vec::new();
@@ -101,15 +103,16 @@ fn take_batch(waiting: &mut VecDeque<QueuedEvent>, handler: Option<usize>, most:
 /// Commits a batch through its handler. If the store refuses one event, the others are tried without it.
 async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Accepted>) {
     let node = &handlers.node;
+    // A connection's earlier events may have gone directly to the store, and must take effect before this batch.
     if batch
         .iter()
         .any(|accepted| accepted.incoming.publisher().has_events_in_store())
     {
-        // The empty insert is a barrier: calls take effect in order, so it ends after those earlier events.
+        // The empty insert is a barrier: the store runs its calls in order, so it ends after those earlier events.
         node.store.insert_batch(Vec::new()).await;
     }
 
-    // The parts form a stack, with the earliest events on top.
+    // A refused event splits the batch into parts. They form a stack, with the earliest events on top.
     let mut parts = vec![batch];
     while let Some(mut part) = parts.pop() {
         let for_handler = |accepted: &Accepted| Incoming {
@@ -154,6 +157,7 @@ fn fail(node: &Node, events: Vec<Accepted>, error: &HandlerError) {
     let outcome = Outcome::Failed(error);
     for Accepted { incoming, event } in events {
         count_outcome(node, &incoming, &event, &outcome);
+        // `false` tells the client that the event was not accepted.
         incoming.answer(event.id(), false, &reason);
     }
 }

@@ -14,7 +14,7 @@ use crate::node::Node;
 pub(super) const MESSAGE: &str = "held: only you can read this reply until the relay has the events that it \
     answers, because they may belong to a private group";
 
-/// Finds the held replies among events that were just inserted. A relay that holds none reads nothing.
+/// Finds the held replies among events that were just inserted. It reads the store only if there are candidates.
 pub(super) async fn find(node: &Node, events: &[Arc<Event>]) -> HashSet<EventId> {
     let has_held_replies = node.extensions.visibility.has_held_replies();
 
@@ -25,11 +25,13 @@ pub(super) async fn find(node: &Node, events: &[Arc<Event>]) -> HashSet<EventId>
         .filter(|event| held::is_held(event) || has_held_replies && audience::is_reply(event))
         .map(|event| event.id())
         .collect();
+    // `audiences` is the interface of a store that assigns events to rooms. No other store holds replies.
     let Some(store) = node.store.audiences().filter(|_| !ids.is_empty()) else {
         return HashSet::new();
     };
 
     // The events are stored either way, so a failed read only costs the explanation.
+    // `Reach::ALL` searches the public events and all rooms. The discarded value is the read's change log offset.
     let reach = Reach::ALL;
     let read = audience::read(store, vec![Filter::default().ids(ids)], &reach);
     let (stored, _) = Box::pin(read).await.unwrap_or_default();

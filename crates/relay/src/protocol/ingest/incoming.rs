@@ -1,9 +1,14 @@
 //! An incoming event, which gets exactly one answer even if the code that holds it fails.
 //!
-//! Each connection has a `Publisher`, which numbers its events so that they take effect and are answered in order. An
-//! event is *submitted* when it is given to the store, or to the *handler queue* if code has to decide about it inside
-//! the transaction. It is *delayed* while it waits for a policy's asynchronous lookup, or behind an event that does.
-//! The *intake* is the limit on the bytes of all connections' unanswered events.
+//! The *answer* is the `OK` message that the client gets. Each connection has a `Publisher`, which numbers its events
+//! so that they take effect and are answered in order. An `IncomingEvent` goes through these stages:
+//!
+//! 1. It waits in a queue for the threads that verify signatures and run the *policies*, the rules that accept or
+//!    refuse events.
+//! 2. It is *delayed* if it has to wait for a policy's asynchronous lookup, or behind an earlier event that does.
+//! 3. It is *submitted*: given to the store, or to the *handler queue* if a *handler* wants it. A handler is code that
+//!    decides about the event inside the transaction.
+//! 4. It is answered. A refusal can also come at any earlier stage.
 
 use std::sync::{
     Arc,
@@ -29,6 +34,7 @@ use crate::{
 /// The state that the events of one connection share. It lives until the last of them is answered.
 pub(crate) struct Publisher {
     client: Arc<Client>,
+    /// The connection's outgoing buffer.
     outbound: Arc<Outbound>,
     /// A permit for each event that may still wait for its OK.
     pending: Semaphore,
@@ -38,10 +44,13 @@ pub(crate) struct Publisher {
     queue_share: Share,
     /// The delayed events that have not been submitted yet.
     delayed: Order,
+    /// Keeps each answer back until all earlier events have theirs.
     answers: Answers,
-    /// The number of unanswered events that went directly to the store.
+    /// The number of unanswered events that went directly to the store. While there are any, a handler waits for the
+    /// store before it takes a later event of this connection.
     in_store: AtomicU32,
-    /// The number of unanswered events that went to the handler queue.
+    /// The number of unanswered events that went to the handler queue. While there are any, the connection's later
+    /// events go through that queue too, so that they cannot overtake them.
     in_handler_queue: AtomicU32,
 }
 
@@ -69,7 +78,8 @@ impl Publisher {
         permit.expect("the semaphore is never closed").forget();
 
         IncomingEvent {
-            // The text is copied, because a slice would keep the whole read buffer alive.
+            // The text is copied, because a slice would keep the whole read buffer alive. The copy is charged to the
+            // connection's memory account.
             raw: self.outbound.account().copy(raw),
             publisher: Arc::clone(self),
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
@@ -114,14 +124,16 @@ pub(crate) struct IncomingEvent {
     /// The position among the events of the connection.
     number: u64,
     answered: bool,
-    /// The id of the event once it is given to the store.
+    /// The id of the event once it is submitted.
     submitted_id: Option<EventId>,
+    /// True if the event was submitted to the handler queue, and not directly to the store.
     is_in_handler_queue: bool,
     /// Set when later events wait until this one is given to the store.
     is_delayed: bool,
-    /// The event's share of the intake.
+    /// The event's share of the *intake*, the limit on the bytes of all connections' unanswered events.
     pub(super) intake_permit: Option<OwnedSemaphorePermit>,
-    /// The parsed event, if it returns to the queue after a lookup before the signature check.
+    /// The parsed event, if a policy's lookup has come before the signature check. The event then returns to the
+    /// queue for verification, and is not parsed or shown to the same policies again.
     pub(super) prechecked: Option<Arc<Event>>,
 }
 
@@ -157,8 +169,8 @@ impl IncomingEvent {
         }
     }
 
-    /// Notes that the event is on its way to the store. From here on, the outgoing buffer delays this
-    /// connection's copies of the event, so that its `OK` comes first (LIVE-18).
+    /// Notes that the event is on its way to the store. If the client's own subscriptions match the event, they must
+    /// get it after its `OK`. So `announce` makes the outgoing buffer keep those copies back until then (LIVE-18).
     pub(super) fn mark_submitted(&mut self, id: EventId, is_in_handler_queue: bool) {
         self.submitted_id = Some(id);
         self.is_in_handler_queue = is_in_handler_queue;
@@ -175,7 +187,7 @@ impl IncomingEvent {
         }
     }
 
-    /// Returns when earlier events that waited have been given to the store, or refused.
+    /// Waits until all earlier delayed events have been submitted or refused. This event must be delayed itself.
     pub(super) async fn earlier_submitted(&self) {
         self.publisher.delayed.reach(self.number).await;
     }
@@ -196,6 +208,7 @@ impl IncomingEvent {
     /// Answers with `OK`.
     pub(super) fn answer(mut self, id: EventId, accepted: bool, reason: &PrefixedReason) {
         let Publisher { client, outbound, .. } = &*self.publisher;
+        // An `auth-required:` refusal is preceded by the challenge with which the client can authenticate (NIP-42).
         client.challenge_if_required(reason, outbound);
         self.send(&RelayMessage::Ok {
             id,
@@ -209,6 +222,7 @@ impl IncomingEvent {
         self.refuse(reason);
     }
 
+    /// The work of `refuse_malformed`, which `drop` needs too, and so does not consume `self`.
     fn refuse(&mut self, reason: &PrefixedReason) {
         match self.submitted_id.or_else(|| event::peek_id(&self.raw)) {
             Some(id) => self.send(&RelayMessage::Ok {
@@ -220,6 +234,7 @@ impl IncomingEvent {
         }
     }
 
+    /// Queues the event's one answer.
     fn send(&mut self, message: &RelayMessage<'_>) {
         self.answered = true;
         if self.submitted_id.is_some() {
@@ -231,6 +246,8 @@ impl IncomingEvent {
             announced: self.submitted_id,
         };
         let publisher = &self.publisher;
+        // `sent` is 0 if this answer has to wait for an earlier one. Otherwise it also counts the later answers that
+        // have waited for this one.
         let sent = publisher.answers.add(self.number, answer, &publisher.outbound);
         publisher.pending.add_permits(sent);
     }

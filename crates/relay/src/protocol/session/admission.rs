@@ -1,12 +1,16 @@
 //! The admission of filters, and the end of requests whose client has lost its right to read (RELAY-37).
 //!
-//! To *admit* a request is to check it against the limits, the settings and the read policies, and to narrow its
-//! filters to what the client may read. The settings can change at any time. `review` then ends the open requests, and
-//! counts a *revocation*. A request that was still waiting finds out through `confirm`, which compares that count with
-//! the one at its admission.
+//! A `Session` is one client's connection. Its *keys* are the public keys that the client has authenticated with
+//! (NIP-42). A *read policy* is a pluggable check, such as a plugin program, that accepts, narrows or refuses a
+//! request.
 //!
-//! A request *for a signer* only waits for messages of a remote signer or a wallet. It needs no right to read, so it
-//! has a count of its own. A *room* is a NIP-29 group.
+//! To *admit* a request is to check it against the limits, the settings and the read policies, and to narrow its
+//! filters to what the client may read. The settings can change at any time. If the client loses its right to read, or
+//! one of its keys is banned, `review` ends the open requests and counts a *revocation*. A request that was still
+//! waiting finds out through `confirm`, which compares that count with the one at its admission.
+//!
+//! A request *for a signer* only waits for messages of a remote signer or a wallet. It needs no right to read, so only
+//! some revocations affect it, and those have a count of their own.
 
 use std::{mem::take, panic::AssertUnwindSafe};
 
@@ -45,7 +49,8 @@ impl Session {
     pub(super) async fn admit(&self, filters: &mut Vec<Filter>) -> Result<Admitted, PrefixedReason> {
         let admitted = self.admit_filters(filters, false).await?;
 
-        // Unlike a `REQ`, these requests have no `EOSE` that asks for a key (RELAY-207).
+        // If authenticating could reveal more events, send the `AUTH` challenge now. Unlike a `REQ`, these requests
+        // have no `EOSE` with which to ask for a key (RELAY-207).
         if filters.iter().any(may_gain_by_auth) {
             self.client.ensure_challenged(&self.outbound);
         }
@@ -56,7 +61,8 @@ impl Session {
     pub(super) async fn admit_req(&self, filters: &mut Vec<Filter>) -> Result<Admitted, PrefixedReason> {
         let mut admitted = self.admit_filters(filters, true).await?;
 
-        // A read policy may have replaced the filters with ones that need the right to read after all.
+        // A read policy may have replaced the filters with ones that need the right to read after all. The request is
+        // then admitted again as an ordinary one.
         if admitted.is_for_signer && !self.relay.node.settings().is_signer_request(filters) {
             self.confirm(admitted)?;
             admitted = Admitted {
@@ -68,7 +74,7 @@ impl Session {
         Ok(admitted)
     }
 
-    /// Updates the charge for the client's cached plugin replies (RELAY-18).
+    /// Counts the replies that read plugins have cached for this client against the connection's memory (RELAY-18).
     fn charge_plugin_replies(&self) {
         let bytes = self.client.plugin_replies.lock().bytes();
         let mut state = self.lock();
@@ -90,13 +96,15 @@ impl Session {
 
         let settings = self.relay.node.snapshot();
         let is_for_signer = is_req && settings.is_signer_request(filters);
+        // `access` has the client's keys that are not banned. `may_read` returns the same, but fails without the right
+        // to read.
         let access = if is_for_signer {
             settings.access(&self.client.keys())
         } else {
             settings.may_read(&self.client.keys(), filters)?
         };
 
-        // Remember the keys that this request reads with, so that `review` notices when one of them is banned.
+        // Add the keys of this request to `readers`, so that `review` notices when one of them is banned.
         let admitted = {
             let mut state = self.lock();
             state.readers = state
@@ -141,7 +149,8 @@ impl Session {
             access.restrict(filter);
         }
 
-        // A request that can find nothing is refused, so that the client learns that it needs another key.
+        // Refuse a request that can find nothing, so that the client learns that it needs another key. `needs_key` is
+        // true for a filter that asks only for private events, while the client has no key.
         let whom = if !filters.is_empty() && filters.iter().all(Filter::needs_key) {
             "their author and recipients"
         } else if self.is_shut_out(filters).await? {
@@ -153,9 +162,10 @@ impl Session {
         Err(PrefixedReason::unauthorized(&self.client.keys(), detail))
     }
 
-    /// True if the filters ask for nothing but rooms that this client may not read (RELAY-58).
+    /// True if the filters ask for nothing but rooms (NIP-29 groups) that this client may not read (RELAY-58).
     async fn is_shut_out(&self, filters: &[Filter]) -> Result<bool, PrefixedReason> {
         let node = &self.relay.node;
+        // `guards_events` is false if the store has no events that are hidden from anybody.
         if filters.is_empty() || !node.guards_events() {
             return Ok(false);
         }
@@ -176,7 +186,8 @@ impl Session {
             .unwrap_or_else(|| PrefixedReason::restricted(BANNED)))
     }
 
-    /// Ends the requests for which the settings no longer give the client what they were admitted with.
+    /// Ends the open requests if the client has lost its right to read, or if a key that they were admitted with is
+    /// banned.
     pub(crate) fn review(&self) {
         let settings = self.relay.node.settings();
         let allowed = settings.may_read(&self.client.keys(), &[]);
@@ -196,6 +207,7 @@ impl Session {
             take(&mut state.readers);
         }
 
+        // Remove the subscriptions with their pending queries, and the reconciliations (NIP-77), under the lock.
         let open: Vec<_> = state
             .open
             .extract_if(|_, open| !(spares_signers && open.is_for_signer))
@@ -206,6 +218,7 @@ impl Session {
         }
         drop(state);
 
+        // Cancel each, and tell the client why. `is_to_changes` marks a `CHANGES` subscription, as opposed to a `REQ`.
         for (id, open) in open {
             self.ended(&open);
             if open.is_to_changes {

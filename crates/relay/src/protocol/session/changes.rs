@@ -4,6 +4,10 @@
 //! identifies the log: a restored store has a new one, so that old offsets are refused. A request reads the log page by
 //! page, and may then go on with *live* events as they are stored. The client saves the offsets that it gets, so a live
 //! event is held back until it is flushed to disk.
+//!
+//! A `Session` is one client's connection. `changes` opens the subscription, and queues a `ChangesRead` among the
+//! session's pending reads. The session calls `read_changes` for it, which reads one page and queues the rest again, so
+//! that the client's other requests get their turns.
 
 use std::sync::{Arc, Weak};
 
@@ -37,14 +41,15 @@ struct StartPosition {
 /// The state of a CHANGES request between two pages.
 pub(super) struct ChangesRead {
     subscription: Arc<Subscription>,
-    /// Resolves when the subscription begins to get live events, if reading has to wait for that.
+    /// Set if the subscription replaces another with the same id. It resolves when the new one begins to get live
+    /// events, and the first page waits for that.
     ready: Option<oneshot::Receiver<()>>,
     /// Tests events against the request's filter.
     matcher: Matcher,
     start: StartPosition,
     /// The reader of the change log. It has no position before the first page.
     tail: LogTail,
-    /// The memory of the tail.
+    /// Counts the memory of `tail` against the connection's memory budget.
     memory: Charge,
 }
 
@@ -69,7 +74,8 @@ impl From<Error> for ChangesError {
 }
 
 impl Session {
-    /// Opens a subscription to changes. It replaces an open subscription with the same id, or ends that one if it is refused.
+    /// Handles a CHANGES message. The new subscription replaces an open one with the same id. If the request is
+    /// refused, that open subscription ends too.
     pub(super) async fn changes(&self, id: &str, query: &[u8]) {
         if let Err(reason) = self.open_changes(id, query).await {
             self.close(id);
@@ -77,9 +83,11 @@ impl Session {
         }
     }
 
+    /// Checks the request, opens its subscription, and queues the read of its first page.
     async fn open_changes(&self, id: &str, query: &[u8]) -> Result<(), PrefixedReason> {
         let (filter, start) = parse(query)?;
         let mut filters = vec![filter];
+        // This applies the read rules, and narrows the filter to what the client may read.
         let admitted = self.admit(&mut filters).await?;
 
         let filters: Filters = filters.into();
@@ -89,10 +97,14 @@ impl Session {
         let (unflushed_sender, unflushed) = watch::channel(0);
         let subscription =
             Subscription::to_changes(id, Arc::clone(&self.outbound)).after_flushes(unflushed_sender);
+
+        // The tail has no position (`None`) and uses no memory until `next_page` starts it. `only` lets it skip events
+        // that cannot match.
         let tail = LogTail::new(Arc::clone(&self.relay.node.store), None).with_limits(self.page_limits());
         let tail = tail.only(&filters);
         let memory = self.charge(0);
 
+        // `subscribe` calls this closure to build the pending read, once it has accepted the subscription.
         let read = |subscription, ready| {
             let store = Arc::clone(&self.relay.node.store);
             tokio::spawn(release_flushed(store, Arc::downgrade(&subscription), unflushed));
@@ -108,6 +120,7 @@ impl Session {
 
         let filter_bytes = filters::bytes(&filters);
         let settings = self.relay.node.snapshot();
+        // The client's group in the configuration, if it has one, may have its own limit on subscriptions.
         let group = self.group(&settings);
         self.subscribe(subscription, admitted, group, &filters, filter_bytes, read)
             .await
@@ -116,6 +129,7 @@ impl Session {
     /// Reads one page of the log, and sends the events that match.
     pub(super) async fn read_changes(&self, mut reading: Box<ChangesRead>) {
         let subscription = Arc::clone(&reading.subscription);
+        // Wait for space in the connection's outgoing buffer, and for a permit to query the store.
         let Some((_capacity, permit)) = self.begin_page(&subscription, reading.ready.take()).await else {
             return;
         };
@@ -132,6 +146,7 @@ impl Session {
                 }
                 match page.end {
                     None => self.lock().reads.push_back(PendingRead::Changes(reading)),
+                    // Both arms tell the client that the stored events have ended. Only a live request stays open.
                     Some(end) if reading.start.is_live => {
                         subscription.changes_done(end);
                     }
@@ -159,6 +174,7 @@ impl Session {
         }
     }
 
+    /// Counts a refusal, and sends it to the client.
     pub(super) fn refuse_changes(&self, id: &str, reason: &PrefixedReason) {
         self.note_refusal(reason);
         self.send_changes_error(id, reason);
@@ -203,20 +219,25 @@ impl ChangesRead {
             if since > end.offset() || epoch.is_some_and(|epoch| epoch != end.epoch()) {
                 return Err(ChangesError::OtherEpoch);
             }
-            // If a fail-over has lost this offset, all events stored after it have greater offsets (STORE-L05).
+            // `since` is safe even if a fail-over of the database has lost that offset, because all events stored
+            // afterwards have greater offsets (STORE-L05). Clients get no removals, so `without_removals` says that the
+            // log need not have kept the earlier ones.
             self.tail
                 .seek(Some(LogPosition::new(end.epoch(), since).without_removals(end)));
         }
 
         let changes = match self.tail.read().await? {
             Tailed::Changes(changes) => changes,
-            // Changes that were read before are lost. The next read continues with those stored since.
+            // A fail-over or a restore has lost changes that were already read. The next read continues with those
+            // stored since.
             Tailed::WentBack => Vec::new(),
+            // The log cannot continue from this position.
             _ => return Err(ChangesError::OtherEpoch),
         };
         self.memory.set(self.tail.memory());
 
-        // The visibility rules must know of every commit in this page before they judge its events.
+        // `visibility` decides which events this client may see. It must know of every commit in this page before it
+        // judges the page's events.
         if let Some(offset) = changes.last().and_then(Change::offset) {
             visibility.catch_up(offset).await?;
         }

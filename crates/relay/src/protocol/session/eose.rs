@@ -6,13 +6,14 @@
 //!
 //! 1. The public events come first. The challenge follows them, because nostr-sdk without a signer stops reading at a
 //!    challenge. The `EOSE` is withheld for a while, because most libraries close a query when it arrives.
-//! 2. After an `AUTH`, a successor with the client's key takes over the subscription. It reads only the stored events
-//!    of private kinds, so that no event arrives twice.
+//! 2. After an `AUTH`, the filters are *admitted* again: the read policies check them, and narrow them to what the
+//!    client's key may read. A *successor*, which is a new subscription with the same id, then replaces the first. It
+//!    reads only the stored events of private kinds, so that no event arrives twice.
 //!
 //! `EOSE` is the message that ends the stored events. Its *hint* tells whether they are complete (`Completeness`,
 //! NIP-67), and whether authenticating would reveal more. *Private* events are those of kinds that only their author
 //! and recipients may read. The *challenge* is the relay's invitation to send an `AUTH` (NIP-42). nostr-sdk and NDK are
-//! client libraries.
+//! client libraries. A client *has a key* once it has authenticated, and it may authenticate with several keys.
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,7 +48,7 @@ enum PrivateStage {
 enum PublicPart {
     /// Its stored events are being read.
     Reading,
-    /// They were sent, but their `EOSE` was not.
+    /// The stored events were sent, but their `EOSE` was not. This is the completeness that it will report.
     EoseWithheld(Option<Completeness>),
     EoseSent,
 }
@@ -67,6 +68,8 @@ pub(super) enum AuthWait {
 impl Session {
     /// Returns the private part of a new request, if an `AUTH` would add one.
     pub(super) fn private_part(&self, admitted: Admitted, filters: &Filters) -> Option<PrivatePart> {
+        // `is_for_signer` marks a request that waits for the messages of a remote signer or a wallet (RELAY-175). An
+        // `auth_wait_ms` of 0 turns the answer in two parts off.
         let may_gain = filters.iter().any(may_gain_by_auth)
             && !admitted.is_for_signer
             && !self.client.has_key()
@@ -77,11 +80,12 @@ impl Session {
         })
     }
 
-    /// Continues a subscription whose query has ended.
+    /// Handles the end of a query for stored events: sends the `EOSE`, withholds it, or starts the private part.
     pub(super) fn end_stored(&self, subscription: &Arc<Subscription>, query: &Selection) {
         let completeness = query.completeness();
         let mut state = self.lock();
         let SessionState { open, auth_wait, .. } = &mut *state;
+        // Compare the pointers, because the client may have reused the id for another subscription meanwhile.
         let part = open
             .get_mut(subscription.id())
             .filter(|open| Arc::ptr_eq(&open.subscription, subscription))
@@ -123,6 +127,7 @@ impl Session {
 
     /// Returns `true` if the filters ask for events that another key would reveal.
     fn needs_key(&self, filters: &[Filter]) -> bool {
+        // Another key may reveal the events of private kinds, or those of private rooms (NIP-29 groups).
         let of_rooms = |filter| self.relay.node.guards_events() && self.visibility().may_gain_by_auth(filter);
         filters
             .iter()
@@ -136,7 +141,8 @@ impl Session {
         needs_key: bool,
         completeness: Option<Completeness>,
     ) {
-        // NDK answers each challenge by repeating its requests, which never ends if one asks for others' private events.
+        // Without `eose_hints`, a client that has a key is not challenged again. NDK answers each challenge by
+        // repeating its requests, which never ends if one of them asks for other people's private events.
         if needs_key && (self.relay.node.settings().rules.eose_hints || !self.client.has_key()) {
             self.client.send_challenge(&self.outbound);
         }
@@ -163,7 +169,8 @@ impl Session {
         !matches!(wait, AuthWait::Over)
     }
 
-    /// Sends each withheld `EOSE` if the wait for an `AUTH` has run out. Otherwise returns the end of the wait, if there is one.
+    /// Sends each withheld `EOSE` if the wait for an `AUTH` has run out. Otherwise returns the end of the wait, if
+    /// there is one.
     pub(super) fn check_auth_wait(&self, state: &mut SessionState) -> Option<Instant> {
         let AuthWait::Until(end) = state.auth_wait else {
             return None;
@@ -179,15 +186,18 @@ impl Session {
                     (&part.stage, part.public)
             {
                 part.public = PublicPart::EoseSent;
+                // `true` is `needs_key`.
                 self.send_eose(&open.subscription, true, completeness);
             }
         }
         None
     }
 
-    /// Gives the subscriptions of a client that was anonymous their private events. Each is admitted again, with the key.
+    /// Starts the private part of each subscription after an `AUTH`. A subscription whose filters are refused with the
+    /// key is closed.
     pub(super) async fn add_private_parts(&self) {
-        // All leave their stage at once, so that none gets its `EOSE` while a read policy checks another.
+        // Mark all subscriptions as `Admitting` first. Otherwise the wait could run out and send the `EOSE` of one,
+        // while a read policy checks another.
         let mut anonymous = Vec::new();
         for open in self.lock().open.values_mut() {
             if let Some(part) = &mut open.private_part
@@ -241,7 +251,9 @@ impl Session {
             public: part.public,
         };
 
-        // The registration needs no permit, because each subscription gets at most one successor in this way.
+        // Register the successor for live events in place of `first`. `ready` holds its query back until `first` has
+        // ended. `None` omits the permit that limits pending registrations, because a subscription gets at most one
+        // successor in this way.
         let successor = Subscription::new(id, Arc::clone(&self.outbound));
         let first = state.open.remove(id);
         let (mut open, ready) = self.register(successor, &filters, filters::bytes(&filters), first, None);
@@ -256,6 +268,8 @@ impl Session {
             store_time: Duration::ZERO,
         });
         state.open.insert(id.into(), open);
+
+        // Wake the task that runs `state.reads`.
         self.work.notify_one();
     }
 }

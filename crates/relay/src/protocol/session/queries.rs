@@ -1,7 +1,11 @@
 //! Reads the store for queries, counts and reconciliations, a page at a time so that connections share it fairly.
 //!
-//! Each session has a queue of `PendingRead`s, which `answer_queries` works through. A page needs free space in the
-//! connection's outgoing buffer (`Room`), and a *query permit*, which shares the store's readers among all connections.
+//! A `Session` serves one client's connection. It has a queue of `PendingRead`s, which `answer_queries` works through,
+//! and `self.work` is notified when a read is queued. A page needs two permits: a `Room`, which says that the
+//! connection's outgoing buffer has free space, and a *query permit*, which shares the store's readers among all
+//! connections. `QueryPermit::complete` releases that permit once the store has answered.
+//!
+//! A `REQ` gets its stored events, then `EOSE`, and then *live* events, which the *dispatcher* sends as they arrive.
 //! `CHANGES` reads events in the order in which they were stored, and a *reconciliation* (NIP-77) finds the events that
 //! only one side has.
 
@@ -37,7 +41,7 @@ pub(super) enum PendingRead {
         /// Resolves when the subscription begins to get live events. It is set if the query has to wait for that,
         /// because it replaces another subscription.
         ready: Option<oneshot::Receiver<()>>,
-        /// The time that it has taken at the store.
+        /// The time that its pages have taken in the store so far, for the log of slow queries.
         store_time: Duration,
     },
     /// A CHANGES, from its next page on.
@@ -58,9 +62,9 @@ pub(super) struct Count {
     pub(super) counted: i64,
     /// A `HyperLogLog` sketch of their authors, if NIP-45 defines one for the filter (STORE-C02).
     pub(super) authors: Option<DistinctAuthors>,
-    /// Lets each step check that the client has not lost its right to read meanwhile.
+    /// Proof that the request was admitted. Each page checks with it that the client still has the right to read.
     pub(super) admitted: Admitted,
-    /// The memory of the filters.
+    /// Counts the filters against the memory budget until the count is dropped.
     pub(super) _memory: Charge,
 }
 
@@ -74,16 +78,19 @@ pub(super) struct CountPart {
 impl CountPart {
     /// The parts that together count what the filters find.
     ///
-    /// An index can count kinds and times, but does not know who may see a private event. So all private
-    /// events are subtracted, and those that the reader sees are added again.
+    /// A filter's `reader` names the private kinds, and the keys that the client has authenticated. The client sees a
+    /// private event only if one of those keys has sent or received it.
+    ///
+    /// An index can count kinds and times, but does not know who may see a private event. So the total is computed as
+    /// all events, minus all private events, plus the private events that the client sees.
     pub(super) fn of(filters: Vec<Filter>, limits: PageLimits) -> Vec<Self> {
         let part = |is_subtracted, filters: Vec<Filter>| Self {
             query: Query::new(filters).with_limits(limits),
             is_subtracted,
         };
 
-        // This pays only for a single filter that has a reader (whose private events it may return) and no limit, and
-        // that names only kinds and times (`Progress::plain`). `all` is that filter without its reader.
+        // Splitting helps only for a single filter that has a reader and no limit, and that names only kinds and times
+        // (`Progress::plain`). Any other request is one part. `all` is the filter without its reader.
         let (all, reader) = match &filters[..] {
             [
                 filter @ Filter {
@@ -104,12 +111,14 @@ impl CountPart {
             return vec![part(false, filters)];
         }
 
+        // Add all events, and subtract those of the private kinds that the filter asks for.
         let Reader { private_kinds, keys } = &reader;
         let is_asked = |kind: &u16| all.kinds.as_ref().is_none_or(|kinds| kinds.contains(kind));
         let private = all.clone().kinds(private_kinds.iter().copied().filter(is_asked));
         let mut parts = vec![part(false, vec![all.clone()]), part(true, vec![private.clone()])];
 
-        // The reader sees the private events that it has written or received.
+        // Add the private events that the client has sent, or has received by a `p` tag. `has_recipients` is false
+        // for the kinds that only their author may see.
         if !keys.is_empty() {
             let sent = private.clone().authors(keys.iter().copied());
             let addressed = private_kinds
@@ -136,7 +145,8 @@ impl Session {
         loop {
             budget.yield_if_spent().await;
 
-            // An `EOSE` may be withheld while the client has time to authenticate. This loop also ends that wait.
+            // An `EOSE` may be withheld while the client has time to authenticate. `check_auth_wait` sends it once that
+            // time is up. Until then it returns the deadline, so that this loop wakes up in time.
             let (auth_wait_end, read) = {
                 let mut state = self.lock();
                 (self.check_auth_wait(&mut state), state.reads.pop_front())
@@ -194,8 +204,9 @@ impl Session {
         }
     }
 
-    /// Waits until a subscription may read its next page: any that it replaces has ended, the client has read
-    /// most of its answers, and a query permit is free. Returns `None` if the connection is closing.
+    /// Waits until a subscription may read its next page: any earlier subscription with its id has ended and has no
+    /// more messages to send, the outgoing buffer has space, and a query permit is free. Returns `None` if the
+    /// connection is closing.
     pub(super) async fn begin_page(
         &self,
         subscription: &Subscription,
@@ -267,6 +278,7 @@ impl Session {
     pub(super) fn end_subscription(&self, subscription: &Arc<Subscription>) -> bool {
         let closed = {
             let mut state = self.lock();
+            // A client may reuse an id, so the open subscription must be this very one.
             match state.open.get(subscription.id()) {
                 Some(open) if Arc::ptr_eq(&open.subscription, subscription) => {
                     state.open.remove(subscription.id())
@@ -287,6 +299,8 @@ impl Session {
         let permit = self.relay.query_permits.acquire(&self.query_share).await;
 
         let store = self.store();
+        // Both arms return the number of events in this page, and the query for the rest. A sketch needs the authors,
+        // so it reads an outline, which describes the events without their JSON.
         let counted = match &mut count.authors {
             None => store.count_page(part.query).await,
             Some(authors) => store.outline(part.query, Detail::Authors).await.map(|outline| {

@@ -1,11 +1,15 @@
 //! Reconciliations (NIP-77): a client finds out which events only one side has.
 //!
 //! The client sends `NEG-OPEN` and then `NEG-MSG`s, and the relay answers each. The two sides compare ranges of events
-//! by their *sums*: the number of events together with the sum of their ids. The store keeps sums for ranges of time,
-//! but they omit private events and those of *rooms* (NIP-29 groups). Any other filter needs its events read.
+//! by their *sums*: the number of events together with the sum of their ids. There are two ways to get them (`Events`):
 //!
-//! A `Reconciliation` moves between two places. While a message awaits its answer, it is in the session's queue of
-//! reads. Between messages, it is *parked* in its `OpenReconciliation`.
+//! - For a filter that only limits the time, the store has precomputed sums. They omit private events, such as direct
+//!   messages, and the events of *rooms* (NIP-29 groups).
+//! - For any other filter, the relay reads the matching events, and keeps what it needs of them in memory.
+//!
+//! A `Session` is one client's connection. A `Reconciliation` moves between two places in it. While a message awaits
+//! its answer, it is in the queue `state.reads`, and `self.work` wakes the task that serves that queue by calling
+//! `reconcile`. Between messages, it is *parked* in its `OpenReconciliation`.
 
 mod matches;
 
@@ -38,13 +42,16 @@ pub(super) struct OpenReconciliation {
 
 /// A reconciliation, and the message that is to be answered.
 pub(super) struct Reconciliation {
+    /// The subscription id that the client has chosen.
     id: Box<str>,
+    /// The `number` of its `OpenReconciliation`. If the two differ, the client has replaced this reconciliation.
     number: u64,
     events: Events,
     /// The client's message, decoded from hexadecimal. Empty once it is answered.
     message: Vec<u8>,
+    /// The memory that the filters take.
     filter_bytes: usize,
-    /// The memory of the filters, the events and the message.
+    /// The bytes of the filters, the events and the message, as counted against the connection's memory.
     memory: Charge,
 }
 
@@ -93,18 +100,22 @@ impl Session {
     pub(super) async fn neg_open(&self, id: &str, filter: Filter, message: &str) {
         self.neg_close(id);
         let mut filters = vec![filter];
+        // `admit` applies the relay's read policy, and narrows the filters to what this client may read. `confirm`
+        // checks that no permission was revoked meanwhile.
         let admitted = self.admit(&mut filters).await;
         if let Err(reason) = admitted.and_then(|admitted| self.confirm(admitted)) {
             return self.refuse_reconciliation(id, &reason);
         }
 
-        // A sync authenticates only when it is challenged, and would otherwise miss its key's private events (RELAY-207).
+        // `admit` sets `reader` on a filter that can match private events, which restricts those to the client's own. A
+        // syncing client authenticates (NIP-42) only when it is challenged, and would otherwise miss them (RELAY-207).
         let covers_private_kinds = filters.iter().any(|filter| filter.reader.is_some());
         if covers_private_kinds {
             self.client.ensure_challenged(&self.outbound);
         }
 
-        // The reader does not matter to the sums: they omit all private events, even the client's own (RELAY-11).
+        // The store's sums suffice for a single filter with no condition but a time range. `reader` does not count as a
+        // condition, because the sums omit all private events, even the client's own (RELAY-11).
         let time_range = match &filters[..] {
             [filter] => Reconcile::time_range(&Filter {
                 reader: None,
@@ -122,6 +133,7 @@ impl Session {
 
         let mut reconciliation = Box::new(Reconciliation {
             id: id.into(),
+            // The number is assigned below, under the lock.
             number: 0,
             events,
             filter_bytes,
@@ -161,7 +173,7 @@ impl Session {
         self.work.notify_one();
     }
 
-    /// Continues a reconciliation.
+    /// Queues the client's next message. If the reconciliation is not waiting for one, it ends with an error.
     pub(super) fn neg_msg(&self, id: &str, message: &str) {
         let reason = {
             let mut state = self.lock();
@@ -184,6 +196,7 @@ impl Session {
         self.refuse_reconciliation(id, &reason);
     }
 
+    /// Closes a reconciliation, and drops its queued message, if any.
     pub(super) fn neg_close(&self, id: &str) {
         let mut state = self.lock();
         if let Some(closed) = state.reconciliations.remove(id) {
@@ -195,6 +208,7 @@ impl Session {
 
     /// Answers the client's message. If the answer needs more events, reads a page and queues the reconciliation again.
     pub(super) async fn reconcile(&self, mut reconciliation: Box<Reconciliation>) {
+        // Backpressure: wait until the client has read most of its earlier answers.
         self.wait_for_capacity().await;
         match self.next_answer(&mut reconciliation).await {
             Ok(None) => self
@@ -214,12 +228,14 @@ impl Session {
         }
     }
 
-    /// Does one step of work under one query permit. Returns `None` if the answer needs further steps.
+    /// Does one step of work, and returns the answer, or `None` if that needs further steps. The step holds a *query
+    /// permit*, which shares the store's readers fairly among the connections.
     async fn next_answer(
         &self,
         reconciliation: &mut Reconciliation,
     ) -> Result<Option<Vec<u8>>, ReconciliationError> {
-        // Hex encoding doubles the answer, which must still fit into a page.
+        // Hex encoding doubles the answer, which must still fit into the bytes allowed for a page of query results. The
+        // protocol needs at least `MESSAGE_MIN`.
         let max = ANSWER_MAX.min(self.page_limits().bytes / 2).max(MESSAGE_MIN);
         let permit = self.relay.query_permits.acquire(&self.query_share).await;
 
@@ -263,6 +279,7 @@ impl Session {
         }
         reconciliation.update_charge();
 
+        // A permit that is dropped without this call is charged as an abandoned query.
         permit.complete();
         Ok(answer.map(|answer| answer.message.unwrap_or_default()))
     }
@@ -334,6 +351,7 @@ impl Session {
         }
     }
 
+    /// Records a refusal, and sends it to the client as `NEG-ERR`.
     pub(super) fn refuse_reconciliation(&self, id: &str, reason: &PrefixedReason) {
         self.note_refusal(reason);
         self.send_neg_err(id, reason);

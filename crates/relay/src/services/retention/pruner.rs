@@ -1,18 +1,20 @@
-//! One run over a store: the retention rules, and then the size limit (RELAY-28, 95).
+//! Prunes a store: applies the retention rules, and then the size limit (RELAY-28, 95). One such pass is a *run*.
 //!
-//! A run tells ageing from *sudden* removals, which may be mistakes and go into the quarantine. For that, it
-//! compares the settings with those of the last run ([`AppliedSettings`]). A removal is sudden in these
-//! cases:
+//! A retention rule *outdates* an event that is older than the rule allows. A rule may apply only to a *group*: a set
+//! of authors, which can include everybody in the contact lists of some keys (`follows_of`). A *cut* is a removal of
+//! the oldest events by the size limit. An event's *owner* is its author, or the recipient of a gift wrap.
 //!
-//! - The event is long overdue.
+//! An event that has simply aged is deleted. A *sudden* removal may come from a wrong setting or clock, so its events
+//! go into the *quarantine*, from which they can come back for `undo_days` (a setting). To detect changed settings,
+//! each run saves [`AppliedSettings`] for the next. A removal is sudden if any of these is true:
+//!
+//! - The event is overdue by more than `SLACK`, which is how late a normal run may be.
 //! - The rules or the clock have changed within `undo_days`.
-//! - The author has other events in the quarantine, and so may have left a group by mistake.
+//! - The owner has other events in the quarantine, and so may have left a group by mistake.
 //! - The size limit was lowered, or shows other signs of a mistake (`size.rs`).
 //!
-//! The *quarantine* holds events for `undo_days`, so that they can come back. The events of one sudden removal
-//! form a *case*, and to *purge* a case is to delete it early. A rule *outdates* an event that is older than
-//! the rule allows. A *cut* is a removal of the oldest events by the size limit. The `Timeline` measures time
-//! only while the relay runs, and `SLACK` is how late a normal run may be.
+//! The events of one sudden removal form a numbered *case* in the quarantine, and to *purge* a case is to delete it
+//! early. `Timeline::elapsed` counts only the time during which the relay has run.
 
 use std::collections::HashMap;
 
@@ -39,7 +41,7 @@ pub struct Pruned {
     pub by_rule: Vec<u64>,
     /// The events that the size limit has removed.
     pub by_size: u64,
-    /// The numbers of the changes under which some of these events are in the quarantine.
+    /// The numbers of the quarantine's cases that have received events. Operators see each case as a numbered change.
     pub changes: Vec<i64>,
     /// The events that have come back from the quarantine.
     pub restored: u64,
@@ -54,9 +56,9 @@ pub(crate) struct AppliedSettings {
     changed_at: Option<i64>,
     /// The size limit of that run.
     pub(super) max_bytes: Option<u64>,
-    /// How far the size limit has removed events.
+    /// The extent of the latest cut, by that run or an earlier one.
     pub(crate) cut: Option<SizeCut>,
-    /// The latest drastic cut, while it is still in doubt.
+    /// The latest drastic cut, as long as it may still turn out to be a mistake.
     drastic_cut: Option<DrasticCut>,
 }
 
@@ -112,12 +114,14 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
     let changed_at = match &earlier {
         Some(earlier) if earlier.rules == rules => earlier.changed_at.map(|at| at.min(timeline.now)),
         Some(_) => Some(timeline.now),
+        // This is the first run.
         None => has_overdue_events(node, timeline.now)
             .await?
             .then_some(timeline.now),
     };
 
-    // A drastic cut stays in doubt until the limit is raised, its case is purged, or its time is over.
+    // A drastic cut stays in doubt until the limit is raised, the quarantine stops holding its case (`Hold::Since`), or
+    // `undo_days` have passed. `None` (no limit) compares as less than any limit, so it does not count as a raise.
     let undo = settings.undo_seconds();
     let earlier_limit = earlier.as_ref().and_then(|earlier| earlier.max_bytes);
     let drastic_cut = earlier
@@ -141,7 +145,7 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
 
     let result = pruner.run().await?;
 
-    // The next run compares its settings with these.
+    // Save this run's settings for the next run. `case` has the events that the size limit has removed suddenly.
     let case = pruner.caution.as_ref().and_then(|caution| caution.by_size.case);
     // A cut leaves about as many bytes as the limit, so one that is larger than the limit has removed more than
     // it has left.
@@ -166,6 +170,7 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
 /// Returns `true` if some events are so overdue that the rules cannot have been in force so far. Before the
 /// first run, nothing else shows that the rules are new.
 async fn has_overdue_events(node: &Node, now: i64) -> Result<bool, Error> {
+    // Count what a run `SLACK` seconds ago would have removed. `true` is `only_count`.
     let mut dry_run = Pruner::new(&*node.store, &node.snapshot(), now - SLACK, true).await?;
     for rule in 0..dry_run.settings.rules.retention.rules.len() {
         if dry_run.apply(rule).await? > 0 {
@@ -176,7 +181,8 @@ async fn has_overdue_events(node: &Node, now: i64) -> Result<bool, Error> {
 }
 
 impl Node {
-    /// Brings back the events that the settings keep again, and then prunes.
+    /// Updates the groups' members, restores the quarantined events that the settings keep again, and then prunes.
+    /// With `only_count`, it restores and removes nothing.
     pub(crate) async fn prune_once(&self, only_count: bool) -> Result<Pruned, Error> {
         self.resolve_groups().await?;
         let restored = if only_count {
@@ -191,15 +197,16 @@ impl Node {
     }
 }
 
-/// What a node knows beyond its events, with which it tells sudden removals from ageing.
+/// The state with which a run recognises sudden removals and quarantines their events.
 pub(super) struct Caution<'r> {
-    /// The node's groups may gain members during the run, and its clock may be set back.
+    /// The running relay. Its latest settings and time are checked before each removal by a rule, because groups may
+    /// gain members during the run, and the clock may be set back.
     node: &'r Node,
     /// True if the rules or the clock have changed within `undo_days`, and so may be wrong.
     is_unsettled: bool,
     /// True while the events of a drastic cut can still come back.
     pub(super) is_limit_doubtful: bool,
-    /// Caches whether an author has events in the quarantine. `None` if no sudden removal has any there.
+    /// Caches whether an owner has events in the quarantine. `None` if no sudden removal has any there.
     held_owners: Option<HashMap<PublicKey, bool>>,
     /// The settings of the last run.
     pub(super) earlier: Option<AppliedSettings>,
@@ -228,9 +235,9 @@ impl<'r> Caution<'r> {
 /// `settings`, `restorable`, and the node's latest settings if there is a node.
 pub(super) struct Pruner<'r> {
     pub(super) store: &'r dyn EventStore,
-    /// The settings with the members that the stored contact lists give.
+    /// The settings, with the groups' members computed from the stored contact lists.
     pub(super) settings: Settings,
-    /// The settings with the members that undoing a ban would bring back, too.
+    /// Like `settings`, but quarantined contact lists count too, because undoing a ban would bring them back.
     pub(super) restorable: Settings,
     pub(super) now: i64,
     /// True for a dry run, which removes nothing.
@@ -246,6 +253,7 @@ pub(super) struct Pruner<'r> {
 }
 
 impl<'r> Pruner<'r> {
+    /// Prepares a run with the settings `of` at the time `now`. It has no `caution` yet.
     pub(super) async fn new(
         store: &'r dyn EventStore,
         of: &Settings,
@@ -287,10 +295,12 @@ impl<'r> Pruner<'r> {
         for rule in 0..self.settings.rules.retention.rules.len() {
             pruned.by_rule.push(self.apply(rule).await?);
         }
+        // `shrink` (in `size.rs`) applies the size limit, and sets `self.cut` and `self.suddenly_cut`.
         pruned.by_size = self.shrink().await?;
 
         if let Some(caution) = &self.caution {
-            // Records the size of each case. With 0, a recent record is no reason to skip that.
+            // Record the number of events in each case. `finish(n)` skips that if it was done within the last `n`
+            // seconds, so 0 always records it.
             caution.by_rule.finish(0).await?;
             caution.by_size.finish(0).await?;
             pruned
@@ -344,6 +354,7 @@ impl<'r> Pruner<'r> {
             return Ok(0);
         };
 
+        // Page through the events that are old enough, of the stored kinds to which this rule can apply.
         let stored = self.store.stats().await?.kinds;
         let kinds = stored.iter().map(|stats| stats.kind);
         let kinds = kinds.filter(|kind| self.settings.may_apply(index, *kind));
@@ -359,6 +370,7 @@ impl<'r> Pruner<'r> {
                     let is_sudden = event.created_at() < until.saturating_sub(SLACK)
                         || self.is_doubtful(event.owner()).await?;
                     ids.push((event.id(), is_sudden));
+                    // A dry run leaves the event stored, so note its bytes if it counts towards the size limit.
                     if self.only_count && super::size::counts(&self.settings, &event) {
                         self.freed += json.len() as u64;
                     }
@@ -369,7 +381,7 @@ impl<'r> Pruner<'r> {
         Ok(removed)
     }
 
-    /// Returns `true` if the settings that outdate an author's events may be a mistake.
+    /// Returns `true` if the settings that outdate an owner's events may be a mistake.
     async fn is_doubtful(&mut self, owner: PublicKey) -> Result<bool, Error> {
         let Some(caution) = &mut self.caution else {
             return Ok(false);
@@ -381,13 +393,14 @@ impl<'r> Pruner<'r> {
             .groups
             .iter()
             .any(|group| !group.follows_of.is_empty());
-        // While the rules or the clock are unsettled, every author is in doubt. Otherwise, an author is in
-        // doubt only if a group depends on contact lists and the author already has quarantined events.
+        // While the rules or the clock are unsettled, every owner is in doubt. Otherwise, an owner is in
+        // doubt only if a group depends on contact lists and the owner already has quarantined events.
         match caution.held_owners.as_mut().zip(self.store.quarantine()) {
             Some((held, quarantine)) if has_groups && !caution.is_unsettled => {
                 if let Some(is_held) = held.get(&owner) {
                     return Ok(*is_held);
                 }
+                // `i64::MAX` is the latest `created_at` to look for, so events of any date count.
                 let is_held = quarantine.has_events_of(owner, i64::MAX).await?;
                 Ok(*held.entry(owner).or_insert(is_held))
             }
@@ -403,6 +416,7 @@ impl<'r> Pruner<'r> {
         }
 
         let is_careful = self.caution.is_some();
+        // `ids_where(true)` are the events to quarantine, and `ids_where(false)` those to delete.
         let ids_where = |sudden| -> Vec<_> {
             let found = ids
                 .iter()

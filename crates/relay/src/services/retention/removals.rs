@@ -1,11 +1,12 @@
 //! Moves suddenly removed events into the quarantine (RELAY-95).
 //!
-//! A removal is *sudden* if ageing does not explain it, so a setting or the clock may be wrong. Its events
-//! form a *case* of the quarantine, which operators see as one entry in the list of changes.
+//! The relay removes events by its retention rules, its size limit and their expiry. A removal is *sudden* if ageing
+//! does not explain it, so a setting or the clock may be wrong. Such events go into the *quarantine*, which holds them
+//! outside the store for `undo_days`, so that they can come back.
 //!
-//! The *quarantine* holds events outside the store for `undo_days`, so that they can come back. A case is
-//! opened by publishing a `Record` in the stream of settings, and has that record's number. To *purge* a case
-//! is to delete its events early.
+//! The quarantine groups its events into *cases*. A case is opened by publishing a `Record` in the log of the relay's
+//! settings. Operators see that record as a numbered *change*, and the case has the same number. To *purge* a case is
+//! to delete its events early. `settings.hold(case)` tells whether a case is held since some time, or was purged.
 
 use esker_events_api::{Error, PageLimits, Quarantine};
 use esker_nostr::{EventId, Filter};
@@ -26,7 +27,8 @@ pub(super) fn engine_error(error: impl std::error::Error + Send + Sync + 'static
     Error::Engine(Box::new(error))
 }
 
-/// The sudden removals of one run that have one cause.
+/// The sudden removals that one cause, such as the size limit, makes in one *run*: a periodic check for events to
+/// remove.
 pub(super) struct SuddenRemoval<'n> {
     node: &'n Node,
     cause: Cause,
@@ -79,8 +81,9 @@ impl<'n> SuddenRemoval<'n> {
     async fn open(&mut self) -> Result<i64, Error> {
         let settings = self.node.snapshot();
         let now = self.node.clock.now();
-        // Only the ten newest cases are searched, which bounds the work. A case is open until events come back
-        // from it.
+
+        // Only the ten newest cases are searched, which bounds the work. `open_since` is the time at which a case was
+        // opened. It is `None` once events have come back from the case, which then gets no more.
         let recent = settings
             .stored
             .removals
@@ -122,7 +125,9 @@ impl<'n> SuddenRemoval<'n> {
 
         let settings = self.node.snapshot();
         let at = self.node.clock.now();
-        // A case that the list of changes shows without a size gets its record in any event.
+
+        // Skip the record if a recent one exists. It is never skipped while the operators' list of changes shows the
+        // case without a number of events.
         let is_counted = settings
             .stored
             .history
@@ -143,7 +148,8 @@ impl<'n> SuddenRemoval<'n> {
     }
 }
 
-/// The cases of sudden removals that still have events, the oldest first.
+/// The cases of sudden removals that still have events, the oldest first. Each is its number, paired with the
+/// store's one quarantine, from which the caller can read it.
 pub(super) async fn cases(node: &Node) -> Result<Vec<(i64, &dyn Quarantine)>, Error> {
     let settings = node.snapshot();
     let Some(quarantine) = node
@@ -163,8 +169,8 @@ pub(super) async fn cases(node: &Node) -> Result<Vec<(i64, &dyn Quarantine)>, Er
 }
 
 impl Node {
-    /// If the store is full, orders the purge of the oldest sudden removal that is large enough. Returns the
-    /// number of that change, which is not carried out yet.
+    /// If the store is full, orders the purge of the oldest sudden removal that is large enough. The order is a new
+    /// change, whose number is returned. The events are deleted later, when that change is carried out.
     pub(crate) async fn reclaim_space(&self) -> Result<Option<i64>, Error> {
         if self.settings().stored.removals.is_empty() || !self.is_full().await {
             return Ok(None);
@@ -175,6 +181,7 @@ impl Node {
                 tracing::warn!(
                     "the store is full, so the events of change {case} are deleted before their time"
                 );
+                // A purge is stored as a setting that denies the case. `Operator::Local` stands for the relay itself.
                 let reason = Value::Denied("the store was full".into());
                 let purge = Change::new(Subject::Quarantine, case.to_string(), Some(reason));
                 return Ok(Some(

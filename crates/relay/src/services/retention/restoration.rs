@@ -1,10 +1,12 @@
 //! Brings events back from the quarantine if the settings keep them again (RELAY-95).
 //!
-//! This concerns the events of *sudden removals*, which a wrong retention rule, size limit or clock may have
-//! caused.
+//! A *sudden removal* is one that a wrong retention rule, size limit or clock may have caused. The relay does not
+//! delete its events at once. It moves them into the *quarantine*, which holds them outside the store for a limited
+//! time. If the operator corrects the mistake meanwhile, this file puts them back.
 //!
-//! The *quarantine* holds such events outside the store for a limited time. A *case* is the events of one
-//! removal or ban there, and has the number of that change of the settings.
+//! A *case* is the events of one removal or ban in the quarantine. It has the number of the record that logs that
+//! change in the settings. The *size limit* bounds the total bytes of the stored events. A *group* is a set of authors
+//! that retention rules can name, and may include everyone whom some keys follow (`follows_of`).
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -39,7 +41,8 @@ pub(super) async fn bring_back(node: &Node) -> Result<u64, Error> {
     loop {
         let returned = bring_back_once(node).await?;
         restored += returned;
-        // A contact list among the events may have added members to a group, whose events then come back too.
+        // A restored contact list may have added members to a group, whose events then come back in another pass. That
+        // cannot happen if no group is defined by follows.
         if returned == 0
             || node
                 .settings()
@@ -97,12 +100,15 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
     let mut restored = 0;
     for (case, ids) in by_case {
         let mut events = 0;
+        // Each slice is one commit, so that other writes do not wait long.
         for slice in ids.chunks(SLICE) {
             events += restore(node, slice).await?;
         }
-        // `Node::restore` announces that restored events are not new. An empty list ends that announcement.
+        // `Node::restore` marks the events as not new, so that hooks do not get them a second time. A last call with an
+        // empty list marks where the restored events end.
         node.restore(Vec::new()).await.map_err(engine_error)?;
 
+        // Log the return among the changes of the settings.
         let at = node.clock.now();
         node.publish([Record::Returned { case, events, at }])
             .await
@@ -124,6 +130,8 @@ fn decide(settings: &Settings, event: &Event, case: i64, now: i64) -> Option<Ret
         settings.retention_by_rules(event, event.owner(), now),
         RetentionDecision::Outdated { .. }
     );
+    // Some events do not count towards the size limit. Those that are kept forever may count, but come back even if
+    // they exceed the limit.
     let counts = size::counts(settings, event);
     (!is_expired && !is_outdated).then(|| ReturningEvent {
         needs_space: counts && !settings.keeps_forever(event.kind(), event.owner()),
@@ -148,6 +156,7 @@ async fn restore(node: &Node, ids: &[EventId]) -> Result<u64, Error> {
             addresses: Vec::new(),
         };
         for held in quarantine.find(targets).await? {
+            // `ban` is the number of the ban's case.
             if let Some(ban) = held.event().and_then(|event| node.settings().hides(&event)) {
                 // The ban's case gets another event, so the time in which it can be undone starts again.
                 crate::services::moderation::renew(node, ban)

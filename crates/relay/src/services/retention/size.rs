@@ -1,11 +1,19 @@
-//! The size limit: removes the oldest events until the others fit (RELAY-28, 95).
+//! The size limit (`events.kept_bytes`): removes the oldest events until the others fit (RELAY-28, 95).
 //!
-//! Queries return the newest events first, so the oldest are read in windows of time, each of which is
-//! sorted. A removal is *sudden*, and goes into the quarantine, unless the store's growth explains it.
+//! A `Pruner` is one *run* of the periodic clean-up. It first applies the *retention rules*, which remove events by
+//! age, and then calls `shrink` in this file. A *cut* is what one run removes for the size limit. In a *dry run*
+//! (`only_count`), the pruner only counts.
 //!
-//! The *quarantine* holds events for a limited time, so that they come back if the limit was a mistake. A *cut*
-//! is what one run removes for the limit. This file is the last step of a `Pruner`, which has already applied
-//! the retention rules.
+//! A removal that the store's growth explains deletes the event at once. Any other removal is *sudden*, and may come
+//! from a mistake in the configuration. Its event goes into the *quarantine*, from which it can come back for a limited
+//! time. A removal is sudden in three cases:
+//!
+//! - The limit was lowered, and the store already fits the limit of the last run.
+//! - The limit is in doubt, because a recent sudden cut has removed more than it has left.
+//! - An earlier cut passed over the event, so a change of the settings has made it removable.
+//!
+//! Queries return the newest events first. To get the oldest first, `shrink` reads windows of time from the oldest on,
+//! and sorts each window.
 
 use esker_events_api::{Error, EventStore, Query, Stats, internal::Pager};
 use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
@@ -24,8 +32,8 @@ fn is_exempt(settings: &Settings, kind: u16) -> bool {
 
 /// Returns `true` if an event counts towards the limit.
 ///
-/// If `stranger_daily_bytes` is set, it limits the authors who are not members. Their events then do not count,
-/// so that they cannot push out the events of members.
+/// A *stranger* is an author who is not a member of the relay. If `stranger_daily_bytes` is not 0, all strangers
+/// together may store that much a day. Their events then do not count, so that they cannot push out those of members.
 pub(super) fn counts(settings: &Settings, event: &impl EventFields) -> bool {
     !is_exempt(settings, event.kind())
         && (settings.rules.stranger_daily_bytes == 0 || settings.is_member(&event.pubkey()))
@@ -72,6 +80,7 @@ pub(super) async fn counted_bytes(
 struct RemovalCandidate {
     created_at: i64,
     id: EventId,
+    /// The event's position in the store's change log, which lists events in their order of arrival.
     offset: i64,
     bytes: u64,
 }
@@ -83,7 +92,7 @@ impl Pruner<'_> {
             return Ok(0);
         };
 
-        // The end of the change log tells the next run which events this cut has seen.
+        // The cut records the end of the change log, so that the next run knows which events were stored before it.
         let offset = self.store.log().end().await?.offset();
         // In a dry run, the events that the rules would remove are still stored. `self.freed` is their size.
         let mut bytes = counted_bytes(self.store, &self.settings, limit)
@@ -91,8 +100,8 @@ impl Pruner<'_> {
             .saturating_sub(self.freed);
         let stats = self.store.stats().await?;
 
-        // `self.caution` has the limit and the cut of the last run. It also says whether the limit is in doubt,
-        // because a recent cut has removed more than it has left.
+        // `self.caution` has what is known of earlier runs, and `earlier` the limit and the cut that the last one
+        // saved. If there was no earlier limit, every removal is sudden.
         let earlier = self.caution.as_ref().and_then(|caution| caution.earlier.clone());
         let is_doubtful = self
             .caution
@@ -102,14 +111,15 @@ impl Pruner<'_> {
             .as_ref()
             .and_then(|earlier| earlier.max_bytes)
             .unwrap_or(u64::MAX);
-        // If an earlier run has spared an event that was older than its cut, a rule or a group has changed
-        // since.
+        // The last cut removed all that it could of the events dated before `cut.created_at` and stored up to
+        // `cut.offset`. So if such an event is a candidate in this run, the settings that spared it have changed.
         let last_cut = earlier.and_then(|earlier| earlier.cut);
         let was_spared = |event: &RemovalCandidate| {
             last_cut.is_some_and(|cut| event.created_at < cut.created_at && event.offset <= cut.offset)
         };
 
-        // Each window begins at `from`, and is `seconds` long.
+        // Each window begins at the time `from`, and is `seconds` long. `stats` has the dates of the oldest and the
+        // newest event, or `None` in an empty store.
         let mut from = stats.oldest.unwrap_or(0);
         let mut seconds = 3600;
         let mut removed = 0;
@@ -132,15 +142,17 @@ impl Pruner<'_> {
                 if bytes <= limit {
                     break;
                 }
-                // Growth explains only the bytes above the earlier limit. Below it, the cause is a lowered
-                // limit.
+                // Growth explains only the bytes above the earlier limit. If that was 100 MB, the store has 105 MB and
+                // the limit is 80 MB, then 5 MB are deleted, and the next 20 MB are sudden.
                 let is_sudden = is_doubtful || bytes <= earlier_limit || was_spared(&event);
+                // From `suddenly_cut` and `cut`, the pruner derives the doubt and the last cut of the next run.
                 self.suddenly_cut += if is_sudden { event.bytes } else { 0 };
                 ids.push((event.id, is_sudden));
                 bytes = bytes.saturating_sub(event.bytes);
                 let created_at = event.created_at;
                 self.cut = Some(SizeCut { created_at, offset });
             }
+            // This quarantines the sudden removals, and deletes the other events.
             removed += self.remove(Cause::Size, &ids).await?;
 
             let Some(next) = from.checked_add(seconds) else {
@@ -162,8 +174,9 @@ impl Pruner<'_> {
 
     /// Returns the events of a window that the limit may remove, the oldest first.
     async fn candidates(&self, window: Filter) -> Result<Vec<RemovalCandidate>, Error> {
-        // `self.restorable` has the groups' members as they would be if bans were undone, and their events are
-        // spared too. A dry run skips the events that it has already counted for a rule.
+        // A retention rule may keep the events of a group of authors forever, and a ban can take authors out of such a
+        // group. `self.restorable` is the settings as they would be with those bans undone. An event is spared if
+        // either version keeps it. A dry run also skips the events that it has already counted for a rule.
         let may_go = |event: Canonical<'_>| {
             let is_spared = |settings: &Settings| settings.keeps_forever(event.kind(), event.owner());
             let is_gone = self.only_count && self.outdating_rule(event).is_some();

@@ -1,10 +1,11 @@
 //! Records the times at which the relay has run (RELAY-97).
 //!
-//! The time in which a removal can be undone counts only while the relay runs. A clock that jumps ahead looks
-//! like a time with the machine off, so such a jump deletes nothing from the quarantine.
+//! The *quarantine* holds removed events for some days, so that their removal can be undone. Those days count only
+//! while the relay runs. Otherwise a wrong clock could end them at once, and the events would be deleted for good.
 //!
-//! The *quarantine* holds removed events until that time is over. A gap of more than `SLACK` seconds since the
-//! last saved time is a *jump*, and does not count as running.
+//! The *leader*, the one node (process of the relay) that does the maintenance, saves the present time in the store
+//! regularly. A gap of more than `SLACK` seconds since the saved time is a *jump*: the relay was off, or the clock has
+//! jumped ahead. The two look the same, and neither counts as running time.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use tokio::time::sleep;
 
 use crate::node::Node;
 
-/// The seconds by which a running relay may be late. An event that is overdue for longer has not simply aged.
+/// The seconds by which a running relay may be late with its periodic work. A longer gap in the timeline is a jump.
+/// Likewise, an event whose removal is overdue for longer hints at a wrong setting or clock, and is quarantined.
 pub(super) const SLACK: i64 = 3 * 3600;
 
 /// The seconds between two saves of the timeline.
@@ -31,12 +33,12 @@ const MAX_SKIPS: usize = 500;
 pub(crate) struct Timeline {
     /// The latest time at which the relay has run.
     pub(crate) now: i64,
-    /// The periods in which the relay has not run, in order.
+    /// The periods in which the relay has not run, the oldest first. Each jump adds one.
     skips: Vec<(i64, i64)>,
     /// The end of the latest jump ahead.
     jumped_at: Option<i64>,
-    /// The period from each restored backup to its restore, however short. The store may lack the changes of
-    /// those periods.
+    /// For each restore of a backup, the period from the last time that the backup had saved to the restore. The
+    /// store may lack the changes of those periods. Unlike a jump, such a period is recorded however short it is.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restore_gaps: Vec<(i64, i64)>,
 }
@@ -58,6 +60,8 @@ impl Timeline {
         });
         timeline.move_to(now);
 
+        // The stored timeline needs no save if it is less than a tick old, or is ahead only as far as another node's
+        // clock may be.
         let is_recent = |stored: Self| (stored.now - MAX_CLOCK_SKEW..stored.now + TICK).contains(&now);
         Ok((timeline, !stored.is_some_and(is_recent)))
     }
@@ -69,8 +73,8 @@ impl Timeline {
 
     /// Like [`read`](Self::read), and also saves that the relay runs now. Only the leader calls this.
     pub(crate) async fn advance(node: &Node) -> Result<Self, Error> {
-        let (timeline, is_new) = Self::load(node).await?;
-        if is_new && let Err(error) = node.save_blob(Self::BLOB, &timeline).await {
+        let (timeline, is_outdated) = Self::load(node).await?;
+        if is_outdated && let Err(error) = node.save_blob(Self::BLOB, &timeline).await {
             tracing::debug!(%error, "cannot note the time");
         }
         Ok(timeline)
@@ -85,8 +89,8 @@ impl Timeline {
         node.save_blob(Self::BLOB, &timeline).await
     }
 
-    /// True if the relay ran on this state of the store at about this time. Call it on the stored timeline,
-    /// which is not extended to the present.
+    /// True if the store must have seen what happened at `time`, such as an upload: the relay was running at about that
+    /// time, and no restore has lost its changes. Call it on the stored timeline, which is not extended to the present.
     #[cfg(feature = "media")]
     pub(crate) fn has_witnessed(&self, time: i64) -> bool {
         // The timeline is saved only once per `TICK`, so the test allows two ticks on either side. The relay
@@ -109,6 +113,7 @@ impl Timeline {
             self.jumped_at = Some(now);
         }
 
+        // If the clock was set back, cut the skips off at `now`, and drop those that begin later.
         self.skips.retain_mut(|(from, to)| {
             *to = now.min(*to);
             from < to
@@ -124,7 +129,8 @@ impl Timeline {
         self.now = now;
     }
 
-    /// The seconds for which the relay has run since a time.
+    /// The seconds for which the relay has run since a time: the time that has passed, less the parts of the skips
+    /// that lie after `since`.
     pub(crate) fn elapsed(&self, since: i64) -> i64 {
         let skipped: i64 = self
             .skips
@@ -146,7 +152,7 @@ impl Timeline {
     }
 }
 
-/// Returns when the clock has been set back to a time before `from`.
+/// Waits until the clock has been set back to a time before `from`, by more than the clocks of nodes may differ.
 pub(crate) async fn set_back(clock: &Clock, from: i64) {
     while clock.now() >= from.saturating_sub(MAX_CLOCK_SKEW) {
         sleep(Duration::from_secs(1)).await;

@@ -1,4 +1,4 @@
-//! The steps of one order (RFC 8555, section 7.4).
+//! The steps of one ACME order for a TLS certificate (RFC 8555, section 7.4).
 //!
 //! Each step first stores what is needed to resume it, and the order's status at the authority decides the next
 //! step (RELAY-191).
@@ -6,8 +6,10 @@
 //! An *order* asks a certificate authority for one certificate. The relay places it, answers a *challenge* to
 //! prove that it controls the host, sends a signing request, and downloads the certificate.
 //!
-//! `self.entry` is the progress that all nodes share, and `self.save` stores it. `entry.usage` counts requests
-//! against the authority's rate limits. `present` is the certificate that is being replaced, if there is one.
+//! `self.entry` is the progress that all nodes (the relay's processes) share, and `self.save` stores it. It has the
+//! account, the open order's URL, the answer to the challenge, and the *order key*, which is the private key of the
+//! new certificate. `entry.usage` counts requests against the authority's rate limits. `present` is the certificate
+//! that is being replaced, if there is one.
 
 use std::time::Duration;
 
@@ -49,6 +51,7 @@ impl OrderClient {
         let mut order = match opened {
             Ok(order) => order,
             Err(failure) if failure.cause == FailureCause::RejectedAccount => {
+                // The next attempt creates a new account.
                 self.entry.account = None;
                 return Ok(self.close(failure));
             }
@@ -67,7 +70,8 @@ impl OrderClient {
 
         // The authority has rejected the order.
         let mut failure = rejection(&mut order).await?;
-        // This clears the challenge if it had passed, so a challenge that remains is the one that has failed.
+        // An order has a key only after its challenge has passed, and `note_rejection` then clears the challenge. So if
+        // a challenge remains, it is the cause of the rejection.
         self.entry.note_rejection();
         if self.entry.challenge.is_some() {
             failure.message = format!("{} failed: {failure}", self.challenge_type().1);
@@ -130,7 +134,8 @@ impl OrderClient {
 
         let names = [Identifier::Dns(self.identity.url.host())];
         // A renewal that names its predecessor counts against no limit. If the authority refuses it, a plain
-        // order follows.
+        // order follows. `names_predecessor` is true only on every second attempt, because some authorities refuse
+        // with a status 500, which looks like an outage.
         let predecessor = present
             .filter(|_| self.entry.names_predecessor())
             .and_then(|present| CertificateIdentifier::try_from(&present.leaf).ok());
@@ -159,6 +164,7 @@ impl OrderClient {
         if order.state().status == OrderStatus::Pending {
             if !self.answer_challenge(order).await? {
                 let message = format!("the authority does not offer {}", self.challenge_type().1);
+                // The next order prefers the other type of challenge.
                 self.entry.prefers_http = !self.entry.prefers_http;
                 return Ok(self.close(OrderFailure::new(FailureCause::Other, message)));
             }
@@ -166,6 +172,7 @@ impl OrderClient {
         }
 
         if order.state().status == OrderStatus::Ready {
+            // The order key is stored before the request is sent, because the certificate is useless without it.
             let request = self.signing_request()?;
             self.save().await?;
             order.finalize_csr(&request).await?;
@@ -195,8 +202,8 @@ impl OrderClient {
         }
     }
 
-    /// Gives all nodes the answer, and asks the authority to check it. Returns false if the authority lacks
-    /// this type of challenge.
+    /// Stores the answer to the challenge, so that every node can serve it, and asks the authority to check it.
+    /// Returns `false` if the authority does not offer this type of challenge.
     async fn answer_challenge(&mut self, order: &mut Order) -> Result<bool, OrderFailure> {
         let mut authorizations = order.authorizations();
         let Some(mut authorization) = authorizations.next().await.transpose()? else {

@@ -70,7 +70,8 @@ pub trait SliceEngine: Send + Sync {
     /// Applies the action to those jobs of the slice that still qualify, in one transaction.
     fn change_jobs(&self, slice: JobSlice) -> BoxFuture<'_, Result<SliceCounts>>;
 
-    /// Returns the sizes of the first events after an offset, up to and including `horizon`.
+    /// Returns the sizes of a stream's first `limit` events after the offset `after`, up to and including the offset
+    /// `horizon`. An *offset* is an event's position in its stream.
     fn event_sizes(
         &self,
         stream: Name,

@@ -18,6 +18,7 @@ use esker_db_api::block_on_with;
 use super::{ForeignError, ForeignTransaction};
 use crate::{BoxFuture, Effects, Error, Store};
 
+/// The text in the first column of a statement's first row, or `None` if there is no row or the value is null.
 type StatementResult = Result<Option<String>, ForeignError>;
 
 /// The content of the slot: nothing, a statement that waits to be run, or its result.
@@ -35,6 +36,7 @@ enum StatementState {
 /// Passes one statement at a time from the async work to the connection, and its result back.
 #[derive(Clone)]
 struct StatementSlot {
+    /// The kind of database: `sqlite` or `postgres`.
     database: &'static str,
     statement: Arc<Mutex<StatementState>>,
 }

@@ -1,11 +1,13 @@
 //! The next batch of a consumer, and what follows from its handler's result (CS-13, CS-15).
 //!
-//! The stored offset decides whether a batch is done, whatever the handler has returned. After a failure, the
-//! consumer is *narrowed*: it handles the events of that batch one at a time, to isolate the event that fails.
-//!
 //! A *consumer* is a named reader of a stream. Its *offset* is the position of the last event that it has handled, and
 //! a handler *saves* a batch by moving that offset past it. Each worker that has the consumer is a *replica*, and only
-//! the one with the consumer's lock runs it. A *trim* deletes a stream's oldest events.
+//! the one with the consumer's lock runs it. A *seek* sets the offset from outside, and a *rewind* is a seek to 0. A
+//! *trim* deletes a stream's oldest events.
+//!
+//! The stored offset decides whether a batch is done, whatever the handler has returned. After a failure, the
+//! consumer is *narrowed*: it handles the events of that batch one at a time, to isolate the event that fails. The
+//! failure is stored with the consumer, so that another replica can continue from it.
 
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ const MAX_ERROR_CHARS: usize = 8000;
 const NOT_SAVED: &str = "the handler has returned, but its batch is not saved, so all of its work is repeated; \
     save the batch, and commit";
 
-/// The error for a batch whose handler was dropped.
+/// The error for a batch whose handler was dropped, because its replica lost the consumer's lock.
 const LOCK_LOST: &str = "the batch was interrupted, because its worker could not renew the consumer's lock; \
     on SQLite, keep each transaction shorter than half of the consumer's ttl";
 
@@ -51,7 +53,7 @@ pub(super) struct ConsumerProgress<'a> {
     consumer: &'a Consumer,
     /// The stored offset, as it was last read.
     offset: i64,
-    /// True if the last batch has just read the offset, so that the next one need not read it again.
+    /// True if `handle` has just read the offset, so that `next_batch` need not read it again.
     is_offset_fresh: bool,
     /// The failed attempts at that offset.
     failures: i64,
@@ -76,14 +78,17 @@ impl<'a> ConsumerProgress<'a> {
         }
     }
 
-    /// Reads the stored offset, and returns whether it has changed. A consumer without one begins before the
-    /// oldest event, so that only a rewind looks like the start of the stream.
+    /// Reads the stored offset and failure, and returns whether the offset has changed.
+    ///
+    /// A new consumer begins just before the oldest stored event, and not at 0. Handlers take offset 0 to mean that
+    /// they get the stream from its start, which is not true after a trim.
     pub(super) async fn load(&mut self) -> Result<bool> {
         let Consumer { stream, name, .. } = self.consumer;
         let stored = match stream.engine.consumer(stream.name.clone(), name.clone()).await? {
             Some(stored) => stored,
             None => {
-                // No stored offset is negative, so this saves only if there is still none.
+                // This saves if there is no stored offset, or if that is in the given range. None is ever -1, so an
+                // offset that was stored meanwhile stays, and is returned.
                 let offset = stream
                     .save(name.clone(), stream.start_offset().await?, -1..=-1)
                     .await?;
@@ -104,7 +109,8 @@ impl<'a> ConsumerProgress<'a> {
             self.failures = 0;
         }
 
-        // A replica that takes over continues the count and the narrowing.
+        // A failure that is stored for the current offset continues the count of attempts and the narrowing, even if
+        // another replica has stored it.
         self.has_stored_failure = stored.failure.is_some();
         let current = stored
             .failure
@@ -116,7 +122,7 @@ impl<'a> ConsumerProgress<'a> {
         Ok(has_moved)
     }
 
-    /// Catches up after a time without the lock or the database.
+    /// Reloads the progress after this replica has been without the consumer's lock, or without the database.
     ///
     /// A batch that was interrupted counts as failed. On SQLite, its own long transaction may have blocked the
     /// lock's renewal, which only a smaller batch can avoid.
@@ -155,7 +161,7 @@ impl<'a> ConsumerProgress<'a> {
         let after = ReadFrom::After(self.offset);
         let events = stream.engine.read(stream.name.clone(), after, limit).await?;
 
-        // The consumer has moved past its failure, or the failing event was trimmed.
+        // Clear the stored failure if the consumer has moved past it, or if the failing event was trimmed.
         if self.has_stored_failure && (self.failures == 0 || events.is_empty()) {
             self.failures = 0;
             self.store_failure(None).await;
@@ -174,15 +180,19 @@ impl<'a> ConsumerProgress<'a> {
         }))
     }
 
-    /// Counts the trimmed events before a batch. Unlike a subscription, a consumer misses them at offset 0 too.
+    /// Counts the events that were trimmed between the consumer's offset and a batch.
+    ///
+    /// Subscriptions share the function `count_missed`, for which nothing is missed at offset 0. A consumer at offset 0
+    /// expects the whole stream, so this method handles that case itself.
     async fn count_missed(&self, events: &[StreamEvent]) -> Result<u64> {
         let Consumer { stream, name, .. } = self.consumer;
         if self.offset > 0 || events[0].offset == 1 {
             return count_missed(stream, Some(name.as_str()), self.offset, events).await;
         }
 
-        // The first event is not at offset 1. Either events were trimmed, or a restore or fail-over has made the
-        // offsets jump ahead (CX-12). Only the stream's inspection can tell these apart.
+        // The first event is not at offset 1. Either events were trimmed, or the store has skipped offsets after a
+        // restore or a fail-over, so as to use none twice (CX-12). Only the stream's statistics can tell these apart.
+        // `inspect_streams` lists one stream, beginning at this name.
         let found = stream.engine.inspect_streams(stream.name.to_string(), 1).await?;
         let missed = found.iter().find_map(|found| {
             let consumer = found
@@ -228,8 +238,9 @@ impl<'a> ConsumerProgress<'a> {
         };
         failure.error = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
 
-        // Handlers return the same errors as for jobs. An event cannot become dead, so `Fail` retries too. The last two
-        // arms only postpone the batch: they count no failure, and do not narrow.
+        // Handlers return the same errors as for jobs. `Fail` gives up on a job, but a consumer never gives up on an
+        // event, so `Fail` retries too. The last two arms only postpone the batch: they count no failure, and do not
+        // narrow.
         let delay_s = match error.action {
             FailureAction::Retry(Some(delay_s)) => delay_s,
             FailureAction::Retry(None) | FailureAction::Crash | FailureAction::Fail => {
@@ -260,8 +271,10 @@ impl<'a> ConsumerProgress<'a> {
         handler.report(failure);
     }
 
-    /// Handles an error although the consumer has moved. If the handler's own save has moved it, the error is reported.
-    /// Otherwise a seek or another replica has made that save fail, which is only logged.
+    /// Handles the error of a batch during which the offset has moved.
+    ///
+    /// If the offset is at the batch's end, the handler has saved the batch and failed afterwards, which is reported.
+    /// Otherwise a seek or another replica has moved the offset and made the save fail, which is only logged.
     fn note_failure_after_move(&self, failure: ConsumerFailure, handler: &impl BatchHandler) {
         if self.offset == failure.last_offset {
             return handler.report(failure);
@@ -299,7 +312,7 @@ impl<'a> ConsumerProgress<'a> {
     }
 }
 
-/// Waits at least a second, so that no handler can keep the database busy.
+/// Returns a back-off of at least a second, so that no handler can keep the database busy.
 fn pause(delay_s: i64, is_narrowing: bool) -> AfterBatch {
     let delay = Duration::from_secs(delay_s.max(1).unsigned_abs());
     AfterBatch::BackOff { delay, is_narrowing }

@@ -112,6 +112,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
             .iter()
             .any(|other| other.stream == stream && other.name == name)
         {
+            // A builder method cannot fail, so the worker returns this error when it starts.
             self.setup_error = Some(format!(
                 "the consumer {name:?} of the stream {stream:?} has two handlers"
             ));
@@ -170,6 +171,7 @@ impl BatchHandler for SpawnedHandler<'_> {
             options,
             handler,
         } = self.setup;
+        // A batch is never empty.
         let offset = batch.events()[0].offset;
         let span =
             tracing::info_span!(target: log_targets::CONSUMER, "batch", stream, consumer = name, offset);

@@ -1,4 +1,7 @@
-//! Logs the failed runs and batches of a worker, and passes them to its error hooks (CJ-29, CS-15).
+//! Logs a worker's failures, and passes them to the app's error hooks (CJ-29, CS-15).
+//!
+//! A worker runs two kinds of handlers that can fail. A job's handler fails in one `Attempt` at that job. A *consumer*
+//! is a handler for the events of a stream, and fails on a batch of them.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -57,6 +60,7 @@ impl FailureReporter {
         }
     }
 
+    /// Logs a consumer's failed batch, and starts its hooks.
     pub(super) fn on_consumer_failure(&self, failure: &ConsumerFailure) {
         tracing::warn!(
             target: log_targets::WORKER_FAILURES,
@@ -75,9 +79,10 @@ impl FailureReporter {
         }
     }
 
+    /// Runs a hook in a task of its own, which `wait_for_hooks` waits for.
     fn spawn_hook(&self, hook: impl Future<Output = ()> + Send + 'static) {
-        // A worker that is dropped still reports the dead jobs that it has found. That can happen outside of a runtime,
-        // where no hook can run.
+        // A worker still reports jobs that have failed for good while it is being dropped. That can happen outside of a
+        // runtime, where no hook can run.
         let Ok(runtime) = Handle::try_current() else {
             return;
         };
@@ -91,6 +96,7 @@ impl FailureReporter {
 }
 
 impl FailureObserver for FailureReporter {
+    /// Logs a job's failure, and starts its hooks. The worker calls this once the failure is stored.
     fn on_stored(&self, job: &Attempt, failure: JobFailure) {
         log_failure(job, &failure);
 

@@ -183,9 +183,9 @@ impl StepOptions {
         self
     }
 
-    /// Lets the step fail with an [unknown outcome](StepError::is_outcome_unknown) once the process has
-    /// crashed during it while its job ran alone (CP-16). By default, that crash makes the job dead, so no
-    /// compensation can run.
+    /// Lets the step fail with an [unknown outcome](StepError::is_outcome_unknown) once the process has crashed during
+    /// it while its job ran alone (CP-16). A worker runs a job alone after a crash, to learn whether that job was the
+    /// cause. By default, such a second crash makes the job dead, so the handler cannot undo its earlier steps.
     pub fn fail_on_crash(mut self) -> Self {
         self.0.fails_on_crash = true;
         self

@@ -1,10 +1,13 @@
 //! What a run does if its code differs from the code that has saved the job's steps (CP-17, CP-18).
 //!
-//! Each run of a workflow starts its handler from the top, and *replays* the steps that earlier runs have saved. A
-//! *call* is the handler's request for one step, and a *branch* is one of its concurrent futures, as in `select!`. A
-//! call continues only when the *sequencer* gives it a *permit*. `Sequencer::catch_up` gives access to the progress of
-//! the replay. A *note* is a step that Esker saves for itself, and an *order* is a step's position in the job's
-//! history.
+//! Each run of a workflow (an `Attempt`) starts its handler from the top, and *replays* the steps that earlier runs
+//! have saved. A *call* is the handler's request for one step, and a *branch* is one of the handler's concurrent
+//! futures, as in `select!`. An *order* is a step's position in the job's history, counted from 1. A *note* is a step
+//! that Esker saves for itself. A note with the order 0 has no position in the history.
+//!
+//! The *sequencer* makes concurrent calls continue in the same sequence in every run. It gives a *permit* to one call
+//! at a time, the one with the lowest `Rank` first. `self.sequencer.catch_up` runs a closure on the progress of the
+//! replay, and `self.replay()` locks the run's cache of the saved steps.
 //!
 //! Before a new step begins, the run checks whether it has *missed* a saved step, which unchanged code would have asked
 //! for by now. If so, the first of these cases applies:
@@ -12,7 +15,7 @@
 //! 1. The handler may have dropped the step's branch in a race. The job replays once more, and waits for that branch.
 //! 2. The job has used a *patch*, a named code change, that this code lacks. The job is *handed over*: it goes back to
 //!    its queue, for a worker with newer code.
-//! 3. The workflow is strict, and the job fails.
+//! 3. The workflow is *strict* (`OnChange::Fail`), and the job fails.
 //! 4. The run saves a warning, and continues.
 
 use std::{future::pending, mem::replace, sync::atomic::Ordering::Relaxed};
@@ -35,21 +38,26 @@ use crate::{
 };
 
 impl Attempt {
-    /// Makes the run check its replay. Only a workflow can, because other handlers do not save their errors.
+    /// Turns on the detection of changed code for this run. Only a workflow supports it, because other handlers do not
+    /// save the errors of their steps, so their replays may take another path.
     pub(crate) fn detect_changes(&self, on_change: OnChange) {
         self.sequencer.catch_up(|state| {
             state.on_change = Some(on_change);
+            // Only one run of the worker, the probe, waits to learn whether the code lacks a patch. The others reuse
+            // its outcome.
             state.probe = Probe::new(self.probes(), &self.queue);
+            // No race has dropped a branch yet, so unchanged code must ask for every saved result.
             state.unreached.needs_all_results = true;
         });
     }
 
-    /// Returns once a step, wait or spawn that is not saved may begin. Otherwise it ends the run.
+    /// Runs the check for changed code before the new step `name` begins. Waits and spawns of child jobs count as steps
+    /// too. In cases 1 to 3 above, this ends the run and never returns.
     pub(super) async fn admit_new_step(&self, call: &Call<'_>, name: &Name) -> Result<(), JobError> {
         self.refuse_nesting(call, name)?;
 
-        // Another branch may still reach the missed step. The permit gives it time, so the check is repeated
-        // afterwards.
+        // Another branch may still reach the missed step. The sequencer delays this permit to give that branch time, so
+        // the check is repeated afterwards.
         if self.missed_step().is_some() {
             call.wait_for_permit(Rank::NewStep).await;
         }
@@ -60,9 +68,10 @@ impl Attempt {
             return self.end_run(call, error).await;
         }
 
-        // A loser is a saved result whose call the handler has dropped. Its note excuses later replays from reaching it.
+        // A loser is a saved result whose call the handler has dropped in a race. A `Lost` note tells later replays
+        // that they may skip this step.
         while let Some(loser) = self.take_loser() {
-            // With the order of its step, the note says nothing new about how far the job has come.
+            // The note reuses the loser's order. A new order would look as if the job had made further progress.
             let order = loser.begin_order.unwrap_or(0);
             Box::pin(self.save_new_note(AttemptNote::Lost, &loser.name, order)).await?;
         }
@@ -71,14 +80,19 @@ impl Attempt {
 
     /// Ends the run with an error that the handler never sees. This does not return.
     pub(super) async fn end_run(&self, call: &Call<'_>, error: JobError) -> Result<(), JobError> {
-        // Wait until no step's work is running. The order 0 puts this call before all numbered answers.
+        // Wait until no step's work is running. `Recorded(n)` is the rank of a call that returns the saved result with
+        // the order `n`, so `Recorded(0)` goes before all such calls.
         call.wait_to_fail(Rank::Recorded(0)).await;
         self.abort(error);
-        // The call stays busy, so no other gets a permit.
+
+        // `abort` asks the worker to drop the handler. Until then this call keeps its permit, so no other call runs.
         pending().await
     }
 
-    /// Fails if the handler has returned without the steps that a patch has added at its end.
+    /// Checks a handler that has returned successfully. If it has missed saved steps of a patch that this code lacks,
+    /// the job is not complete, and the returned error replays it or hands it over (cases 1 and 2).
+    ///
+    /// The check is skipped if the application's own transaction completes the job (`in_transaction`).
     pub(crate) async fn admit_completion(&self) -> Result<(), JobError> {
         if let Some(missed) = self.missed_step()
             && let Some(patch) = &missed.unknown_patch
@@ -107,6 +121,7 @@ impl Attempt {
         self.sequencer.catch_up(|state| state.on_change)
     }
 
+    /// Returns the first saved step that the handler should have asked for by now, but has not.
     fn missed_step(&self) -> Option<MissedStep> {
         self.sequencer.catch_up(|state| state.missed_step())
     }
@@ -123,6 +138,7 @@ impl Attempt {
     /// Usually a `Lost` note excuses a dropped step. That note is missing if the earlier run ended right after the
     /// race, or ran on an older release of Esker.
     async fn replay_if_dropped(&self, missed: &MissedStep) -> Result<(), JobError> {
+        // The note applies until the job has a step with a higher order than it has now.
         let note = AttemptNote::Awaited(self.replay().last_order());
         if missed.may_be_dropped && self.save_new_note(note, &missed.name, 0).await? {
             return Err(JobError::replay());
@@ -130,7 +146,7 @@ impl Attempt {
         Ok(())
     }
 
-    /// Reacts to a missed step. If this returns an error, the caller must end the run.
+    /// Applies the four cases of the module docs to a missed step. After an error, the caller must end the run.
     async fn report_change(&self, new_step: &Name, missed: &MissedStep) -> Result<(), JobError> {
         self.replay_if_dropped(missed).await?;
         if let Some(patch) = &missed.unknown_patch {
@@ -148,6 +164,8 @@ impl Attempt {
             )));
         }
 
+        // `has_warned` limits this run to one warning. `has_warning` tells the sequencer that the change is known, so
+        // that it spends less time waiting for further missed steps.
         let has_warned = replace(&mut self.replay().has_warned, true);
         if !has_warned {
             self.sequencer.catch_up(|state| state.has_warning = true);
@@ -165,7 +183,9 @@ impl Attempt {
         if let Some(earlier) = self.replay().get(&note) {
             return Ok(earlier.created_at);
         }
-        // With the order 0, the note neither counts as a later step nor is forgotten by a redrive.
+
+        // With the order 0, the note does not count as progress, and survives a redrive (an operator's retry of the
+        // failed job). `lasting` makes an encoding error fail the job without a retry.
         let text = encode(warning).map_err(lasting)?;
         Ok(self.save_replay_note(&note, text, 0).await?.created_at)
     }
@@ -194,11 +214,13 @@ impl Attempt {
         value: Payload,
         order: i64,
     ) -> Result<Step, JobError> {
+        // The claim proves to the store that this worker still holds the job.
         let mut save = self.step_call(name, StepAction::Save(self.handle.claim.clone(), value.clone()));
         save.order = Some(order);
         let value = match self.write(save).await? {
             StepReply::Stored(_) => value,
             StepReply::Value(earlier) => earlier,
+            // Another kind of step, such as a spawn, has this name.
             _ => return Err(other_use(name)),
         };
 

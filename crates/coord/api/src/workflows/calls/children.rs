@@ -1,12 +1,22 @@
 //! Lets a handler spawn child jobs and wait for them (CP-05, CP-12).
 //!
-//! A *step* is a named record that is stored with a job, so that a later run of the handler does not repeat its work. A
-//! spawn is a step that has children. Its value is the result of the join, which is saved when they have all ended.
+//! An `Attempt` is one *run* of a job's handler, which always starts from the top. A *step* is a named record that is
+//! stored with the job, so that a later run does not repeat its work. A spawn is a step that has children. Its value is
+//! the result of the join, which is saved when they have all ended.
 //!
-//! The methods follow the pattern of `calls.rs`: `find` looks the step up, and the call waits for a *permit*, which
-//! makes concurrent calls continue in the same order in every run. `Rank::Recorded` asks for the position that an
-//! earlier run has stored, and `Rank::Start` asks to begin new work. To *redrive* a dead job is to make it pending
-//! again.
+//! A *call* is one use of a method such as `spawn`. The methods share the helpers of `calls.rs`:
+//!
+//! - `begin_call` registers the call with the run's *sequencer*, which makes concurrent calls continue in the same
+//!   order in every run. A call continues when it gets a *permit*. `Rank::Recorded` asks for the position (*order*)
+//!   that an earlier run has stored, and `Rank::Start` asks to begin new work.
+//! - `find` looks a step up in `self.replay()`, the run's cache of the saved steps.
+//! - `reserve` keeps other calls of this run from using the name. The name is freed again unless `keep` is called.
+//! - `call.run` runs the body of a call. `finish` does too, but holds an error back until the running steps have ended.
+//! - `other_use` is the error for a name that belongs to another kind of step.
+//!
+//! Each write carries the *claim*, the worker's expiring right to the job. `held` fails if the store has refused a
+//! write because the claim was lost. `Effects` is a transaction of the handler. To *redrive* a dead job is to make it
+//! pending again.
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -42,6 +52,7 @@ impl Attempt {
                 Some(step) if step.children.is_none() => return Err(other_use(&name)),
                 // An earlier run has spawned the children.
                 Some(step) => {
+                    // A step that an earlier release of Esker has saved has no order, and goes first.
                     call.wait_for_permit(Rank::Recorded(step.begin_order.unwrap_or(0)))
                         .await;
                 }
@@ -50,6 +61,7 @@ impl Attempt {
                     self.admit_new_step(&call, &name).await?;
                     call.wait_for_permit(Rank::Start).await;
 
+                    // The step and its children are committed together.
                     let live = jobs.len() as u64;
                     let mut transaction =
                         Transaction::new(self.retrying(|| self.handle.engine.begin()).await?);
@@ -85,11 +97,12 @@ impl Attempt {
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<(), JobError> {
         let (call, name) = self.begin_call(name)?;
+        // A workflow must not spawn within the work of another step, because a replay skips that work.
         self.refuse_nesting(&call, &name)?;
         let jobs = check_children(queue, jobs)?;
 
-        // If the step exists, the hash tells a retried call from another call in this run that reuses the
-        // name. It is not stored.
+        // The hash identifies the children within this run, and is not stored. If the step exists, the hash tells a
+        // retry of this call from a different call that reuses the name.
         let mut hash = DefaultHasher::new();
         for job in &jobs {
             (&queue.name, &job.payload).hash(&mut hash);
@@ -98,7 +111,8 @@ impl Attempt {
         let body = async {
             let is_new = self.spawn_checked(effects, &name, queue, jobs).await?;
 
-            // The transaction locks the job from here on, so the run's other writes must not wait for it forever.
+            // A new step locks the job until the handler's transaction ends. This flag makes the run's other writes
+            // time out, rather than wait for that lock forever.
             self.has_saved_in.fetch_or(is_new, Relaxed);
             if !is_new
                 && self
@@ -108,6 +122,8 @@ impl Attempt {
             {
                 return Err(other_use(&name));
             }
+
+            // Reserve the name. The hash is passed only if the step existed already.
             self.replay()
                 .reserve_for_children(&name, (!is_new).then(|| hash.finish()))
         };
@@ -138,6 +154,7 @@ impl Attempt {
         }
 
         if !jobs.is_empty() {
+            // `Adopt` makes the enqueued jobs the children of the step.
             let ids = effects.engine().enqueue_full(queue.name.clone(), jobs).await?;
             let adopt = self.step_call(name, StepAction::Adopt(ids));
             held(effects.engine().step(adopt).await?)?;
@@ -164,12 +181,15 @@ impl Attempt {
                 ))
             })?;
 
-            // A redriven child reopens the join, unless a later step may depend on the saved counts.
+            // The saved counts are out of date if a child that they count as dead was redriven since. The join is then
+            // reopened, unless the handler has begun a step after it got the counts, because that step may depend on
+            // them.
             if step.has_revived_children()
                 && step
                     .answer_order
                     .is_some_and(|order| self.replay().ends_with(order))
             {
+                // The timeouts of `join_within` are steps of their own. Those that have not fired start anew.
                 let timeouts = self.replay().open_timeouts(&name);
                 for name in timeouts.iter().chain([&name]) {
                     self.write(self.step_call(name, StepAction::Reopen(self.handle.claim.clone())))
@@ -179,7 +199,8 @@ impl Attempt {
                 step.answer_order = None;
             }
 
-            // Sleep until the children have ended. `i64::MAX` seconds means no timeout.
+            // `answer` suspends the job until the children have ended, and returns the counts. `i64::MAX` seconds means
+            // no timeout, and `None` says that the step is not a timer.
             Ok(self.answer(&call, step, i64::MAX, None).await?.decode()?)
         };
         finish(&call, body).await
@@ -188,6 +209,7 @@ impl Attempt {
     /// Like [`join`](Self::join), but returns `None` if the children have not ended within `seconds` of the
     /// first call (CP-12). They keep running, and the job may cancel them or join them again.
     pub async fn join_within(&self, name: &str, seconds: i64) -> Result<Option<Joined>, JobError> {
+        // The timeout is a step with a name of its own, which races against the join.
         let timer = self.next_timeout(step_name(name)?.as_str());
         self.within(&timer, seconds, self.join(name)).await
     }
@@ -203,7 +225,8 @@ impl Attempt {
     }
 }
 
-/// Applies the queue's options to the jobs, and rejects the keys that could deduplicate a child.
+/// Applies the queue's options to the jobs, and rejects the keys that could deduplicate a child. Every error is
+/// permanent (`lasting`), because a retry would fail in the same way.
 fn check_children(
     queue: &Queue,
     jobs: impl IntoIterator<Item = impl Into<NewJob>>,

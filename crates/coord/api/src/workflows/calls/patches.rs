@@ -1,15 +1,22 @@
 //! Patches, which let a workflow's code change while jobs that began with the old code are unfinished (CP-19 to CP-22).
 //!
-//! Each run of a workflow starts from the top, and *replays* the steps that earlier runs have saved. A *patch* is a
-//! named change of the code. It *applies* to a job unless the job had already passed that place. The decision is saved
-//! as a *note*, a step that Esker writes for itself. A patch takes three deploys, and each may be rolled back:
+//! Each *run* of a workflow's handler starts from the top, and *replays* the steps that earlier runs have saved. A
+//! step's *order* is its position in the job's history. A saved step is *unreached* until this run asks for it.
 //!
-//! 1. The code calls `patched`, and has both the old and the new branch.
+//! A *patch* is a named change of the code. It *applies* to a job unless the job had already passed that place, which
+//! shows in saved steps that are still unreached there. The decision is saved as a *note*, a step that Esker writes for
+//! itself. A patch takes three deploys, and each may be rolled back:
+//!
+//! 1. The code calls `patched`, and has both the old and the new branch of an `if`.
 //! 2. The old branch is removed, and the code calls `retire_patch`.
 //! 3. That call is removed too.
 //!
 //! A worker whose code lacks a patch that a job has used *hands the job over*: it returns the job to its queue for a
-//! worker with newer code.
+//! worker with newer code. A *dead* job has failed for good, until an operator *redrives* (retries) it.
+//!
+//! A handler may run several futures concurrently, as with `join!`. Each use of a step or a patch is a `Call`. The
+//! *sequencer* lets these calls continue one at a time, the lowest `Rank` first, so that each replay takes the same
+//! course. `finish` runs the body of a call, and holds back its error until no other step is running.
 
 use super::{finish, lasting, other_use, step_name};
 use crate::{
@@ -29,7 +36,8 @@ use crate::{
 /// The seconds after which a job that needs newer code is offered to the workers again.
 const HANDOVER_DELAY_S: i64 = 5;
 
-/// The seconds after which that job is dead, because the deploy seems to have been rolled back.
+/// The seconds from its first handover after which such a job is dead, because the deploy seems to have been rolled
+/// back.
 const HANDOVER_TIMEOUT_S: i64 = 3600;
 
 impl Attempt {
@@ -77,17 +85,19 @@ impl Attempt {
         let body = async {
             let saved = self.find_patch(&call, &note).await?;
             match &saved {
+                // The job has taken the old branch, which this code lacks.
                 Some(step) if !applies(step, &note)? => {
                     return self.end_run(&call, has_old_branch(name)).await;
                 }
-                // The job has passed this point without the patch. It began before the patch or after its removal, and
-                // the replay of its saved steps will show which.
+                // The job has passed this point without a note, under code from before the patch or after its removal.
+                // The replay of its saved steps will show whether they fit this code.
                 None if self.next_saved_order().is_some() => return Ok(()),
                 _ => {}
             }
 
-            // The `Retired` note lets code without this call continue the job. It is saved before the patch, so that a
-            // crash never leaves the patch without it.
+            // A second note, `Retired`, says that a replay need not ask for the patch's note. So code without this call
+            // can continue the job. It is saved first, so that a crash never leaves the patch's note without it. The 0
+            // is its order.
             self.save_new_note(AttemptNote::Retired, note.as_str(), 0).await?;
             if saved.is_none() {
                 self.decide_patch(&note).await?;
@@ -97,7 +107,8 @@ impl Attempt {
         finish(&call, body).await
     }
 
-    /// Returns the call, and the name of the patch's note.
+    /// Validates a patch's name, and registers a call with the sequencer. Returns the call, and the name of the patch's
+    /// note. Fails inside another step, because a replay skips that step's code and would never reach the patch.
     fn begin_patch(&self, name: &str) -> Result<(Call<'_>, Name), JobError> {
         if step_name(name)?.as_str().len() > MAX_NAME_BYTES {
             return Err(JobError::fail(format!(
@@ -110,23 +121,23 @@ impl Attempt {
         Ok((call, note))
     }
 
-    /// Returns a patch's note. If there is none, this first lets the handler's other branches reach their saved steps.
+    /// Returns a patch's note. If there is none, this first lets the handler's other futures reach their saved steps.
     async fn find_patch(&self, call: &Call<'_>, note: &Name) -> Result<Option<Step>, JobError> {
         let is_saved = self.find(call, note).await?.is_some();
 
-        // The sequencer orders concurrent calls by rank. A saved decision continues first. `Rank::Patch` waits for the
-        // other branches, because the decision depends on which saved steps remain unreached.
+        // `Recorded(0)` lets a saved decision continue before the results of all saved steps. `Rank::Patch` comes after
+        // those results, because a new decision depends on which saved steps remain unreached.
         let rank = if is_saved { Rank::Recorded(0) } else { Rank::Patch };
         call.wait_for_permit(rank).await;
 
-        // A parallel branch may have saved it in the meantime.
+        // A concurrent call may have saved the note in the meantime.
         self.find(call, note).await
     }
 
     /// Decides and saves whether a patch applies. It does if no saved step is left to replay.
     ///
-    /// The note gets the order of the next saved step, if there is one, so that `redrive_from` an earlier step forgets
-    /// it.
+    /// The note gets the order of the next saved step, if there is one. `redrive_from` deletes a job's history from a
+    /// chosen step on, so a redrive from before the patch deletes the decision too.
     async fn decide_patch(&self, note: &Name) -> Result<Step, JobError> {
         let next_saved = self.next_saved_order();
         let order = next_saved.unwrap_or_else(|| self.replay().next_order());
@@ -134,15 +145,18 @@ impl Attempt {
         self.save_replay_note(note, applies, order).await
     }
 
-    /// Returns the order, or position in the job's history, of the first saved step that the handler has not asked for.
+    /// Returns the order of the first unreached step.
     fn next_saved_order(&self) -> Option<i64> {
+        // `catch_up` only gives access to the progress of the replay.
         self.sequencer.catch_up(|state| state.unreached.first_order())
     }
 
-    /// Returns the error that ends a run which must not occupy the worker while it waits for a slow branch (CP-22).
+    /// Returns the error that ends a run early, instead of letting it wait for an unreached patch (CP-22).
     ///
-    /// Only one run of each worker, the *probe*, waits to learn whether the code reaches a patch. The jobs of the other
-    /// runs are handed over if it did not, and snooze for a second while that is unknown.
+    /// If a saved patch is unreached, either this code lacks it, or a slow concurrent future has yet to reach it. Only
+    /// waiting can tell, and waiting runs could fill the worker. So only one run, the *probe*, waits. If the probe has
+    /// not reached the patch, the other runs hand their jobs over. Until that is known, their jobs are postponed
+    /// (snoozed) by a second.
     pub(crate) async fn depart(&self, departure: Departure) -> JobError {
         match departure {
             Departure::HandOver(patch) => self.hand_over(&patch).await,
@@ -163,7 +177,7 @@ impl Attempt {
             Ok(since) if self.claimed_at.unwrap_or(since) - since < HANDOVER_TIMEOUT_S => {
                 let reason = format!("this worker's code lacks the patch {patch:?}");
 
-                // A refusal also shows operators why the job waits, and until when.
+                // A refusal postpones the job like a snooze, and also shows operators why it waits, and until when.
                 refusal(self, &reason, since + HANDOVER_TIMEOUT_S, HANDOVER_DELAY_S)
                     .unwrap_or_else(|| JobError::snooze(HANDOVER_DELAY_S))
             }
@@ -176,12 +190,13 @@ impl Attempt {
     }
 }
 
-/// Decodes a patch's note, and returns whether the patch applies to the job.
+/// Decodes a patch's note, and returns whether the patch applies to the job. Fails if the step is not such a note.
 fn applies(step: &Step, note: &Name) -> Result<bool, JobError> {
-    let (_, applies) = decode_patch(step).ok_or_else(|| other_use(note))?;
+    let (_patch_name, applies) = decode_patch(step).ok_or_else(|| other_use(note))?;
     Ok(applies)
 }
 
+/// The error for a job that needs the old branch of a retired patch.
 fn has_old_branch(patch: &str) -> JobError {
     JobError::fail(format!(
         "the job has taken the old branch of the patch {patch:?}, which this code has retired; \

@@ -1,12 +1,24 @@
-//! Sleeps, and waits for signals (CP-03, CP-04, CP-09).
+//! The methods with which a job's handler sleeps or waits for a signal (CP-03, CP-04, CP-09).
 //!
 //! Each wait is a *step*: a named record that is stored with the job, with a deadline and later a value. A *signal* is
 //! a value that another program sends to such a step. If the deadline passes first, the value is empty. A waiting job
 //! is suspended, and its next *run* starts the handler from the top.
 //!
-//! The value that the handler gets is the step's *answer*. Answers are numbered when the handler first gets them: this
-//! is their *order*. The *sequencer* gives concurrent calls a *permit* one at a time, lowest `Rank` first, so every run
-//! gets the answers in the same order. `self.replay()` is the run's cache of the saved steps.
+//! A handler may race several waits, and the wait that won in one run must win in every later run. So a value in the
+//! store is not returned at once:
+//!
+//! - Each wait in progress is a *call*, which registers with the run's *sequencer*. A call needs a *permit* before it
+//!   returns a value. The sequencer gives one permit at a time, to the call with the lowest `Rank`.
+//! - A value that the handler gets is the step's *answer*. An *order* is a number from a counter of the job. A step
+//!   saves the order at which it began (`begin_order`), and the order of its first answer (`answer_order`).
+//! - Answers of earlier runs rank first, by their order (`Rank::Recorded`). New values follow, by the time of their
+//!   arrival (`Rank::Arrived`).
+//!
+//! A *join* is a wait for child jobs, and uses `answer` and `within` too. Its step has `children`: the counts of the
+//! children that have ended, and the number of those that are still live.
+//!
+//! `self.replay()` is the run's cache of the saved steps. It also *reserves* step names, so that no two calls of a run
+//! use the same step. `count_call` counts the handler's requests, which shows whether it went on after a step's error.
 
 use std::pin::pin;
 
@@ -33,7 +45,7 @@ impl Attempt {
         self.run_sleep(name, seconds).await
     }
 
-    /// Like [`sleep`](Self::sleep), but does not count as a call of the handler.
+    /// Like [`sleep`](Self::sleep), but without `count_call`, for a sleep that is not a new request of the handler.
     pub(crate) async fn run_sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
         let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
@@ -75,6 +87,8 @@ impl Attempt {
         seconds: i64,
     ) -> Result<Option<T>, JobError> {
         self.count_call();
+        // Each call uses two steps. One receives the value: the first free name among `name`, `name#2` and so on. The
+        // other stores the call's timeout.
         let (value_step, reserved) = self.reserve_next(step_name(name)?.as_str());
         let timer = self.next_timeout(name);
 
@@ -120,8 +134,9 @@ impl Attempt {
 
     /// Runs a sleep, a timeout or a wait for a signal as one call, and decodes its answer.
     ///
-    /// `reserved` keeps other calls from using the name. `timer` is `None` for a signal, and otherwise says why the
-    /// step waits for its deadline.
+    /// `reserved` keeps other calls from using the name. The name stays reserved once the step has an answer, and is
+    /// free again if the call is dropped before that. `timer` is `None` for a signal, and otherwise says why the step
+    /// waits for its deadline.
     async fn wait_step<T>(
         &self,
         name: &Name,
@@ -134,7 +149,8 @@ impl Attempt {
         let body = async {
             let step = self.find(&call, name).await?;
 
-            // No earlier run has begun this wait, so check that the code still fits the job's saved steps.
+            // The wait is new if its step is missing, or was only created by an early signal. A new step may mean that
+            // the handler's code has changed, so check that the code still fits the job's saved steps.
             if step.as_ref().is_none_or(Step::is_unread_signal) {
                 self.admit_new_step(&call, name).await?;
             }
@@ -143,6 +159,7 @@ impl Attempt {
                 name: name.to_string(),
                 ..Step::default()
             });
+            // The name belongs to a step that has spawned child jobs.
             if step.children.is_some() {
                 return Err(other_use(name));
             }
@@ -153,6 +170,7 @@ impl Attempt {
             }
             decode(&value)
         };
+        // `finish` runs the body, and delays an error until no other step is running.
         finish(&call, body).await
     }
 
@@ -168,16 +186,17 @@ impl Attempt {
     ) -> Result<Payload, JobError> {
         let name = Name::trusted(step.name.as_str());
 
-        // The answer has its order already, so the cache is enough. A value that was marked as unreadable is read
-        // again, because a signal may have corrected it.
+        // If an earlier run has had this answer, the cached value is replayed at its recorded order. The exception is a
+        // value that the handler could not decode (`is_unreadable`), because a signal may have replaced it since.
         if let (Some(order), Some(value), false) = (step.recorded_as(), &step.value, step.is_unreadable) {
             call.wait_for_permit(Rank::Recorded(order)).await;
             self.sequencer.note_answer(step.begin_order, order);
             return Ok(value.clone());
         }
 
-        // Each round asks the store. A value counts as the answer only in a round that has had its permit, so a value
-        // that is found without one needs another round.
+        // Each round sends a `Wait` to the store, which creates the step if needed and returns its value if it has one.
+        // Only a round that has had a permit (`rank.is_some()`) may return that value. So a new wait that finds a value
+        // takes two rounds: the first learns of the value, and the second gets the permit and saves the answer's order.
         loop {
             let rank = self.rank_of_answer(&step);
             match rank {
@@ -188,6 +207,8 @@ impl Attempt {
                 None => {}
             }
 
+            // The store saves `order` as the step's `begin_order`, and with `is_answer` as its `answer_order`, unless
+            // the step has them already. `step` gets the same changes, because it goes into the cache.
             let order = self.replay().next_order();
             let mut wait = self.step_call(&name, StepAction::Wait(self.handle.claim.clone(), seconds));
             wait.order = Some(order);
@@ -218,16 +239,19 @@ impl Attempt {
         }
     }
 
-    /// Returns the rank of the step's answer, or `None` if this run knows of no answer.
+    /// Returns the rank with which the step asks for a permit, or `None` if this run knows of no answer.
     fn rank_of_answer(&self, step: &Step) -> Option<Rank> {
         if let Some(order) = step.recorded_as() {
             return Some(Rank::Recorded(order));
         }
 
-        // Answers arrive in the order of their times. A finished join comes first, and a value without a time last.
+        // New answers rank by the time of their arrival. Within one second, signals rank by their sequence number.
         let time = match (&step.value, step.children) {
+            // A join has its answer once no child is live, and ranks first.
             (_, Some((_, live))) => (live == 0 || step.value.is_some()).then_some(i64::MIN)?,
+            // A value whose time is unknown ranks last.
             (Some(_), None) => step.answered_at.unwrap_or(i64::MAX),
+            // A deadline that had passed when the worker claimed the job for this run gives an empty answer.
             (None, None) => step
                 .deadline
                 .filter(|deadline| Some(*deadline) <= self.claimed_at)?,

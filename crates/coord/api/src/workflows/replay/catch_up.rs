@@ -1,16 +1,24 @@
-//! How long a call waits for the branches of a replay that are still on their way to saved steps (CP-17).
+//! Decides how long a replay waits for a slow branch to reach its saved steps (CP-17).
 //!
-//! Each run of a workflow starts its handler from the top, and *replays* the steps that earlier runs have saved. A
-//! *call* is the handler's request for one step, and the value that it gets is an *answer*. Answers are numbered by
-//! their *order*. A *result* is a saved answer or spawn, and a *branch* is one of the handler's concurrent futures. A
-//! saved step that the handler should have asked for, but has not, is *missed*, which suggests that the code has
-//! changed.
+//! A *workflow* is a job whose handler saves its progress in *steps*. Each *run* starts the handler from the top, and
+//! *replays* the steps that earlier runs have saved. A saved step that the handler should have asked for, but has not,
+//! is *missed*, which suggests that the code has changed.
 //!
-//! A call continues only when the sequencer gives it a *permit*. If another branch first awaits *other work*, such as a
-//! timer, an early permit would make unchanged code look as if it had missed a step. So this module delays the permit.
+//! Unchanged code can look the same. In `join!(async { timer.await; a.await }, async { b.await; c.await })`, let the
+//! steps `a` and `b` be saved. The handler asks for the new step `c` while the timer still keeps it from asking for
+//! `a`. So `c` is delayed until the handler has asked for `a`. The delay has a limit, because a future such as a
+//! heartbeat loop never ends. When the limit expires, the step still counts as missed.
 //!
-//! Without other work, nothing waits. The limits exist because that work may never end, as with a heartbeat. A wait
-//! only gives a branch time: when it expires, the step is still missed.
+//! - A *branch* is one of the handler's concurrent futures. It is *dropped* if it loses a race, such as a `select!`.
+//! - A *call* is the handler's request for one step, and the value that it gets is an *answer*. A step's *order* is its
+//!   position in the job's history.
+//! - A *result* is a saved step that has been answered or has spawned child jobs. Unchanged code asks for it again,
+//!   unless its branch is dropped.
+//! - The *sequencer* lets the calls continue one at a time, by giving each a *permit*. A call's `Rank` says what it
+//!   wants the permit for, and the lowest rank goes first. The sequencer asks `ReplayProgress::delay` before a permit.
+//! - *Other work* is any future of the handler that is not a call, such as the timer. Without it, no permit is delayed.
+//! - A *patch* is a named change of the code. The handler asks whether it applies, which it does only if the job has
+//!   saved no steps beyond that point. A patch that the job has used is *unknown* until this run asks about it.
 
 use std::time::Duration;
 
@@ -26,12 +34,13 @@ const SHORT_LIMIT: Duration = Duration::from_secs(1);
 const MEDIUM_LIMIT: Duration = Duration::from_secs(10);
 const LONG_LIMIT: Duration = Duration::from_mins(1);
 
-/// A step that an earlier replay has missed is *awaited*. Up to this many answers before it wait for it.
+/// The most answers before an awaited step that are delayed for it. See `WaitReason::Awaited`.
 const HELD_ANSWERS: usize = 10;
 
 /// What the sequencer knows about a handler's work outside of its calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OtherWork {
+    /// The handler awaits only calls.
     None,
     /// The handler runs in another process, where such work can be neither seen nor ruled out.
     Possible,
@@ -42,18 +51,22 @@ pub(super) enum OtherWork {
 /// The reason why a permit waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WaitReason {
-    /// An answer may drop a branch on its way to a step that an earlier replay has missed. The nearest answer is
-    /// the likeliest to do so, so each result in between halves the limit.
+    /// An earlier replay has missed a step, perhaps because an answer dropped the branch on its way to it. This replay
+    /// *awaits* that step by delaying the answers before it. The nearest answer is the likeliest cause, so each result
+    /// in between halves the limit.
     Awaited {
+        /// The order of the answer that is delayed.
         answer_order: i64,
+        /// The number of results before the awaited step that the handler has yet to ask for.
         results_between: usize,
     },
     /// The permit would overtake an earlier result that the handler has not asked for yet. The handler might then drop
     /// the branch that is on its way to that result.
     Overtaking,
-    /// `patched` must know whether the job has saved steps beyond this point.
+    /// The handler asks whether a patch applies. The remaining saved steps may lie beyond that point, or belong to a
+    /// slow branch.
     Patch,
-    /// A new step shows a change only if no branch reaches the remaining saved steps.
+    /// The handler asks for a step that is not saved. That shows a change only if no branch reaches the missed steps.
     NewStep,
 }
 
@@ -62,11 +75,12 @@ enum WaitReason {
 pub(crate) struct ReplayProgress {
     /// The saved steps that the handler has not asked for yet.
     pub(crate) unreached: Unreached,
-    /// `None` unless the handler is a workflow.
+    /// The reaction to changed code. It is `None` for a job that is not a workflow, whose steps never count as missed.
     pub(crate) on_change: Option<OnChange>,
-    /// True if the job has a warning about a change.
+    /// True if a warning about changed code is already saved with the job.
     pub(crate) has_warning: bool,
-    /// Lets only one run of the worker wait for a patch (a named code change) that this code may lack.
+    /// If the worker's code lacks a patch, all jobs that have used it would wait in vain. So only one of the worker's
+    /// runs, the *probe*, waits to find out. This field coordinates with the other runs.
     pub(crate) probe: Probe,
     /// The time at which the handler times out, if it has a timeout.
     pub(crate) timeout_at: Option<Instant>,
@@ -77,7 +91,7 @@ pub(crate) struct ReplayProgress {
 }
 
 impl ReplayProgress {
-    /// Returns the time after which to ask again, or `None` if the permit need not wait.
+    /// Returns the pause after which the sequencer should ask again, or `None` if it may give the permit now.
     pub(super) fn delay(&mut self, rank: Rank, work: OtherWork) -> Option<Duration> {
         let reason = self
             .reason_to_wait(rank)
@@ -100,7 +114,8 @@ impl ReplayProgress {
             self.expire(reason);
         }
 
-        // The end of other work wakes nobody, so the sequencer polls, with pauses that double.
+        // The sequencer is not woken when other work ends, so it polls. Each pause equals the time waited so far, which
+        // doubles the total.
         left.map(|left| waited.min(left).max(Duration::from_millis(1)))
     }
 
@@ -109,7 +124,7 @@ impl ReplayProgress {
         match reason {
             // Each patch gets its own wait.
             WaitReason::Patch => {}
-            // The branch has had the longest wait, so the later calls need not wait for it again.
+            // With no result in between, the branch has had the full limit. Later calls need not wait for it again.
             WaitReason::Awaited {
                 results_between: 0, ..
             } => self
@@ -119,7 +134,8 @@ impl ReplayProgress {
         }
     }
 
-    /// Returns `None` if the run may wait, which keeps a slot of the worker busy. Otherwise returns why it must end.
+    /// Returns `None` if the run may wait for its missed step. Otherwise the run must put its job back into the queue,
+    /// and the `Departure` says why: another run is the probe, or the code is known to lack the patch.
     pub(super) fn ask_to_wait(&mut self) -> Option<Departure> {
         self.probe.ask_to_wait(self.missed_step()?)
     }
@@ -128,7 +144,8 @@ impl ReplayProgress {
     pub(super) fn note_permit(&mut self, rank: Rank, work: OtherWork) {
         self.waiting_since = None;
 
-        // An answer during other work may end a race and drop a branch, so the handler may skip results from here on.
+        // A saved answer during other work may end a race and drop a branch. From then on, even unchanged code may skip
+        // results, so the replay stops requiring all of them.
         if work == OtherWork::Seen && matches!(rank, Rank::Recorded(_)) {
             self.unreached.needs_all_results = false;
         }
@@ -136,12 +153,16 @@ impl ReplayProgress {
 
     /// Returns the first saved step that a workflow should have reached by now.
     pub(crate) fn missed_step(&self) -> Option<MissedStep> {
+        // The argument tells whether the workflow is strict.
         let mut missed = self.unreached.missed_step(self.on_change? == OnChange::Fail)?;
+        // `may_be_dropped` asks for one more replay, which awaits the step before a change is reported. That is
+        // pointless if the report would have no effect.
         missed.may_be_dropped &= !self.is_change_known();
         Some(missed)
     }
 
-    /// True if another report of a change would have no effect.
+    /// Returns `true` if another report of a change would have no effect: the workflow only warns, and has done so. A
+    /// step that is missed after an unknown patch still matters, because the job then needs newer code.
     fn is_change_known(&self) -> bool {
         self.has_warning && self.on_change == Some(OnChange::Warn) && !self.unreached.has_unknown_patch()
     }
@@ -149,14 +170,18 @@ impl ReplayProgress {
     /// Returns why a permit of this rank should wait, if there is a reason.
     fn reason_to_wait(&self, rank: Rank) -> Option<WaitReason> {
         let unreached = &self.unreached;
+        // `Rank::Recorded(order)` is the rank of a call that returns the saved answer with that order.
         let overtakes = unreached
             .first_result_order()
             .is_some_and(|first| Rank::Recorded(first) < rank);
         match rank {
+            // A patch waits while any saved step is unreached, and a new step while one is missed.
             Rank::Patch => unreached.first_order().map(|_| WaitReason::Patch),
             Rank::NewStep => self.missed_step().map(|_| WaitReason::NewStep),
+            // Only a workflow waits for this reason.
             _ if overtakes => self.on_change.map(|_| WaitReason::Overtaking),
-            // The order 0 is not a numbered answer: it marks errors, patches and steps of earlier releases.
+            // A saved answer waits if an awaited step follows soon. The order 0 is excluded, because it stands for
+            // errors, patches and the steps of earlier releases, which have no numbered answer.
             Rank::Recorded(answer_order @ 1..) => {
                 let results_between = unreached
                     .results_before_awaited(answer_order)?
@@ -171,11 +196,13 @@ impl ReplayProgress {
         }
     }
 
-    /// Returns the longest wait, or `None` for no wait. The limit is longest where a wrong decision reports a change.
+    /// Returns the longest wait, or `None` for no wait. The limit is longest where giving up too early would wrongly
+    /// report a change.
     fn limit(&self, reason: WaitReason, work: OtherWork) -> Option<Duration> {
         // The limits for `OtherWork::Possible` and for `OtherWork::Seen`. Work that is only possible gets less time.
         let (if_possible, if_seen) = match reason {
             WaitReason::Patch => (Some(SHORT_LIMIT), MEDIUM_LIMIT),
+            // Once the job has its warning, a wrong report costs nothing, so these waits are short or skipped.
             WaitReason::NewStep if self.is_change_known() => (Some(SHORT_LIMIT), SHORT_LIMIT),
             _ if self.is_change_known() => return None,
             WaitReason::Overtaking if self.on_change == Some(OnChange::Warn) => (None, MEDIUM_LIMIT),

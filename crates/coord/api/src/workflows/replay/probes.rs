@@ -1,12 +1,17 @@
 //! Keeps a worker's slots from filling up with jobs that its code is too old to continue (CP-22).
 //!
-//! Each run of a workflow *replays* the steps that earlier runs have saved. A *patch* is a named change of the code,
-//! which a job records when it passes it. After a rollback, the code never asks for that patch or its steps, so they
-//! are *missed*. A run cannot tell that from a slow concurrent branch that has yet to reach them, so it must wait.
+//! A workflow is a job whose handler saves the result of each *step*. A *run* is one execution of the handler, and
+//! takes one of the worker's limited *slots*. Each run *replays* the steps that earlier runs have saved. A *patch* is a
+//! named change of the handler's code, which a job records when it passes that place.
 //!
-//! All such jobs run the same code, so only one run waits: the *probe*. If it reaches the step, later runs may wait
-//! too. If not, they *hand over* their jobs at once, which returns them to the queue for a worker with newer code. An
-//! outcome never lets a new step run.
+//! Code from before the patch, as after a rollback, never asks for the patch or its steps, so those steps are *missed*.
+//! But a step also looks missed while a slow concurrent branch of the handler is on its way to it. A run can tell the
+//! two cases apart only by waiting, which keeps its slot busy.
+//!
+//! A worker runs the same code for all jobs of a queue, so only one of its runs waits: the *probe*. The other runs
+//! *snooze* meanwhile, which puts their jobs back for a moment. If the probe reaches the step, later runs may wait for
+//! it too. If not, they *hand over* their jobs at once, which returns them to the queue for a worker with newer code.
+//! A probe's outcome only decides whether a run may wait, and never permits it to begin a new step.
 
 use std::{
     collections::BTreeMap,
@@ -22,13 +27,13 @@ use crate::Name;
 /// A miss is checked again after this time, because the branch may have been unusually slow.
 const MISS_LIFETIME: Duration = Duration::from_mins(10);
 
-/// Numbered steps have any number of names, so the outcomes are forgotten when there are this many.
+/// All outcomes are forgotten when there are this many. Step names may contain a counter, so their number is unbounded.
 const MAX_OUTCOMES: usize = 1000;
 
 /// Why a run ends instead of waiting.
 #[derive(Debug)]
 pub(crate) enum Departure {
-    /// This worker's code lacks this patch.
+    /// The job is handed over, because the worker's code lacks the patch with this name.
     HandOver(String),
     /// Another run is the probe, so this job snoozes until the outcome is known.
     AfterProbe,
@@ -78,6 +83,8 @@ impl Probe {
     }
 
     /// Returns `None` if the run may wait for a missed step, and otherwise the reason why it must end.
+    ///
+    /// The run becomes the probe if the step has no valid outcome, and no other run is the probe.
     pub(super) fn ask_to_wait(&mut self, missed: MissedStep) -> Option<Departure> {
         // A run may always wait if no unknown patch is involved, or if it is the probe already.
         let patch = missed.unknown_patch.filter(|_| self.step.is_none())?;
@@ -98,14 +105,14 @@ impl Probe {
         }
     }
 
-    /// Notes that the handler has asked for a step.
+    /// Notes that the handler has asked for a step. If this run is the probe for that step, the outcome is `Reached`.
     pub(super) fn note_reach(&mut self, name: &str) {
         if self.step.as_deref() == Some(name) {
             self.end(Some(ProbeOutcome::Reached));
         }
     }
 
-    /// Notes that the run hands its job over.
+    /// Notes that the run hands its job over. If it is the probe, the outcome is `Missed`.
     pub(crate) fn note_miss(&mut self) {
         self.end(Some(ProbeOutcome::Missed(Instant::now())));
     }

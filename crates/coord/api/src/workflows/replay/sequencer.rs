@@ -1,9 +1,12 @@
 //! Decides in which order a handler's concurrent steps continue, and when its job goes to sleep (CP-07).
 //!
-//! A handler may combine steps with `select!` and `join!`. Each step is a [`Call`], which takes a
-//! [permit](Call::wait_for_permit) before it returns an answer or starts work. The [`Driver`] polls the
-//! handler until it is idle, and then gives one permit, by [`Rank`]. Answers are numbered when the handler
-//! first gets them, so a replay gets them in the same order, and takes the same branches.
+//! A *step* is a named value that is saved with a job. Each *run* of the job starts its handler from the top, and
+//! *replays* the steps that earlier runs have saved. A handler may combine steps with `select!` and `join!`. If `a` won
+//! `select!(a, b)` in the first run, it must win in every replay, even when both values are saved by then.
+//!
+//! So each request for a step is a [`Call`], which waits for a [permit](Call::wait_for_permit) before it returns a
+//! value or starts work. The [`Driver`] polls the handler until it is *idle*, that is, pending and not woken. Then it
+//! gives a permit to the call with the lowest [`Rank`]. The calls and the driver share their state in a `Sequencer`.
 //!
 //! Invariants:
 //! - No permit is given while a call is busy in the store, because that call may come back with a lower rank.
@@ -12,12 +15,15 @@
 //!
 //! Terms:
 //!
-//! - Each *run* of a job starts its handler from the top, and *replays* the steps that earlier runs have saved.
-//! - An *answer* is a value that a step returns to the handler. Its number is its *order*.
+//! - An *answer* is a value that a step returns to the handler. A *result* is a saved step that has been answered, or
+//!   that has spawned child jobs.
+//! - An *order* is a number from a counter of the job. A step saves the order at which it began, and the order at which
+//!   the handler first got its answer. A replay returns the answers by their orders.
 //! - A step's *work* is the closure that computes its value. *Other work* is any future of the handler that is not a
-//!   call.
+//!   call, such as a timer. It is *hidden* if the handler runs in another process.
 //! - A *branch* is one of the handler's concurrent futures. It *reaches* a saved step by asking for it.
-//! - A *patch* is a named change of the code, which applies only to jobs that have no saved steps beyond it.
+//! - A *patch* is a named change of the handler's code. The handler asks whether it applies, which it does only if the
+//!   job has not saved steps beyond that point with the old code.
 //! - A job *sleeps* by dropping its handler. The store makes it ready again when an awaited step has an answer.
 
 use std::{
@@ -43,7 +49,7 @@ use super::{
 };
 use crate::{BoxFuture, Name, Step, workflows::replay_notes::CHANGE_NOTE};
 
-/// How long a decision waits for a handler that awaits something other than steps.
+/// How long the driver delays a sleep, or a permit that would skip an expected answer, while there is other work.
 const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often waiting calls check the store for their answers while the job stays awake.
@@ -61,22 +67,24 @@ const POLLS_WHEN_BLOCKING: u32 = 100;
 pub(crate) enum Rank {
     /// Reading the job's steps, which only the first call has to do.
     Load,
-    /// Returning the answer with this number.
+    /// Returning the answer that an earlier run got at this order.
     Recorded(i64),
     /// Deciding whether a patch applies (CP-19).
     Patch,
     /// Deciding whether a step that is not saved shows a change of the code (CP-17).
     NewStep,
-    /// Returning an answer that the handler has not had yet: its time, and its place among the job's signals.
+    /// Returning an answer that the handler has not had yet. Such answers are ranked by the time of their arrival,
+    /// and then by their number among the job's signals (values that other programs have sent).
     Arrived(i64, i64),
-    /// Returning an error, which would make `try_join!` drop the other steps.
+    /// Returning an error. It comes after the answers, because it makes `try_join!` drop the other steps.
     Failure,
-    /// Starting work. A step that has lost a `select!` is dropped before it gets this permit again.
+    /// Starting work. It comes last, so a replay drops the loser of a `select!` before that step repeats its work.
     Start,
 }
 
 impl Rank {
-    /// True if the permit has no place in the order of the answers.
+    /// True if the call only decides something about the code. Such a permit neither waits for the answers in
+    /// `Calls::expected`, nor removes any from that set.
     fn is_decision(self) -> bool {
         matches!(self, Self::Patch | Self::NewStep)
     }
@@ -88,9 +96,9 @@ enum CallState {
     Busy,
     /// The step's work is running.
     Running,
-    /// The call wants a permit. If it then `fails`, it gets the permit only when no work is running.
+    /// The call wants a permit. `fails` is true if it will return an error, so that it must wait until no work runs.
     Ready { rank: Rank, fails: bool },
-    /// The step with this name has no answer.
+    /// The call waits for the step with this name, which has no answer yet. The job may sleep on it.
     Waiting(Name),
 }
 
@@ -98,8 +106,9 @@ enum CallState {
 #[derive(Debug)]
 struct CallEntry {
     state: CallState,
-    /// The step whose work has made this call.
+    /// The id of the call within which this one was made, if steps are nested.
     parent: Option<u64>,
+    /// Forwards wakes to the future that has last polled the call.
     waker: Arc<CallWaker>,
     /// True if the call was woken but not polled, like a pinned future outside its `select!`. A stalled call
     /// does not hold up the others.
@@ -126,11 +135,13 @@ struct Calls {
     polls: u64,
     /// The number of changes to `entries`. The driver compares it to learn whether any call has made progress.
     changes: u64,
-    /// The numbers of the answers that earlier runs have had, and this one has not.
+    /// The orders of the answers that earlier runs have had, and this one has not.
     expected: BTreeSet<i64>,
     /// The order of the last step that earlier runs have begun.
     last_saved_order: Option<i64>,
-    /// Tracks the saved steps that are not reached yet, and decides how long a permit waits for a branch to reach them.
+    /// The progress of the replay. Its `unreached` has the saved steps that the handler has not asked for yet. If a
+    /// step stays unreached, the code seems to have changed. But its branch may only be slow, so `delay` tells how long
+    /// a permit should wait for that branch.
     catch_up: ReplayProgress,
     /// The waker of the task that runs the handler. It is set once the handler has a [`HandlerWaker`].
     task: Option<Waker>,
@@ -145,8 +156,10 @@ impl Calls {
         })
     }
 
-    /// Returns the call that gets the next permit. A patch goes first if the handler has not reached an
-    /// earlier saved step, because that step may be in the patch's branch.
+    /// Returns the call that gets the next permit, in the form of `ready`.
+    ///
+    /// That is the call with the lowest rank, with one exception. If an unreached saved step would come before that
+    /// call, a patch goes first, because its branch may reach the step only after the patch is decided.
     fn next(&self) -> Option<(Rank, u64, bool)> {
         let lowest = self.ready().min()?;
         let unreached = self.catch_up.unreached.first_order();
@@ -159,11 +172,12 @@ impl Calls {
         Some(lowest)
     }
 
-    /// Gives a call its permit. All calls that start work share one.
+    /// Gives a call its permit, by making it busy and waking it. A permit for `Rank::Start` goes to all calls that want
+    /// to start, so that their work runs concurrently.
     fn give_permit(&mut self, rank: Rank, id: u64, work: OtherWork) {
         self.catch_up.note_permit(rank, work);
 
-        // The answers up to this rank have had their turn, whether or not the handler has asked for them.
+        // Stop expecting the answers up to this rank, whether or not the handler has asked for them.
         while !rank.is_decision()
             && self
                 .expected
@@ -232,6 +246,7 @@ impl Sequencer {
         calls.expected = steps.iter().filter_map(|step| step.answer_order).collect();
         calls.last_saved_order = steps.iter().filter_map(|step| step.begin_order).max();
         calls.catch_up.unreached.load(steps);
+        // The step `CHANGE_NOTE` holds an earlier run's warning that the code has changed.
         calls.catch_up.has_warning = steps.iter().any(|step| step.name == CHANGE_NOTE);
     }
 
@@ -239,16 +254,19 @@ impl Sequencer {
     pub(crate) fn reach(&self, name: &str) {
         let catch_up = &mut self.calls().catch_up;
         catch_up.unreached.reach(name);
+        // The worker's other runs may need to know that this code has the step: see `wait_for_branch`.
         catch_up.probe.note_reach(name);
     }
 
     /// Notes that the handler gets the answer of a step with these orders.
     pub(crate) fn note_answer(&self, begin_order: Option<i64>, answer_order: i64) {
         let mut calls = self.calls();
+        // This answer may win a race, so earlier waits without an answer need not be reached any more.
         calls.catch_up.unreached.pass(answer_order);
 
-        // The handler has come as far as this saved step, so earlier results that it has skipped have presumably lost a
-        // race. That does not hold if a new step wants its permit, because changed code may have replaced them with it.
+        // If an earlier run began this step, the handler has skipped the unreached results before it. Their branches
+        // have presumably lost a `select!`. That does not hold while a new step wants its permit, because changed code
+        // may have replaced those results with the new step.
         let has_new_step = calls.ready().any(|(rank, ..)| rank == Rank::NewStep);
         if let Some(order) = begin_order
             && begin_order <= calls.last_saved_order
@@ -273,11 +291,13 @@ impl Sequencer {
         self.has_hidden_work.store(is_possible, SeqCst);
     }
 
+    /// Sets whether the job must not be put to sleep, at the request of a handler in another process.
     pub(crate) fn keep_awake(&self, stays_awake: bool) {
         self.stays_awake.store(stays_awake, SeqCst);
     }
 
-    /// A waker that polls the handler, and whose clones do not count as work that keeps the job awake.
+    /// Returns the waker of the handler's task. Unlike the clones of `HandlerWaker`, its clones do not count as other
+    /// work.
     pub(crate) fn task(&self) -> Option<Waker> {
         self.calls().task.clone()
     }
@@ -364,6 +384,7 @@ impl Call<'_> {
     async fn park(&self, state: CallState) {
         let needs_permit = matches!(state, CallState::Ready { .. });
         let parked_in = self.set_state(state);
+        // The polls of this call within the handler's poll number `parked_in`.
         let mut polls = 0;
 
         poll_fn(|cx| {
@@ -376,7 +397,8 @@ impl Call<'_> {
                 return Poll::Ready(());
             }
 
-            // A blocking executor polls again only after a wake: see `POLLS_WHEN_BLOCKING`.
+            // The handler may block on this call with its own executor, which polls again only after a wake. So the
+            // call wakes itself until the handler returns to the driver, or until `POLLS_WHEN_BLOCKING` is reached.
             if needs_permit && calls.polls == parked_in {
                 polls += 1;
                 cx.waker().wake_by_ref();
@@ -398,7 +420,7 @@ impl Call<'_> {
         calls.polls
     }
 
-    /// Begins a poll of this call: stores the caller's waker, and clears the mark of a stall. Until the guard is
+    /// Begins a poll of this call: stores the caller's waker, and clears `is_stalled`. Until the guard is
     /// dropped, new calls count as nested in this one.
     fn become_current(&self, waker: &Waker) -> CurrentCallGuard<'_> {
         self.waker.register(waker);
@@ -438,6 +460,7 @@ impl Drop for CurrentCallGuard<'_> {
 /// The waker of a handler. Its clones show whether the handler awaits anything besides its calls.
 #[derive(Default)]
 struct HandlerWaker {
+    /// The waker of the task that runs the driver. It is empty while the driver polls the handler.
     task: AtomicWaker,
     /// True if the handler was woken since the start of its latest poll, so that it is not idle.
     is_woken: AtomicBool,
@@ -452,11 +475,13 @@ impl Wake for HandlerWaker {
 
 /// What the driver does about an idle handler.
 enum DriverDecision {
+    /// Polls the handler again at once, because a call was woken.
     PollAgain,
     /// Waits for a wake, with an optional timeout.
     Wait(Option<Duration>),
     /// Keeps the job awake, and lets the waiting calls check for their answers periodically.
     Watch,
+    /// Ends the run.
     Suspend(Suspension),
 }
 
@@ -473,7 +498,10 @@ pub(crate) enum Suspension {
 }
 
 impl DriverDecision {
-    /// Waits for a branch that may be on its way to a saved step, unless the run must not.
+    /// Waits for a branch that may be on its way to a saved step.
+    ///
+    /// If the step may belong to a patch that this code lacks, all such jobs would wait in vain and fill the worker.
+    /// So only one run, `catch_up.probe`, waits to find out, and `ask_to_wait` tells the others to depart.
     fn wait_for_branch(delay: Duration, catch_up: &mut ReplayProgress) -> Self {
         match catch_up.ask_to_wait() {
             Some(departure) => Self::Suspend(Suspension::Depart(departure)),
@@ -487,9 +515,9 @@ pub(crate) struct Driver<'s> {
     sequencer: &'s Sequencer,
     /// Made at the first call, so that a handler without steps pays nothing.
     waker: Option<Arc<HandlerWaker>>,
-    /// The call that was last tested for a stall, and the number of changes then.
+    /// The id of the call that was last tested for a stall, and `Calls::changes` at that time.
     probed: Option<(u64, u64)>,
-    /// The number of changes at which the wait for other futures began, and the time.
+    /// `Calls::changes` and the time at the start of the wait that `OTHER_WORK_TIMEOUT` limits.
     waiting_since: Option<(u64, Instant)>,
     /// How long the job stays awake for a step that has begun its work and then stalled.
     longest_stall: Duration,
@@ -551,6 +579,7 @@ impl<'s> Driver<'s> {
                 continue;
             }
 
+            // `is_due` is true if the handler must be polled again at once.
             let is_due = match self.decide(&waker, clones) {
                 DriverDecision::PollAgain => true,
                 DriverDecision::Suspend(suspension) => return Poll::Ready(Err(suspension)),
@@ -573,6 +602,14 @@ impl<'s> Driver<'s> {
     }
 
     /// Decides what follows when the handler is idle. `clones` is the number of futures that hold its `waker`.
+    ///
+    /// The first case that applies decides:
+    ///
+    /// 1. No call wants a permit or waits for an answer, so there is nothing to decide.
+    /// 2. An active call holds up the decision. It is tested for a stall, and then awaited.
+    /// 3. A branch with other work may still reach a saved step, and gets time for that.
+    /// 4. No call wants a permit, so the job sleeps.
+    /// 5. The next call gets its permit.
     fn decide(&mut self, waker: &Waker, clones: usize) -> DriverDecision {
         let mut calls = self.sequencer.calls();
         let next = calls.next();
@@ -604,8 +641,8 @@ impl<'s> Driver<'s> {
                 };
             }
 
-            // A probe: assume that the call is stalled, and wake it. If the handler still polls it,
-            // `become_current` clears the mark. Otherwise it stops holding up the other calls.
+            // Test for a stall: set `is_stalled`, and wake the call. If the handler still polls it, `become_current`
+            // clears the flag. Otherwise the call stops holding up the others.
             entries.entry(id).and_modify(|entry| {
                 entry.is_stalled = true;
                 entry.wake();
@@ -613,14 +650,16 @@ impl<'s> Driver<'s> {
             return DriverDecision::PollAgain;
         }
 
-        // Another branch may still be on its way to a step. That matters if the job would sleep now, or if an
-        // earlier run got another answer before this call's turn.
+        // A branch with other work may still be on its way to a step. It is too early to go on without that branch if
+        // the job would sleep, or if the next permit would skip an answer that an earlier run got first.
         let is_early = next.is_none_or(|(rank, ..)| {
             !rank.is_decision()
                 && expected
                     .first()
                     .is_some_and(|first| Rank::Recorded(*first) < rank)
         });
+
+        // Clones of the handler's waker that no call holds belong to other work. `catch_up` may then delay the permit.
         let call_wakers = entries.values().filter(|entry| entry.waker.holds(waker));
         let has_other_futures = clones > call_wakers.count();
         let work = self.sequencer.other_work(has_other_futures);
@@ -628,7 +667,8 @@ impl<'s> Driver<'s> {
             return DriverDecision::wait_for_branch(delay, catch_up);
         }
 
-        // Otherwise such a branch gets a second, counted from the last change of the calls.
+        // Even if `catch_up` asks for no delay, an early decision waits for other work, for up to `OTHER_WORK_TIMEOUT`
+        // since the calls last changed. Hidden work delays only a permit, and not a sleep.
         let has_other_work =
             has_other_futures || next.is_some() && self.sequencer.has_hidden_work.load(SeqCst);
         if is_early && running.is_none() && has_other_work {
@@ -639,7 +679,8 @@ impl<'s> Driver<'s> {
                 .1
                 .elapsed();
             if let Some(left) = OTHER_WORK_TIMEOUT.checked_sub(waited) {
-                // Dropping a clone of the waker wakes nobody, so the driver polls, with growing pauses.
+                // Dropping a clone of the waker wakes nobody, so the driver polls. Each pause is as long as the wait
+                // so far, which doubles the pauses.
                 return DriverDecision::wait_for_branch(
                     waited.min(left).max(Duration::from_millis(1)),
                     catch_up,

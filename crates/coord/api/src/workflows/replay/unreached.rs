@@ -1,13 +1,21 @@
 //! The saved steps that a replay has not reached yet, from which a run detects that its code has changed (CP-17).
 //!
-//! Each run of a workflow starts its handler from the top, and *replays* the steps that earlier runs have saved. The
-//! handler *reaches* a step by asking for it, and the value that it gets is an *answer*. An *order* is a position in
-//! the job's history. A *note* is a step in which Esker records a fact about another step. A *patch* is a named code
-//! change that a job records when it passes it. A *strict* workflow fails at a change, instead of warning.
+//! A *step* is a named value that is stored with a job. Each *run* of the job starts its handler from the top, and
+//! *replays* the steps that earlier runs have saved. The handler *reaches* a step by asking for it, and the value that
+//! it gets is an *answer*. If the handler wants a new step while a step that it should have reached is still unreached,
+//! that step is *missed*, and the code has changed. A *strict* workflow then fails, and any other logs a warning.
+//!
+//! - An *order* is a number from a counter of the job. A step stores the order at which it began (`begin_order`), and
+//!   the one at which it was answered (`answer_order`).
+//! - A *result* is a step that has been answered, or that has spawned child jobs.
+//! - A *note* is a step in which Esker records a fact about another step.
+//! - A *patch* is a named code change. When the handler asks about it, a step records whether it *applies* to the job.
+//!   A patch that applies is *unknown* until this run asks about it, because the running code may lack it.
 //!
 //! Unchanged code reaches every result before it runs anything new, with two exceptions, both of which notes prove:
 //!
-//! - The handler has dropped the step's concurrent branch, because that branch has *lost* a race such as a `select!`.
+//! - The handler has dropped the step's *branch* (one of its concurrent futures), because that branch has *lost* a race
+//!   such as a `select!`.
 //! - The step was a reaction to an error, and a *redrive* (an operator's retry of the dead job) has undone that error.
 //!
 //! A skipped result without such a note is at most *presumed* lost, which a strict workflow never accepts.
@@ -25,28 +33,36 @@ use crate::{
     },
 };
 
-/// A step's place in the order of its job, and its stored name.
+/// A step's order and its stored name. A set of these sorts the steps by their orders.
 type StepPosition = (i64, String);
 
 /// The unreached steps, sorted into sets by how certainly unchanged code reaches them.
+///
+/// A step is in at most one of `results`, `presumed_lost`, `open` and `optional`. It may be in `awaited` as well.
 #[derive(Debug, Default)]
 pub(crate) struct Unreached {
     /// The order of each unreached step, by its stored name.
     orders: HashMap<String, i64>,
-    /// The *results*, which unchanged code must reach: spawns, and the answers that an earlier run has had.
+    /// The results, which unchanged code must reach. A spawn has the order of its beginning, and any other result that
+    /// of its answer.
     results: BTreeSet<StepPosition>,
-    /// Results that the handler has skipped after it had the chance to drop their branches.
+    /// Results that the handler has skipped, at a time when a race may have dropped their branches.
     presumed_lost: BTreeSet<StepPosition>,
-    /// Waits without an answer, and patches that apply. After a later answer, they may have lost a race.
+    /// Waits without an answer, and patches that apply. They must be reached only until the handler gets a later
+    /// answer, which may have won a race against them.
     open: BTreeSet<StepPosition>,
     /// Steps that show how far the job had come, but that unchanged code may skip.
     optional: BTreeSet<StepPosition>,
-    /// The patches that apply to the job and that the handler has not asked for, by their orders.
+    /// The names of the unknown patches, by their orders.
     unknown_patches: BTreeMap<i64, String>,
-    /// The steps that an earlier replay has missed, and for which this one waits.
+    /// The steps that an earlier replay has missed, perhaps only because their branches were slow. This replay delays
+    /// the answers before such a step, to give its branch time.
     awaited: BTreeSet<StepPosition>,
-    /// True while the handler has no reason to skip a result: it can neither nest steps, nor has it had
-    /// the chance to drop a branch that was on its way to one.
+    /// True while unchanged code cannot skip a result, so that none is presumed lost.
+    ///
+    /// It is set at the start of a run whose steps cannot be nested. (A replay skips the steps within a saved step.) It
+    /// is cleared when the handler gets an answer while it also awaits something other than a step, because that answer
+    /// may drop a branch on its way to a result.
     pub(crate) needs_all_results: bool,
 }
 
@@ -55,7 +71,8 @@ pub(crate) struct MissedStep {
     pub(crate) name: String,
     /// A patch that may have led to the step, and that the handler has not asked for.
     pub(crate) unknown_patch: Option<String>,
-    /// True if an answer may have dropped a branch on its way to the step, and the replay has not waited for that.
+    /// True if an answer may have dropped the step's branch, and the step is not in `awaited`. The job then replays
+    /// once more, waiting for that branch, before it reports a change.
     pub(crate) may_be_dropped: bool,
 }
 
@@ -67,11 +84,13 @@ impl Unreached {
             .iter()
             .filter_map(|step| step.begin_order.max(step.answer_order))
             .max();
+        // A replay need not reach a step that has lost a race, or a patch that the code has retired.
         let excused = steps_with_note(steps, |note| {
             matches!(note, AttemptNote::Lost | AttemptNote::Retired)
         });
 
-        // An `Awaited` note holds only while the job has saved nothing after the order in the note.
+        // An `Awaited` note has the job's highest order at the time of the miss. It holds only while the job has saved
+        // nothing after that order.
         let awaited = steps_with_note(
             steps,
             |note| matches!(note, AttemptNote::Awaited(until) if Some(until) >= last_order),
@@ -81,12 +100,14 @@ impl Unreached {
             .iter()
             .filter(|step| is_from_call(step) && !excused.contains(&*step.name))
         {
-            // A step without an order was saved by an earlier release of Esker.
+            // A step without an order was saved by an earlier release of Esker, and is optional. So is a step whose
+            // cause a redrive has undone.
             let begun = step.begin_order.unwrap_or(0);
             let is_optional = step.begin_order.is_none() || undone.iter().any(|range| range.contains(&begun));
             let (set, order) = if is_optional {
                 (&mut self.optional, begun)
             } else if let Some((patch, true)) = decode_patch(step) {
+                // `true` means that the patch applies.
                 self.unknown_patches.insert(begun, patch.to_owned());
                 (&mut self.open, begun)
             } else if step.children.is_some() {
@@ -94,9 +115,11 @@ impl Unreached {
             } else if let Some(answered) = step.answer_order {
                 (&mut self.results, answered)
             } else if step.deadline.is_some() {
+                // A wait that has no answer yet.
                 (&mut self.open, begun)
             } else {
-                // The work of another step may have saved it with `save_in`.
+                // The step was never answered, so it may come from `save_in` within the work of another step. A replay
+                // skips that work.
                 (&mut self.optional, begun)
             };
 
@@ -126,7 +149,8 @@ impl Unreached {
             set.remove(&position);
         }
 
-        // Code from which a patch was removed goes straight to the steps after it.
+        // The handler is past these patches without having asked about them. They do not count as missed, because code
+        // from which a finished patch was removed behaves like that.
         for (order, patch) in self.unknown_patches.range(..order) {
             self.open.remove(&(*order, patch_note(patch)));
         }
@@ -139,7 +163,8 @@ impl Unreached {
         remove_before(&mut self.optional, answer_order);
     }
 
-    /// Presumes that the results before this order were lost, if the handler may have had a reason to skip them.
+    /// Moves the results before this order to `presumed_lost`, unless `needs_all_results` is set. The caller passes the
+    /// beginning of a saved step that the handler has come to.
     pub(super) fn presume_lost_before(&mut self, order: i64) {
         while !self.needs_all_results && self.results.first().is_some_and(|first| first.0 < order) {
             self.presumed_lost.extend(self.results.pop_first());
@@ -160,23 +185,25 @@ impl Unreached {
         !self.unknown_patches.is_empty()
     }
 
-    /// If an awaited step comes after the answer with this order, returns the unreached results before that step.
+    /// If an awaited step comes after the answer with this order, returns the unreached results before that step. The
+    /// caller only counts them: the fewer there are, the longer it delays the answer.
     pub(super) fn results_before_awaited(&self, answer_order: i64) -> Option<impl Iterator> {
         let awaited = self.awaited.iter().find(|(order, _)| *order > answer_order)?;
         Some(self.results.range(..awaited))
     }
 
-    /// Returns a step that the handler should have reached, if there is one. Results go before open steps.
+    /// Returns a step that the handler should have reached, if there is one.
     ///
-    /// A result that is only presumed lost counts too if the workflow is strict, or if the job has an unknown patch.
+    /// It is the earliest step of the first set that is not empty, among `presumed_lost`, `results` and `open`.
+    /// `presumed_lost` counts only if the workflow is strict, or if the job has an unknown patch.
     pub(super) fn missed_step(&self, is_strict: bool) -> Option<MissedStep> {
         let presumed_lost = (is_strict || self.has_unknown_patch()).then_some(&self.presumed_lost);
         let sets = || presumed_lost.into_iter().chain([&self.results, &self.open]);
         let first = sets().find_map(BTreeSet::first)?;
-        let (last, _) = sets().filter_map(BTreeSet::last).max()?;
+        let (last_order, _) = sets().filter_map(BTreeSet::last).max()?;
 
         // The latest unknown patch at or before the last missed step may explain the miss.
-        let patch = self.unknown_patches.range(..=*last).next_back();
+        let patch = self.unknown_patches.range(..=*last_order).next_back();
         Some(MissedStep {
             name: first.1.clone(),
             unknown_patch: patch.map(|(_, patch)| patch.clone()),
@@ -194,13 +221,15 @@ fn steps_with_note(steps: &[Step], is_wanted: impl Fn(AttemptNote) -> bool) -> H
         .collect()
 }
 
+/// Removes the steps whose orders are below `order`.
 fn remove_before(set: &mut BTreeSet<StepPosition>, order: i64) {
     while set.first().is_some_and(|first| first.0 < order) {
         set.pop_first();
     }
 }
 
-/// True if a call of the handler has written or read the step.
+/// Returns `true` for a step that the handler has asked for or written. The others are signals (values sent to the job)
+/// that no wait has read, the job's own return value, notes, and saved warnings about changed code.
 fn is_from_call(step: &Step) -> bool {
     !step.is_unread_signal()
         && step.name != RESULT_STEP
@@ -213,10 +242,12 @@ fn is_from_call(step: &Step) -> bool {
 fn undone_by_redrives(steps: &[Step]) -> Vec<Range<i64>> {
     let order_of = |name: &str| steps.iter().find(|step| step.name == name)?.begin_order;
     let range_of = |step: &Step| {
+        // `attempt` is the name of the step that holds the error.
         let (AttemptNote::Redriven, attempt) = AttemptNote::decode(step)? else {
             return None;
         };
-        // An error can turn out to be fatal after the redrive that covers it (CP-15).
+        // The range ends at the `Redriven` note, or at the `Fatal` note if that is later. An error can turn out to be
+        // fatal only after the redrive that covers it (CP-15).
         let end = step
             .begin_order
             .max(order_of(&AttemptNote::Fatal.name(attempt)))?;

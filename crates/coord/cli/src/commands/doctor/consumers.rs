@@ -1,4 +1,4 @@
-//! The check of the streams' consumers (CI-23).
+//! The check of the streams' consumers in `esker doctor` (CI-23).
 //!
 //! A *consumer* is a named reader of a stream, which saves the offset of the last event that it has handled.
 
@@ -20,6 +20,9 @@ const MAX_WARNINGS: usize = 10;
 const MAX_ERROR_CHARS: usize = 200;
 
 /// Warns of the consumers that fail or are far behind. A store without consumers has no finding.
+///
+/// `slowest` has up to `MAX_LISTED_CONSUMERS` consumers, beginning with those that need attention most. `locks` are the
+/// locks that are held in the store.
 pub(super) fn check(slowest: &[ConsumerStatus], locks: &[LockInspection]) -> Vec<Finding> {
     let mut findings: Vec<_> = slowest
         .iter()

@@ -71,6 +71,7 @@ pub(super) struct Run {
 /// The value of a bare `--wait`: `u32::MAX` seconds.
 const FOREVER: &str = "4294967295";
 
+/// Parses the value of `--wait`. After a bare `--wait`, the command's first word is taken for that value.
 fn seconds(text: &str) -> Result<u32, String> {
     parse_seconds(text).map_err(|why| format!("{why}; put `--` before the command"))
 }
@@ -85,7 +86,7 @@ fn ttl(text: &str) -> Result<u32, &'static str> {
 /// The longest time between SIGTERM and SIGKILL for a command that lost its lock.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Runs the command.
+/// Runs `esker lock run`.
 pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::Result<Exit> {
     let Some(lock) = acquire(context, store, &args).await? else {
         return Ok(Exit::Interrupted);
@@ -216,6 +217,8 @@ async fn holder(store: &Store, name: &str) -> String {
 
 /// Starts the command with the lock's fence in its environment. It listens for SIGHUP first, so that none is missed.
 fn start(words: &[OsString], fence: i64, on_terminal: bool) -> io::Result<(Hangups, Program)> {
+    // `Foreground` keeps the command in this process group, so that it can use the terminal. `Background` gives it a
+    // group of its own.
     let scope = if on_terminal {
         Scope::Foreground
     } else {

@@ -1,4 +1,7 @@
 //! `esker queue jobs` and `dead`: lists of jobs.
+//!
+//! A *pending* job is `scheduled` until its start time, and then `ready`. A job ends as *done*, or as *dead* if it has
+//! failed for good.
 
 use esker_coord::{Clock, Job, JobPage, JobState, Phase, Store};
 use esker_coord_api::internal::{JobList, engine_of};
@@ -110,6 +113,7 @@ pub(super) async fn list(
         let jobs = queue.jobs(page).await?;
         let Some(last) = jobs.last() else { break };
         page.after = last.id;
+        // `limit` is the number of jobs still to list. At 0, the next page is empty.
         page.limit -= i64::try_from(jobs.len())?;
 
         for job in &jobs {
@@ -131,6 +135,7 @@ pub(super) async fn list(
         }
     }
 
+    // An empty list may be due to a mistyped name, which is an error.
     if listed == 0 {
         ensure_queue_exists(store, &args.queue).await?;
     }
@@ -148,6 +153,7 @@ fn shortened(error: &str) -> String {
     printable(&elide(error, 2 * HALF, HALF, HALF))
 }
 
+/// The name of the job's state in JSON.
 pub(super) fn state(job: &Job) -> &'static str {
     match job.state {
         JobState::Pending => "pending",

@@ -2,6 +2,13 @@
 //!
 //! A *redrive* makes a dead (permanently failed) job pending again. The job keeps its *steps*, the saved results of its
 //! finished work. A *signal* is a named value for which a job's handler waits, and is stored as a step too.
+//!
+//! - `signal` gives a name one value, and is refused if it comes too late, for example after the wait has timed out.
+//! - `send` may be repeated under one name, and the handler receives the values in turn. A dead job keeps them until
+//!   its redrive.
+//!
+//! A job's *unique key* keeps duplicates out of its queue, so a dead job cannot be redriven while another job has the
+//! same key. In all functions, `json` selects JSON output.
 
 use anyhow::Context as _;
 use esker_coord::{BulkOperation, Queue, Store};
@@ -82,12 +89,16 @@ pub(super) async fn redrive(
             );
         }
     }
+    // This prints the count, and fails if any id was not that of a dead job.
     changed.report(store, &name, "redriven", "dead", json).await
 }
 
-/// Redrives a job, and warns if steps ran after its failed one, such as a refund (CI-16). It asks for no confirmation,
-/// because scripts run this command.
+/// Redrives a job, and returns whether that succeeded. With `from`, the job repeats that step and all later ones.
+///
+/// It warns if steps, such as a refund, ran after the failed one, because the redrive does not undo them (CI-16). It
+/// asks for no confirmation, because scripts run this command.
 async fn redrive_one(queue: &Queue, id: i64, from: Option<&str>) -> esker_coord::Result<bool> {
+    // The warning describes the dead job's steps, so it is read before the redrive.
     let warning = RetryWarning::of_job(queue, id, from).await?;
     let is_redriven = match from {
         Some(step) => queue.redrive_from(id, step).await?,
@@ -100,6 +111,7 @@ async fn redrive_one(queue: &Queue, id: i64, from: Option<&str>) -> esker_coord:
     Ok(is_redriven)
 }
 
+/// Runs `redrive --all` in several short transactions. Fails if unique keys have blocked some jobs.
 pub(super) async fn redrive_all(store: &Store, args: &Redrive, context: &Context) -> anyhow::Result<Exit> {
     let queue = store.inspected_queue(&args.queue)?;
     let outcome = bulk::run(context, "redriven", prepare_redrive(&queue)).await?;
@@ -131,7 +143,8 @@ fn warn(id: i64, warning: &RetryWarning) {
     eprintln!("warning: job {id}: {warning} The redrive does not undo that.");
 }
 
-/// Runs `signal`, or `send` if the signal `repeats`. If the store refuses the signal, the error says why.
+/// Runs the command `send` if `repeats` is true, and otherwise `signal`. If the store refuses the value, this looks at
+/// the job to explain why.
 pub(super) async fn signal(store: &Store, args: SignalArgs, repeats: bool, json: bool) -> anyhow::Result<()> {
     let SignalArgs {
         job: JobAddress { queue: name, id },

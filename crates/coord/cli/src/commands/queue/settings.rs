@@ -58,7 +58,7 @@ fn concurrency(text: &str) -> Result<OptionalLimit<i64>, &'static str> {
     jobs.map(OptionalLimit).map_err(|_| "use a number, or `none`")
 }
 
-/// Parses a duration, or the word for the default.
+/// Returns a parser for a duration in seconds. The word `default`, such as `forever`, removes the setting.
 fn retention(default: &'static str) -> impl Fn(&str) -> Result<OptionalLimit<i64>, String> + Clone {
     move |text| {
         let seconds = (text != default).then(|| parse_seconds(text)).transpose();
@@ -71,7 +71,7 @@ fn retention(default: &'static str) -> impl Fn(&str) -> Result<OptionalLimit<i64
 fn rate(text: &str) -> Result<OptionalLimit<Rate>, &'static str> {
     let read = || {
         let (jobs, period) = text.split_once('/')?;
-        // `100/60` has seconds, and `100/m` one minute.
+        // The period may lack its unit or its number: `100/60` means 60 seconds, and `100/m` one minute.
         let forms = [period.to_owned(), format!("{period}s"), format!("1{period}")];
         let period = forms
             .iter()
@@ -164,6 +164,7 @@ pub(super) async fn change(
         output::line(format_args!("{}: {settings}", printable(name)))?;
     }
 
+    // Warn of each setting that a worker will reset to its app's declared value when it starts.
     for warning in override_warnings(&queue).await? {
         eprintln!("warning: {warning}");
     }

@@ -64,6 +64,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
     for warning in &replay_warnings {
         output::line(format_args!("{:<14}{}", "warning", printable(warning)))?;
     }
+    // Warn if a redrive would retry a step whose failure the workflow has already received and may have compensated.
     if details.job.died_at.is_some()
         && let Some(warning) = RetryWarning::of_steps(&steps, None)
     {
@@ -116,7 +117,7 @@ fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> 
 
     for (name, value) in lines {
         let Some(value) = value else { continue };
-        // Other values stay on one line, with their line breaks escaped.
+        // Only these two fields may span lines. The others stay on one line, with their line breaks escaped.
         let max_lines = if ["why", "last error"].contains(&name) {
             usize::MAX
         } else {

@@ -1,10 +1,10 @@
 //! `esker queue work`: runs a program for each job (CJ-23).
 //!
-//! This is an ordinary worker, whose handler starts the program and turns its exit code into the job's result. Each
-//! job has its own process, so no job needs to run alone after a crash (CJ-21).
+//! This is an ordinary worker, whose handler starts the program and turns its exit code into the job's result.
 //!
 //! The worker *claims* each job, and renews that claim while the program runs. A *stop* is the worker's shutdown at a
-//! signal. To *release* a job is to give it back to its queue without counting the attempt.
+//! signal. To *release* a job is to give it back to its queue without counting the attempt. To
+//! *acknowledge* a job is to record that it is done. The claim's *token* lets the program do that itself, in SQL.
 
 use std::{
     ffi::OsString,
@@ -94,6 +94,7 @@ pub(super) async fn run(context: &Context, args: Work) -> anyhow::Result<Exit> {
     };
     stop_at_hangup(worker.stop.clone())?;
 
+    // The service waits for the store, and serves the metrics and health probes of `--metrics`.
     let service = WorkerService::new(worker.stop.clone());
     let work = async |store: &Store, metrics: &Metrics| {
         service.set_working();
@@ -105,12 +106,14 @@ pub(super) async fn run(context: &Context, args: Work) -> anyhow::Result<Exit> {
 /// The worker that starts the program of `--exec` for each job.
 struct ExecWorker {
     args: Work,
+    /// Cancelled to stop the worker.
     stop: CancellationToken,
     /// Set if the program could not be started, which stops the worker.
     start_error: Mutex<Option<io::Error>>,
 }
 
 impl ExecWorker {
+    /// Works until the stop, and then prints the numbers of jobs by their results.
     async fn run(&self, store: &Store, metrics: &Metrics, json: bool) -> anyhow::Result<Exit> {
         let Work {
             queue,
@@ -119,12 +122,15 @@ impl ExecWorker {
             exec,
             ..
         } = &self.args;
+        // At a stop, the worker must wait for a handler through both `--drain` and the grace period after SIGTERM.
         let options = WorkOptions {
             concurrency: *concurrency,
             grace: Duration::from_secs(grace.saturating_add(self.args.drain.unwrap_or(0))),
             ..WorkOptions::default()
         };
 
+        // After a crash, a worker usually runs the interrupted jobs alone, so that they cannot harm others (CJ-21).
+        // A process for each job makes that needless. `inspected_queue` also accepts the name of an outbox's queue.
         let queue = without_isolation(store.inspected_queue(queue)?);
         let handler = async |job: &Attempt| self.handle(job).await;
         let execution = Execution::default().observed_by(Observers {
@@ -160,6 +166,7 @@ impl ExecWorker {
         Ok(Exit::Done)
     }
 
+    /// With `--run-schedules`, enqueues the jobs of the store's schedules until the stop.
     async fn run_schedules(&self, store: &Store) -> esker_coord::Result<()> {
         if !self.args.run_schedules {
             return Ok(());
@@ -180,9 +187,10 @@ impl ExecWorker {
             Remote::leave_ack_to_process(job);
         }
 
-        // This handler times the program itself, because `set_timeout` would drop its standard error from the job's error.
+        // This handler times the program itself. With the worker's own timeout (`set_timeout`), the job's error would
+        // lack the program's standard error.
         let limit = self.args.timeout.map_or(Duration::MAX, Duration::from_secs);
-        let stopped = async {
+        let stop_and_drain = async {
             job.stopping().cancelled().await;
             if let Some(seconds) = self.args.drain {
                 sleep(Duration::from_secs(seconds)).await;
@@ -191,7 +199,7 @@ impl ExecWorker {
         // Resolves when the program must be stopped, and says whether the timeout is the reason.
         let has_timed_out = async {
             tokio::select! {
-                () = stopped => false,
+                () = stop_and_drain => false,
                 () = job.cancellation().cancelled() => false,
                 () = sleep(limit) => true,
             }
@@ -203,17 +211,20 @@ impl ExecWorker {
             grace: Duration::from_secs(self.args.grace),
             ..Exchange::default()
         };
+        // `finish` feeds the payload to the program, and waits for its exit. If `has_timed_out` resolves first, it
+        // sends SIGTERM, and SIGKILL after `grace`.
         let finished = program.finish(exchange, has_timed_out).await?;
 
         let errors = finished.errors;
 
-        // `stopped` is the result of `has_timed_out` if the program was stopped, and `None` if it exited by itself.
+        // `finished.stopped` is the result of `has_timed_out`, or `None` if the program exited by itself.
         if finished.stopped == Some(true) {
             let colon = if errors.is_empty() { "" } else { ": " };
             return Err(JobError::retry(format!("timed out{colon}{errors}")));
         }
 
-        // During a stop, a failure only releases the job. But under --drain, a program that exits by itself has really failed.
+        // During a stop, a failure only releases the job, because the stop may have caused it. Under `--drain`, the
+        // failure counts if the program was not stopped and has an exit code, which means that no signal killed it.
         let has_finished =
             self.args.drain.is_some() && finished.stopped.is_none() && finished.status.code().is_some();
         verdict(
@@ -224,6 +235,7 @@ impl ExecWorker {
         )
     }
 
+    /// Starts the program with the job's id, attempt number and claim token in its environment.
     fn start(&self, job: &Attempt) -> io::Result<Program> {
         let values = [job.id, job.attempts, job.token()].map(|number| number.to_string());
         let mut command = Command::new(&self.args.exec[0]);
@@ -232,6 +244,7 @@ impl ExecWorker {
             .envs(JOB_VARIABLES.into_iter().zip(values))
             .stdin(Stdio::piped())
             .stderr(Stdio::piped());
+        // `Contained` kills the program's children when it exits.
         Program::start(&mut command, Scope::Contained)
     }
 }
@@ -270,6 +283,7 @@ fn verdict(job: &Attempt, status: ExitStatus, errors: &str, is_interrupted: bool
     match status.code() {
         Some(0) => Ok(()),
         Some(EXIT_FAIL) => Err(JobError::fail(error)),
+        // A *snooze* runs the job again after a delay, without using an attempt.
         Some(EXIT_SNOOZE) => Err(JobError::snooze(job.options.backoff_base_s)),
         _ if is_interrupted => Err(JobError::release()),
         _ => Err(JobError::retry(error)),

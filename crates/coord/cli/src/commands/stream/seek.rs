@@ -53,7 +53,7 @@ pub(super) struct Skip {
     offset: i64,
 }
 
-/// Runs `rewind`.
+/// Runs `rewind`, which moves a consumer to the start. Unlike `seek --start`, it fails if events were trimmed.
 pub(super) async fn rewind(store: &Store, args: &super::ConsumerArgs, json: bool) -> anyhow::Result<()> {
     let stream = store.stream(&args.stream)?;
     let consumers = super::find(store, &args.stream).await?.consumers;
@@ -67,7 +67,7 @@ pub(super) async fn rewind(store: &Store, args: &super::ConsumerArgs, json: bool
     Ok(output::result(json, json!({ "from": from }), text)?)
 }
 
-/// Runs `skip`.
+/// Runs `skip`, which moves a consumer past its next event.
 pub(super) async fn skip(store: &Store, args: &Skip, json: bool) -> anyhow::Result<()> {
     let stream = store.stream(&args.stream)?;
     if !stream.skip(&args.consumer, args.offset).await? {

@@ -1,7 +1,10 @@
-//! The allowed and banned authors, words, kinds, addresses and events: the operators' decisions, and the lists of the configuration.
+//! The lists of allowed and banned authors, words, kinds, addresses and events in the operators' web console.
 //!
-//! Each list is a card on the settings page of the operators' web console. A *subject* is the type of thing that a list
-//! holds. An operator's decision about an entry overrides the configuration.
+//! Each list is a card on the settings page. A *subject* is the type of thing that a list holds. An entry has one of
+//! two origins: the configuration lists it, or an operator has made a *decision* about it, which is stored in the
+//! database. A decision overrides the configuration.
+//!
+//! `Console` has the request, the operator who made it, and the settings. `People` has the display names of authors.
 
 use std::collections::HashMap;
 
@@ -36,9 +39,11 @@ const LISTS: [(Subject, &str, &str); 5] = [
 /// An allowed or banned entry of a list.
 #[derive(Clone)]
 struct Entry {
+    /// The author's public key, the word, the kinds, the IP address or the event's id, as text.
     name: String,
     is_allowed: bool,
-    /// The key of the configuration that lists it. `None` for an operator's decision.
+    /// The name of the configuration key that lists it, such as `policy.denied_words`. `None` for an operator's
+    /// decision.
     key: Option<&'static str>,
 }
 
@@ -54,17 +59,18 @@ pub(super) struct ListPage {
 /// The page of each list that the URL asks for.
 pub(super) fn all(console: &Console) -> [ListPage; 5] {
     LISTS.map(|about @ (subject, ..)| {
-        // The operators' decisions come first, the latest at the top.
+        // The operators' decisions come first, the latest at the top. The history numbers its changes in the order in
+        // which they were made.
         let stored = &console.settings.stored;
         let changes = stored
             .history
             .iter()
             .filter(|record| record.change.subject == subject);
-        let offsets: HashMap<_, _> = changes
+        let numbers: HashMap<_, _> = changes
             .map(|record| (&*record.change.entry, record.number))
             .collect();
         let mut decided: Vec<_> = stored.entries(subject).collect();
-        decided.sort_by_key(|(entry, _)| std::cmp::Reverse(offsets.get(entry)));
+        decided.sort_by_key(|(entry, _)| std::cmp::Reverse(numbers.get(entry)));
         let decided = decided.into_iter().map(|(entry, value)| Entry {
             name: entry.to_owned(),
             is_allowed: matches!(value, Value::Allowed(_)),
@@ -88,6 +94,7 @@ fn configured(console: &Console, subject: Subject) -> Vec<Entry> {
     // Ranges can have thousands of kinds, so all kinds share one entry.
     let kinds = |kinds: &[u16]| Vec::from_iter((!kinds.is_empty()).then(|| text::kinds(kinds)));
 
+    // Each tuple has a configuration key, whether it allows (`true`) or bans its entries, and those entries.
     let lists = match subject {
         Subject::Author => vec![
             ("policy.denied_authors", false, keys(&rules.lists.authors.denied)),
@@ -117,7 +124,7 @@ impl ListPage {
         (self.about.0.name(), self.about.1)
     }
 
-    /// The keys on this page, whose names must be looked up.
+    /// The public keys of the authors on this page, whose names must be looked up.
     pub(super) fn people(&self) -> impl Iterator<Item = PublicKey> {
         let entries = self.entries.iter().filter(|_| self.about.0 == Subject::Author);
         entries.filter_map(|entry| author(&entry.name).ok())
@@ -137,6 +144,7 @@ impl ListPage {
     ) -> Row {
         let subject = self.about.0;
         let decided = console.settings.stored.get(subject, entry);
+        // `key.and(decided)` is `Some` for an entry of the configuration that also has a decision.
         let body = html! {
             div.row {
                 span { (link(people, subject, entry)) }
@@ -151,11 +159,13 @@ impl ListPage {
             }
         };
 
+        // Screen readers announce the row's check box by `label`, which is the display name for an author.
         let label = author(entry)
             .ok()
             .filter(|_| subject == Subject::Author)
-            .map_or_else(|| entry.clone(), |key| people.name(key));
+            .map_or_else(|| entry.clone(), |pubkey| people.name(pubkey));
         Row {
+            // This is the value of the check box. An empty value means that the row cannot be selected.
             entry: if key.is_some() {
                 String::new()
             } else {
@@ -169,6 +179,7 @@ impl ListPage {
     /// Shows the list, with a form that adds an entry if the operator may do that.
     pub(super) fn card(&self, console: &Console, people: &People) -> Markup {
         let (subject, heading, example) = self.about;
+        // An empty entry asks whether the operator may make this decision in general.
         let may_allow = console.may(subject, "", Value::Allowed);
         let may_ban = console.may(subject, "", Value::Denied);
         let rows = self
@@ -183,6 +194,7 @@ impl ListPage {
                 @if may_allow || may_ban {
                     // The decision has no default, so pressing Enter too early decides nothing.
                     form.line method="post" action="/admin/change" {
+                        // `ask` makes the operator confirm a ban, or a decision that overrides an earlier one.
                         (hidden("subject", subject.name())) (hidden("ask", "yes"))
                         (labelled(&format!("New {}", subject.name()), &html! { input name="entry" required placeholder=(example); }))
                         (reason(""))

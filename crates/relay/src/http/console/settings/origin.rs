@@ -1,6 +1,9 @@
 //! Tells operators in the web console where a setting comes from: an operator's change at run time, a key of the
 //! configuration, or a default (RELAY-64). A change is identified by its *subject* (such as authors) and its *entry*
-//! (such as one key).
+//! (such as one author's public key).
+//!
+//! `console.settings.stored` has the operators' changes and their history. `foreign` shows text that somebody else
+//! wrote, isolated so that its direction cannot reorder the text around it.
 
 use esker_nostr::PublicKey;
 use maud::{Markup, html};
@@ -14,7 +17,7 @@ use crate::{
     settings::{Subject, Value},
 };
 
-/// The keys of the operators who appear in the history.
+/// The public keys of the operators who appear in the history.
 pub(in crate::http::console) fn operators(console: &Console) -> Vec<PublicKey> {
     let mut keys: Vec<_> = console
         .settings

@@ -1,4 +1,4 @@
-//! Sends an upload to a bucket while it arrives, for a node that has no space for a spool (RELAY-188).
+//! Sends an upload to an S3 bucket while it arrives, for a relay process that has no space for a spool (RELAY-188).
 //!
 //! A *spool* is the local file that normally holds an upload until it is complete. Without one, a background task runs
 //! a single PUT request, and a channel feeds its body.
@@ -85,7 +85,8 @@ async fn put(
     length: u64,
     mut chunks: mpsc::Receiver<Bytes>,
 ) -> Result<(), S3Error> {
-    // The request begins with the first chunk, because its head alone would store an empty file.
+    // The request begins only with the first chunk. If the upload is empty, the HTTP headers alone would store the
+    // object before `finish` is called.
     let Some(first) = chunks.recv().await else {
         return Ok(());
     };

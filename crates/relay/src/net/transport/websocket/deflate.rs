@@ -1,15 +1,16 @@
 //! permessage-deflate (RFC 7692).
 //!
+//! The client's *window* is the latest bytes that it has inflated, to which a message may refer back. A *context* is
+//! the relay's copy of those bytes. A *ticket* is the number with which a connection finds its context in the pool.
+//!
 //! A connection borrows a compression context from a pool for each message. It gets the same context again
 //! unless another connection has taken it meanwhile. The messages of a burst can therefore refer back to each
 //! other, while an idle connection holds no context. Clients keep no context for what they send.
 //!
-//! The body of a live event is deflated once for all its receivers. The text around the body depends on the
-//! subscription, and goes into stored (uncompressed) blocks.
-//!
-//! A *context* is the history of earlier bytes to which deflate may refer back. A *ticket* is the number with which a
-//! connection finds its context in the pool again. A *live* event is a new one that is pushed to subscribers, as
-//! opposed to a query's result.
+//! An event's message has three parts: the *head*, such as `["EVENT","sub",`, the *body*, which is the event's JSON,
+//! and the closing bracket. A *live* event is a new one that is pushed to subscribers, as opposed to a query's result.
+//! Its body is deflated once and *shared* by all receivers. The head depends on the subscription, so the text around
+//! the body goes into stored (uncompressed) blocks.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -29,7 +30,7 @@ use super::Violation;
 /// their context at once.
 const KEPT: usize = 32;
 
-/// The empty stored block at the end of each flush. RFC 7692 leaves it out of the message.
+/// The last four bytes of the empty stored block that ends each message. RFC 7692 leaves them out on the wire.
 const TAIL: [u8; 4] = [0x00, 0x00, 0xFF, 0xFF];
 
 /// The most bytes of live events whose deflated form is cached. The newest event is cached whatever its size.
@@ -121,7 +122,8 @@ impl Deflating {
     }
 
     /// Deflates a text frame, and passes the result to `send` if it is smaller. `is_private` says that the client
-    /// may get events that others must not read.
+    /// may get events that others must not read. Text is then not matched across events, because the compressed size
+    /// could reveal their content.
     pub(super) fn deflate(&mut self, frame: &Frame, is_private: bool, send: impl FnOnce(&[u8])) -> Sent {
         let len = frame.len();
         let window = 1 << self.agreement.window_bits;
@@ -133,7 +135,7 @@ impl Deflating {
         let ticket = self.ticket.take();
 
         // A shared body is deflated with the largest window. It suits a client with a smaller window only if no
-        // reference in it can reach further back than that. The third of the frame's parts is the text after the body.
+        // reference in it can reach further back than that. `parts()[2]` is the closing bracket.
         if let Frame::Event {
             head,
             body,
@@ -195,7 +197,7 @@ impl DeflatePool {
         let pooled = {
             let idle = &mut self.deflaters.lock().idle;
             let own_index = ticket.and_then(|_| idle.iter().rposition(|deflater| deflater.ticket == ticket));
-            // Another connection loses its context only if the pool is full.
+            // Otherwise take the front deflater, if it has no owner or the pool is full. Failing that, create one.
             let may_take_front =
                 idle.len() == KEPT || idle.front().is_some_and(|first| first.ticket.is_none());
             own_index
@@ -207,6 +209,7 @@ impl DeflatePool {
             context: Context::default(),
             out: Vec::new(),
         });
+        // The history is valid only if this connection has got its own context back.
         if ticket.is_none() || deflater.ticket != ticket {
             deflater.context.clear();
         }
@@ -249,7 +252,7 @@ impl DeflatePool {
 
     /// Deflates the message of a live event, whose body other connections get too. Returns `None` if `head` does
     /// not fit into one stored block.
-    fn deflate_shared(&self, head: &[u8], body: &Bytes, tail: &[u8]) -> Option<Vec<u8>> {
+    fn deflate_shared(&self, head: &[u8], body: &Bytes, closing: &[u8]) -> Option<Vec<u8>> {
         if head.len() > STORED_MAX {
             return None;
         }
@@ -259,10 +262,11 @@ impl DeflatePool {
         // The first connection deflates the body, and the others wait for it.
         let body = shared.get_or_init(|| self.deflate(body, |deflated| [deflated, &TAIL].concat().into()));
 
-        let mut out = Vec::with_capacity(head.len() + body.len() + tail.len() + 16);
+        // The 16 extra bytes leave room for the headers of the stored blocks.
+        let mut out = Vec::with_capacity(head.len() + body.len() + closing.len() + 16);
         write_stored_block(&mut out, head);
         out.extend_from_slice(body);
-        write_stored_block(&mut out, tail);
+        write_stored_block(&mut out, closing);
         // A message ends with an empty stored block, without its `TAIL`.
         out.push(0);
         Some(out)

@@ -1,11 +1,14 @@
 //! The events that matched a filter when a reconciliation began (RELAY-11).
 //!
-//! Most of a large set is the same on both sides, which the sums alone can show. After a first pass over all events,
-//! older runs therefore keep only their sums. They are read again if a message asks about their events.
+//! In a *reconciliation* (NIP-77), a client and the relay find the events that only one of them has. They compare
+//! fingerprints of ranges of events, and look closer only at the ranges that differ.
 //!
-//! A *reconciliation* (NIP-77) finds the events that only one side has. An `Item` is an event's time and id. A *run* is
-//! about `RUN` consecutive items, and its *sum* is their number together with the sum of their ids. A run is *loaded*
-//! if its items are in memory. The `Set` holds all runs, oldest first, and computes the answers.
+//! An `Item` is an event's time and id. A *run* is about `RUN` consecutive items. Its *sum* is their count together
+//! with the sum of their ids, which is enough for a fingerprint. A run is *loaded* if its items are in memory. The
+//! `Set` holds all runs, oldest first, and computes the answers to the client's messages.
+//!
+//! Most of a large set is the same on both sides. To save memory, older runs therefore keep only their sums after the
+//! *first pass* over all events. They are read again, by their range of time, if a message asks about their items.
 
 use std::{collections::VecDeque, mem::take, ops::RangeInclusive, time::Duration};
 
@@ -19,8 +22,12 @@ use esker_nostr::{
 /// number of events.
 const TIME_PER_EVENT: Duration = Duration::from_micros(200);
 
-/// A state machine that `answer` advances. It reads all matches once, newest first, and builds the set. Then, for each
-/// message, it reads the runs that the set asks for until the set can answer.
+/// The matches of one reconciliation. Each call of `answer` does the first of these steps that applies:
+///
+/// 1. If `next_page` is set, it reads that page, for the first pass or for a missing range of runs.
+/// 2. If `set` is `None`, the first pass has ended, and it builds the set.
+/// 3. It loads the runs that it has just read, and asks the set for the answer once no more runs are missing. The set
+///    either answers or names further runs to load.
 pub(super) struct Matches {
     /// The query for all events, from its beginning.
     query: Query,
@@ -44,6 +51,7 @@ pub(super) struct Matches {
     keeps_reread: usize,
 }
 
+/// A run of the first pass. It ends where the next newer run starts.
 struct Run {
     /// The run's lower bound, inclusive.
     start: Item,
@@ -81,7 +89,7 @@ impl Matches {
     }
 
     /// Answers a message with at most `max` bytes. Each call reads at most one page, and returns `None` if the
-    /// caller has to call again.
+    /// caller has to call again with the same message.
     pub(super) async fn answer(
         &mut self,
         store: &dyn EventStore,
@@ -108,7 +116,8 @@ impl Matches {
             for run in runs {
                 let (start, end) = set.bounds(run);
 
-                // `items` is newest first. A run that is not loaded covers whole seconds, and excludes its `end`.
+                // A run that is not loaded covers the whole seconds `start.time..end.time`. `items` is newest first, so
+                // `from` skips the items that are too new, and `to` is the first item that is too old.
                 let from = items.partition_point(|item| item.time >= end.time);
                 let to = items.partition_point(|item| item.time >= start.time);
                 set.replace(run, items[from..to].to_vec());
@@ -133,6 +142,7 @@ impl Matches {
             }
         }
 
+        // Begin to read the next missing range. Its `end` is exclusive, but `within` takes an inclusive second.
         self.next_page = self.missing.front().map(|runs| {
             let (start, _) = set.bounds(*runs.start());
             let (_, end) = set.bounds(*runs.end());
@@ -141,6 +151,7 @@ impl Matches {
         Ok(None)
     }
 
+    /// Appends one page of times and ids to `items`, and sets `next_page`. In the first pass, it also forms the runs.
     async fn read_page(&mut self, store: &dyn EventStore, query: Query) -> Result<(), Error> {
         let page = store.outline(query, Detail::Positions).await?;
         let found = page.offsets.len();
@@ -161,13 +172,15 @@ impl Matches {
             self.count += found;
         }
 
-        // With a limit or a search, rereading a narrower time range would select different events.
+        // With a limit or a search, rereading a narrower time range would select different events. All items then stay
+        // in `items`, and `build_set` makes loaded runs of them.
         let is_repeatable = |filter: &Filter| filter.limit.is_none() && filter.search.is_none();
         let makes_runs = is_first_pass && self.query.filters.iter().all(is_repeatable);
         let items = page.positions.into_iter().flatten().map(|position| Item {
             time: position.created_at,
             id: position.id,
         });
+        // The protocol cannot express times outside this range, such as negative ones.
         for item in items.filter(|item| (Item::START..Item::END).contains(item)) {
             // A run ends only between two seconds, so that a query by time can read it again.
             if makes_runs
@@ -183,7 +196,8 @@ impl Matches {
 
     /// Turns the collected `items` into runs, the oldest of which begins at `start`.
     fn end_run(&mut self, start: Item) {
-        // A crowded second is split into several runs. They stay loaded, as a query cannot select part of a second.
+        // The newest runs stay loaded. So do more than `2 * RUN` items, which only a crowded second can cause: they are
+        // split within that second, and a query cannot select part of a second to read it again.
         if self.runs.len() < self.keeps_newest || self.items.len() > 2 * RUN {
             self.runs.extend(loaded_runs(start, take(&mut self.items)));
         } else {
