@@ -32,8 +32,12 @@ const DISTANCE_LENGTHS: [u8; 30] = [
 /// The order in which a header lists the code lengths of its own 19 symbols, as RFC 1951 fixes it.
 const HEADER_ORDER: [usize; 19] = [16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15];
 
-/// One row for each prepared table, with the weights of hexadecimal digits, other lower-case letters, upper-case
-/// letters, and bytes outside ASCII. Only the last table has a code for every byte, so it can write any message.
+/// One row for each prepared table, with the weight of each hexadecimal digit, lower-case letter, upper-case letter and
+/// byte outside ASCII. A weight counts only relative to the other weights of its table, and 0 gives a byte no code.
+///
+/// The first four rows go from almost pure hexadecimal to mostly lower-case text. The fifth suits mixed case, as in
+/// base64. The last three allow a growing share of bytes outside ASCII. Only the last table has a code for every byte,
+/// so it can write any message.
 const MIXES: [[u32; 4]; 8] = [
     [4000, 8, 8, 0],
     [1500, 60, 8, 0],
@@ -192,8 +196,10 @@ impl Table {
             .rposition(|symbol| counts[*symbol] > 0)
             .map_or(4, |last| last + 1);
 
+        // The header lists at most 316 code lengths, at no more than 7 bits each. Two bytes for each of the 286 symbols
+        // therefore leave ample room for its other fields and for `BitWriter`'s slack.
         let mut header = [0; 2 * SYMBOLS];
-        // The block is not the last, and has codes of its own.
+        // The first three bits, lowest first: 0 for a block that is not the last, and the type 2, for codes of its own.
         let mut writer = BitWriter {
             out: &mut header,
             written: 0,

@@ -6,6 +6,9 @@
 //! A registration has one of two targets. A *sink*, such as a relay's subscription, gets a callback with each
 //! accepted event. An *observer* is the sending end of an `Observation`: a bounded channel that also gets removals.
 //! An observer *lags* if its channel is full, which ends it. An *offset* is a change's position in the store's log.
+//!
+//! The store's type `Observer`, which `Dispatcher::observer` returns, is a different thing: the *commit callback*,
+//! through which the store passes each commit to the dispatcher.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -56,7 +59,7 @@ impl Default for Options {
 /// Delivers committed events to sinks, in commit order (LIVE-11).
 ///
 /// Commits and registrations go through one queue, first in, first out. The store calls the
-/// [observer](Dispatcher::observer) after each commit, in order. So a registration that is made before a
+/// [commit callback](Dispatcher::observer) after each commit, in order. So a registration that is made before a
 /// query takes its snapshot precedes every commit that the snapshot lacks, and gets all of them. Neither side
 /// has to wait for the other (LIVE-10).
 ///
@@ -85,7 +88,7 @@ impl Dispatcher {
         })
     }
 
-    /// The callback for [`esker_events_api::EventStore::observe`], which the store calls after each commit.
+    /// The commit callback, to be passed to [`esker_events_api::EventStore::observe`].
     pub fn observer(&self) -> Observer {
         let queue = Arc::clone(&self.queue);
         Arc::new(move |changes| queue.commit(changes))
@@ -197,8 +200,9 @@ struct Dispatch<'a> {
     freed_slots: Vec<u32>,
     /// The last offset that was dispatched.
     last: Option<i64>,
-    /// Tracks whether the changes so far were whole commits. Those of other processes arrive as pages of the log, which
-    /// can end inside a commit, and a live query must not show such a partial state.
+    /// The offset of the last change, and the offset since which only whole commits have arrived. Commits of other
+    /// processes arrive as pages of the log, which can end inside a commit. `end_batch` passes this value to observers,
+    /// so that their readers can avoid showing half a commit.
     batch_end: BatchEnd,
 }
 
@@ -355,6 +359,7 @@ impl<'a> Dispatch<'a> {
                 }
                 matches += 1;
                 Some(match &entry.target {
+                    // A sink can decline a match, such as an event that its client may not see. It stays registered.
                     Target::Sink(sink) if !sink.wants(&accepted.event) => true,
                     Target::Sink(sink) => {
                         let body = body.get_or_insert_with(|| memory.share(accepted.event.json().clone()));

@@ -4,12 +4,18 @@
 //!
 //! # Code map
 //!
-//! - `event.rs`: a parsed event. `canonical.rs`: an event that is read in place.
-//! - `filter.rs`: the one matcher for both.
+//! - `event.rs`: a parsed event. `canonical.rs`: a stored event that is read in place, without parsing.
+//! - `layout.rs`: writes and hashes an event's canonical JSON, whose fields have known offsets.
+//! - `ids.rs`: event ids and public keys. `kind.rs`: event kinds, and the ranges that decide how events are kept.
+//! - `filter.rs`: filters, and the one matcher for both forms of an event.
 //! - `message.rs`: the protocol's messages.
-//! - `scan.rs`: the strict JSON scanner. `serialization.rs`: serde, on top of the same parsers.
-//! - `keys.rs`: key pairs. `nip19.rs`: ids and keys as text.
-//! - `negentropy/`: both sides of a reconciliation (NIP-77).
+//! - `scan.rs`: the strict JSON scanner. `escape.rs`: JSON string escapes. `hex.rs`: strict lower-case hexadecimal.
+//! - `serialization.rs`: serde, on top of the same parsers.
+//! - `keys.rs`: key pairs. `nip19.rs`: ids and keys as text, such as `npub1…`.
+//! - `negentropy.rs`: lets two sides find the events that only one of them has (NIP-77).
+//! - `distinct.rs`: estimates the number of distinct authors across relays (NIP-45).
+//! - `text.rs`: makes untrusted text safe to show to a person.
+//! - `testing.rs`: seeded generators of events and filters, for tests.
 
 pub mod canonical;
 pub mod distinct;

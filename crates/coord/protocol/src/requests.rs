@@ -9,6 +9,12 @@
 //! The *program* is an app in another language, and the `Link` is the connection to it. A *tag* is the number that
 //! the program gives a request, and that each reply repeats.
 //!
+//! Two commands serve programs:
+//!
+//! - `esker connect` serves the program that has started it, and needs no greeting. It calls the function `serve`.
+//! - `esker worker` serves programs that run jobs, and that it has started or that have started it. Such a program
+//!   must first send `hello`, which says what it can run. The worker handles that request, and this module the rest.
+//!
 //! The store has *queues* of jobs, and *streams*: logs of events, each at an *offset*. A *consumer* is a named reader
 //! of a stream, which saves its offset. A *subscription* follows a stream, and sends the next events whenever the
 //! program asks for `more`. A *run* is the program's handling of one attempt of a job, or of one batch of a consumer's
@@ -102,8 +108,8 @@ impl Session<'_> {
 
     /// Handles requests until the program closes its side or the link ends.
     ///
-    /// A process of `esker worker` introduces itself with the request `hello`. For such a process, the caller passes
-    /// `hello_sender`, which gets the parsed first request.
+    /// Under `esker worker`, `hello_sender` gets the program's first request, parsed as `hello`, or else an error.
+    /// Under `esker connect`, it is `None`.
     ///
     /// Returns a future that finishes the open requests, which releases the program's locks.
     pub(super) async fn take_requests(

@@ -77,8 +77,8 @@ impl Database {
     /// left of deleted rows, or warns that a long read prevents that (DB-26).
     ///
     /// A file without `auto_vacuum = INCREMENTAL`, as older versions made them, is rebuilt once. That fails with
-    /// [`Error::OthersUse`] while another process has the file open, and with [`Error::NeedsApplication`] if a table
-    /// needs an application's own code.
+    /// [`Error::OthersUse`] while another process has the file open. It fails with [`Error::NeedsApplication`] if a
+    /// table that an application has added uses code that only the application has, such as a custom SQL function.
     pub async fn compact(&self, mut report: impl FnMut(u64, u64) + Send) -> Result<(u64, u64), Error> {
         let read = |snapshot: &mut Snapshot<'_>| {
             let conn = snapshot.connection();
@@ -182,14 +182,18 @@ fn scrub_file(shared: &Shared) -> Result<bool, Error> {
         };
 
         locker.execute_batch("BEGIN IMMEDIATE")?;
+        // Fail if the store's files were replaced or removed since they were opened.
         shared.check_files()?;
         // `copy_log` returns `true` if the checkpoint was complete. Otherwise this slice is tried again.
         if shared.copy_log(&copier) {
             next = None;
+            // Each slice reads the file's header anew, because writes may have changed the number of pages. The result
+            // is `None` for a format that cannot be scrubbed, which leaves only the log to empty.
             if let Some(mut scrubber) = Scrubber::of(&file).map_err(failed)? {
                 scrubber.scrub(first..first + SCRUB_PAGES).map_err(failed)?;
                 next = Some(first + SCRUB_PAGES).filter(|next| *next <= scrubber.page_count);
-                // A commit makes other connections drop their cached pages, which they could write back.
+                // Other connections may have cached the unscrubbed pages, and could write them back. They drop their
+                // caches after a commit that writes something, so this one rewrites the header with the same content.
                 if scrubber.has_changed {
                     write_header(&locker)?;
                 }

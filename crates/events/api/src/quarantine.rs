@@ -1,8 +1,9 @@
 //! The quarantine: events that were taken out of the store and can be put back (STORE-Q01 to Q04).
 //!
 //! A relay moves the events of a ban, or of a removal that may be a mistake, into the quarantine, so that an operator
-//! can undo it. The events of one such removal form a *case*. Requests to delete or vanish apply to quarantined events
-//! too.
+//! can undo it. The events of one such removal form a *case*. The relay records the ban or removal as a numbered
+//! *change* of its settings, and gives the case the same number. Requests to delete or vanish apply to quarantined
+//! events too.
 //!
 //! The trait also covers two other maintenance tasks: moving damaged events out of the store, and carrying over the
 //! requests to vanish that another store has *honoured*, that is, applied because they named its relay. An *offset* is
@@ -18,7 +19,8 @@ use crate::{
     Address, BoxFuture, Check, Effects, Error, PageLimits, Part, Reporter, Targets, check::found, damage,
 };
 
-/// The events that were taken out of a store and can be put back. No query finds them, and they block nothing.
+/// The events that were taken out of a store and can be put back. No query finds them, and they cause no other event to
+/// be refused: the store accepts an older version of a quarantined replaceable event, for example.
 ///
 /// Each event belongs to one case, a number that the caller chooses. Each method that changes something is one
 /// commit, so pass a few hundred events at a time.
@@ -44,7 +46,8 @@ pub trait Quarantine: Send + Sync {
         })
     }
 
-    /// Returns the stored events that [`hold`](Self::hold) would take and that expire by this time, the earliest first (STORE-Q05).
+    /// Returns the events in the store that expire by `until` and that [`hold`](Self::hold) would take, the earliest
+    /// first (STORE-Q05). A relay that doubts its clock moves them into a case, instead of letting them be deleted.
     fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
         let _ = (until, limit);
         Box::pin(async { Ok(Vec::new()) })
@@ -75,7 +78,8 @@ pub trait Quarantine: Send + Sync {
         Box::pin(async { Ok(0) })
     }
 
-    /// Returns the offsets of the requests to vanish that are in force, whatever relay URL this handle has.
+    /// Returns the offsets of the requests to vanish that the store has honoured, and that therefore block their
+    /// authors' events. The store has recorded them, so the result does not depend on the relay's present URL.
     #[doc(hidden)]
     fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
         Box::pin(async { Ok(Vec::new()) })
@@ -137,12 +141,14 @@ pub struct Held {
     pub id: EventId,
     /// Its canonical JSON.
     pub json: Bytes,
-    /// The stored form: the JSON together with the room (NIP-29 group) that the event belongs to, if any.
+    /// The *stored form*: the canonical JSON together with the event's *audience*, if it has one. The audience is the
+    /// room (NIP-29 group) that the event belongs to.
     stored: Bytes,
 }
 
 impl Held {
-    /// Describes an event, given its stored form.
+    /// Describes an event. The argument `json` is its stored form, which may include the room that it belongs to. The
+    /// field `json` gets only the canonical JSON.
     pub fn new(cursor: i64, id: EventId, json: Bytes) -> Self {
         Self {
             cursor,
@@ -154,7 +160,7 @@ impl Held {
 
     /// The event, unless its JSON is damaged.
     pub fn event(&self) -> Option<Event> {
-        // Without a checksum, the event's id is recomputed instead.
+        // `None` says that no checksum is at hand, so `is_intact` recomputes the event's id instead.
         let is_intact = damage::is_intact(&self.json, None);
         Event::from_canonical(self.stored.clone())
             .ok()
@@ -177,15 +183,16 @@ pub fn address_key(address: &Address) -> [u8; 32] {
     digest.finalize().into()
 }
 
-/// Events that a deletion request removes from the quarantine (STORE-Q03).
+/// Selects the events that one target of a deletion request removes from the quarantine (STORE-Q03). An event must
+/// match all three fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Withdrawn {
-    /// Their id, or their [`address_key`].
+    /// The event's id, or its [`address_key`].
     pub key: [u8; 32],
-    /// Their owner.
+    /// The author of the request, who must be the event's owner.
     pub owner: PublicKey,
-    /// Their latest `created_at`.
+    /// The cut-off: an event is removed only if its `created_at` is at most this.
     pub until: i64,
 }
 
@@ -214,6 +221,7 @@ pub async fn check(quarantine: &dyn Quarantine, check: Check, report: Reporter<'
                 if !is_intact {
                     let id = held.id;
                     let case = case.number;
+                    // Operators know a case by the change that has its number.
                     let text = format!(
                         "event {id} in the quarantine is damaged; `esker purge {case}` deletes it with the other \
                          events of change {case}"

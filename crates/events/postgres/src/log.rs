@@ -1,15 +1,20 @@
 //! The change log: the events themselves, and a row for each removal. One counter numbers both.
 //!
 //! That number is the change's *offset*, in the column `seq`. The counter is in the only row of `event_log`. The
-//! *epoch* identifies the log, and a `LogPosition` is an epoch with an offset, so that a position from another store is
-//! recognised. Old removals are *forgotten*, and a reader that still needs them must start again.
+//! *epoch* identifies the log, so that a position from another store is recognised. Old removals are *forgotten*, and a
+//! reader that still needs them must start again.
+//!
+//! A reader's `LogPosition` has the epoch and two offsets: the reader needs the events after `offset`, and the removals
+//! after `removals_after`. A new reader never saw the events that were removed before it began, so it starts with
+//! `offset` at 0 and `removals_after` at the log's end. Once `offset` has caught up, the two advance together.
 //!
 //! A *fail-over* replaces the server by a standby, which may lack the last commits. The log is then *resumed*: its
 //! offsets *jump* ahead, past any that were lost, so that none is used twice (`fail_over.rs`).
 //!
 //! A *consumer* is a reader that saves its position under a name. A reader can also save a *state*: opaque bytes under
 //! a name, which are unrelated to `LogState`. *Observers* are the callbacks in this process that receive each commit's
-//! changes.
+//! changes. The `Writer` is the state that a store's writes and reads share. The reads of changes take it for its
+//! `database`, and for `damage`, its record of the events that have failed their checksum.
 
 use std::time::Duration;
 
@@ -32,8 +37,9 @@ use crate::{
 const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to, resumed_at, \
     (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log";
 
-/// The events and the removals, as a fragment for [`next_changes`], which explains the parameters. `l` is the row of
-/// `event_log`. A null `$2` selects no removals.
+/// A fragment for [`next_changes`]: the events after the offset `$1` and the removals after the offset `$2`, both up to
+/// the offset `$3`, and at most `$4` of each. `l` is the enclosing query's name for the row of `event_log`, so a null
+/// `$2` stands for the log's end, and selects no removals.
 ///
 /// Each part has a limit of its own. Otherwise the server would sort the whole rest of the log for each page.
 const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text AS reason, json, checksum FROM {schema}.events \
@@ -41,13 +47,13 @@ const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text A
     UNION ALL (SELECT seq, id, reason, NULL::bytea, NULL::int FROM {schema}.event_removals \
     WHERE seq > coalesce($2, l.last_offset) AND seq <= $3 ORDER BY seq LIMIT $4)";
 
-/// A further fragment for `next_changes`: the ephemeral events, which an unlogged table passes to other relays'
-/// observers.
+/// A further fragment with the same parameters: the ephemeral events, which an unlogged table passes to the observers
+/// of other relays.
 const EPHEMERAL: &str = "UNION ALL (SELECT seq, NULL::bytea, NULL::text, json, NULL::int FROM {schema}.ephemeral_events \
     WHERE seq > $1 AND seq <= $3 ORDER BY seq LIMIT $4)";
 
-/// Builds the query for the events after the offset `$1` and the removals after `$2`, up to `$3`. It returns
-/// at most `$4` changes, and stops once they reach `$5` bytes.
+/// Builds the query for a page of changes. `changes` is `ACCEPTED_AND_REMOVED`, optionally followed by `EPHEMERAL`. The
+/// query returns their first `$4` rows in the order of offsets, and stops once their JSON reaches `$5` bytes.
 ///
 /// Each row also has the log's state, from the same snapshot. If there are no changes, a single row has only
 /// the state.
@@ -105,6 +111,9 @@ impl LogState {
 }
 
 /// Runs a query of the log's only row.
+///
+/// The server should answer it at once, so `read_promptly` repeats it on a new connection after a few seconds of
+/// silence. The plan does not matter for one row, so `Planner::Any` leaves the session's planner settings as they are.
 pub(crate) async fn read_row(database: &Database, sql: &str) -> Result<Vec<Row>, Error> {
     read_promptly(database, Planner::Any, sql, &[]).await
 }
@@ -118,8 +127,9 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
 /// Reads the log's state. After a fail-over, it first resumes the log, so that no reader is ahead of its end.
 pub(crate) async fn state(database: &Database) -> Result<LogState, Error> {
     let mut rows = read_row(database, STATE).await?;
-    // Column 4 reports a fail-over. The 0 says that this caller has seen no offset that the log might have lost.
-    // Resuming fails for a database role that may only read, and the next write then does it.
+    // Column 4 is true after a fail-over. `resume` takes an offset that the caller has seen, so that the jump goes past
+    // it. This caller has seen none, and passes 0. Resuming fails for a database role that may only read, and the next
+    // write then resumes the log.
     if only_row(&rows)?.get(4) && fail_over::resume(database, 0).await.is_ok() {
         rows = read_row(database, STATE).await?;
     }
@@ -136,6 +146,8 @@ pub(crate) struct ChangePage {
     pub(crate) state: LogState,
     pub(crate) changes: Vec<Change>,
     /// The offset after which no change is missing. It is later than the requested one if removals were forgotten.
+    /// From this, the callers of `changes_for_observers` learn that their cache has missed changes. `page` ignores it,
+    /// and checks the reader's position against `forgotten_to` instead.
     pub(crate) after: i64,
     /// The offset up to which `changes` is complete.
     pub(crate) up_to: i64,
@@ -242,8 +254,7 @@ pub(crate) async fn page(
     after: Option<LogPosition>,
     limits: PageLimits,
 ) -> Result<LogPage, Error> {
-    // A reader needs no removals from before it began, because it never saw their events. So `removals_after` can be
-    // ahead of `offset`, and the first page has no removals.
+    // A new reader begins at offset 0, and its first page has no removals.
     let (offset, removals_after) =
         after.map_or((0, None), |after| (after.offset(), Some(after.removals_after())));
     let next = read_changes(
@@ -265,9 +276,15 @@ pub(crate) async fn page(
         ..
     } = next.await?;
 
-    // The position is from another log if its epoch differs, if it is beyond the end, or if a jump has skipped it.
-    // `fork` returns `Some` for a skipped position, and only one before the latest jump needs that query.
+    // A new reader gets its first position: `start` sets `offset` to 0, and `removals_after` to its second argument.
     let position = after.unwrap_or_else(|| LogPosition::start(end.epoch(), end.offset()));
+
+    // `removals_after` is the higher of the position's two offsets. The position belongs to another log in three cases:
+    // 1. Its epoch differs.
+    // 2. It is beyond the end of the log.
+    // 3. It is among the offsets that a jump has skipped, so the reader has seen commits that were lost. `fork` queries
+    //    the recorded jumps, and returns `Some` for such a position. No jump has skipped an offset from `resumed_at`
+    //    on, so the comparison before the `&&` usually saves that query.
     if position.epoch() != end.epoch()
         || position.removals_after() > end.offset()
         || position.removals_after() < resumed_at
@@ -324,8 +341,9 @@ pub(crate) async fn position_of(database: &Database, consumer: &str) -> Result<O
     let saved: Option<LogPosition> = rows.first().map(parse).transpose().map_err(damaged)?;
     let Some(saved) = saved else { return Ok(None) };
 
-    // A position that was restored from a dump is valid for the restored log, so it gets that log's epoch. The two
-    // epochs then differ only by the table's OID, which is in the low 32 bits.
+    // An epoch includes the table's OID in its low 32 bits, and restoring a dump changes the OID. If the high bits
+    // agree, the position is thus from this log, or was restored together with it, and is valid in either case.
+    // `in_copy` keeps its offsets and gives it the present epoch.
     let epoch = end(database).await?.epoch();
     Ok(Some(if (saved.epoch() ^ epoch) >> u32::BITS == 0 {
         saved.in_copy(epoch)

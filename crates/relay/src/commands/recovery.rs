@@ -48,8 +48,8 @@ impl Relay {
 
     /// Gives the relay the key with this secret, unless its state is damaged. Returns a node that has the new key.
     async fn change_key(&self, node: &Node, secret: Vec<u8>) -> Result<Arc<Node>, CommandError> {
-        // Each part is the state of one feature, such as the members. Check it without repairing it (`false`). A
-        // problem in derived data, such as a signed list, does not prevent the change.
+        // `extensions.parts` lists all parts of the relay's state, such as the members and the rooms. Each is checked
+        // without a repair (`false`). A problem in derived data, such as a signed list, does not prevent the change.
         for part in &node.extensions.parts {
             let problems = part.check(node, false).await?;
             if let Some(problem) = problems.into_iter().find(|problem| !problem.is_derived) {
@@ -78,10 +78,10 @@ fn keys(node: &Node) -> HashSet<PublicKey> {
         .collect()
 }
 
-/// Advances the counters of a coordination store after another tool has restored it from a backup.
+/// Makes a store's counters *jump* far ahead, after another tool has restored the store from a backup.
 ///
-/// The restore has set them back, so the store would otherwise hand out stream offsets and the fencing tokens of locks
-/// a second time. It does nothing for a store without database tables.
+/// The restore has set them back, so the store would otherwise hand out values such as stream offsets and the fencing
+/// tokens of locks a second time. It does nothing if the store's engine (its backend) offers no access to its tables.
 pub async fn jump(store: &Store) -> Result<(), Error> {
     match engine(store).tables() {
         Some(tables) => tables.jump().await,
@@ -89,7 +89,8 @@ pub async fn jump(store: &Store) -> Result<(), Error> {
     }
 }
 
-/// Repeats in a restored store the previous store's later decisions that must not be undone, such as bans (RELAY-104).
+/// Carries the restrictions that were made after the backup, such as bans and deletions, from the `previous` store over
+/// to the `restored` one, so that the restore does not undo them (RELAY-104).
 ///
 /// With `takes_grants`, later members and roles are carried over too.
 pub async fn carry_over(
@@ -113,6 +114,7 @@ pub async fn carry_over(
 
     // If the key was replaced after the backup, the restored store must not sign with the former one again. It then
     // gets the previous store's key. `secret` is `Some` only in that case.
+    // `snapshot()` and `settings()` both return a node's settings, but only a snapshot may be kept across an await.
     let settings = earlier.snapshot();
     let restored_key = node.settings().own_key;
     let is_rotated = restored_key.is_some_and(|key| settings.stored.former_keys.contains(&key))
@@ -150,23 +152,31 @@ pub async fn merge(source: &Relay, relay: &Relay, takes_grants: bool) -> Result<
         takes_grants,
     ))
     .await?;
-    // Report whether the target has a deleted room (NIP-29 group) that can still be brought back.
+    // A deleted room (NIP-29 group) stays hidden after a merge. If the target has one whose deletion can still be
+    // undone, the report tells the operator how. `part::<Rooms>()` is the rooms' part of the node's state.
     merged.has_undoable_rooms = !target.part::<Rooms>().undoable().is_empty();
     Ok(merged)
 }
 
 /// Makes a restored store ready for clients (RELAY-164, 166).
 ///
-/// Returns the limits on readers and writers that were in force at the time of the backup, and that the relay may lack
-/// now. The relay warns until they are back, or until `accept_access` is called.
+/// The store records its *access rules*, the limits on who reads and writes, but the configuration sets them. This
+/// returns the rules that the backup has recorded and that the present configuration lacks. The relay warns until they
+/// are configured again, or until `accept_access` is called.
 ///
-/// [`Rules`] do not say which kinds are private or which plugins run, so the caller must compare those settings.
+/// [`Rules`] do not say which kinds are private or which plugins run, so the result can list such a rule although it is
+/// configured. The caller must check each `PrivateKind` and `ReadPlugin` against the full configuration.
 pub async fn finish_restore(restored: &Relay) -> Result<Vec<AccessRule>, CommandError> {
     let node = restored.node().await?;
     // The timeline records when the relay ran. This marks the time since the backup as lost to a restore.
     Timeline::note_restore(&node).await?;
+
+    // Mark the recorded access rules as a backup's, so that the relay does not overwrite them with more open ones. The
+    // same call returns those that the configuration lacks.
     let missing = state::mark_access_restored(&node).await?;
-    // `true`: the store went back in time, so clients may have newer lists, and the relay's lists need new dates.
+
+    // Sign the lists of members and rooms again. `true` says that the store went back in time. Clients may then hold
+    // later versions of the rooms' lists, so those lists get a new `created_at` in order to replace them.
     state::republish(&node, true).await?;
     Ok(missing)
 }

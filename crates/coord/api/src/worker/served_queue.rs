@@ -1,7 +1,11 @@
 //! What a dispatcher knows about one of its queues.
 //!
-//! A *dispatcher* is the part of a worker that claims and runs jobs. It caches each queue's settings, and reads them
-//! again after a *wake*: a hint from the store that something has changed.
+//! A *dispatcher* is the part of a worker that claims and runs jobs. To *prefetch* is to claim more jobs than can run,
+//! so that the next ones are at hand.
+//!
+//! The store sends a queue's workers a *wake*, a hint without details, when a claimed job was taken from its worker, as
+//! by a cancellation, or when the queue's settings have changed. The dispatcher cannot tell which has happened. So for
+//! each wake, `maintenance.rs` fires `taken`, increments `unread_changes`, and reads the settings again.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
@@ -15,16 +19,20 @@ pub(super) struct ServedQueue {
     pub(super) name: Name,
     /// The configured number of jobs that may be claimed in advance, beyond those that can run.
     prefetch: usize,
-    /// Fires when claimed jobs were taken from their workers, as by a cancellation, or the queue was configured.
+    /// Fires at each wake. The queue's claimed jobs listen, and renew their claims to find out whether they have been
+    /// cancelled.
     pub(super) taken: ChangeSignal,
     /// The cached settings, or `None` before the first read.
     settings: Mutex<Option<QueueSettings>>,
-    /// Fires when a read has changed the cached settings.
+    /// Fires only when a read has found different settings. Prefetched jobs listen while they wait for their turn to
+    /// run, and then go back to the queue, because the new settings may not allow them.
     pub(super) configured: ChangeSignal,
     /// The number of wakes since the settings were read. Unless it is 0, the cached settings may be stale.
+    /// `maintenance::read_settings` resets it after `set_settings`, unless another wake has arrived during its read.
     pub(super) unread_changes: AtomicU64,
-    /// The record of whether this worker's code can replay the jobs that newer code has run (CP-22). All queues of a
-    /// dispatcher share it.
+    /// Remembers whether this worker's code is too old to continue the jobs that newer code has begun, as after a
+    /// rollback (CP-22). Finding that out takes a wait, so one run, the *probe*, does it for the others. All queues of
+    /// a dispatcher share this record.
     pub(super) probes: Arc<Probes>,
 }
 
@@ -52,7 +60,7 @@ impl ServedQueue {
         self.settings().filter(|_| is_current)
     }
 
-    /// Notes the settings that were read, and returns whether they have changed.
+    /// Caches the settings that were read, and returns whether they have changed. It leaves `unread_changes` as it is.
     pub(super) fn set_settings(&self, read: QueueSettings) -> bool {
         let has_changed = self.lock_settings().replace(read) != Some(read);
         if has_changed {
@@ -61,7 +69,8 @@ impl ServedQueue {
         has_changed
     }
 
-    /// Returns whether prefetching was configured, whatever the queue's settings allow.
+    /// Returns whether the worker's own options ask for prefetching. The queue's stored settings can still prevent it,
+    /// which the method `prefetch` takes into account.
     pub(super) fn may_prefetch(&self) -> bool {
         self.prefetch > 0
     }

@@ -9,7 +9,9 @@
 //! to be its own (CJ-21). `Attempt::previous_crash` is the crash because of which this run is isolated.
 //!
 //! An *attempt* is a run that counts against the job's `max_attempts`. A job is *dead* once it has failed for good. A
-//! *step* is a named piece of a handler's work, whose value is saved so that later runs do not repeat it.
+//! *step* is a named piece of a handler's work, whose value is saved so that later runs do not repeat it. An operator
+//! can *redrive* a dead job, which makes it pending again. A redrive *from* a step also forgets that step and the later
+//! ones, so that they run again.
 //!
 //! A worker's *dispatcher* runs many jobs, each in a *slot*, and its `Placement` says in which processes they run. The
 //! *grace period* is the time that a stopping worker gives its running handlers.
@@ -72,7 +74,8 @@ impl Verdict {
         }
     }
 
-    /// The verdict that gives the job back to its queue without counting the attempt.
+    /// The verdict that gives the job back to its queue without counting the attempt. Its cause is a placeholder,
+    /// because a release is not reported as a failure.
     pub(super) fn release() -> Self {
         Self::NotDone(JobError::release(), FailureCause::Error)
     }
@@ -129,13 +132,18 @@ impl VerdictWriter<'_> {
         self.store(RunOutcome::Snoozed, sleep).await
     }
 
-    /// Stores the end of a run that has not completed its job, as `error.action` asks.
+    /// Stores the end of a run that has not completed its job.
+    ///
+    /// It translates twice. The `FailureAction` in `error` is what the run asks for. That becomes a `ClaimEnd`, the
+    /// change that the store makes to the job, and then a `RunOutcome`, which the worker reports.
     async fn end_claim(&self, error: JobError, cause: FailureCause) -> Result<RunOutcome> {
         let job = self.job;
         let action = error.action;
         self.prepare(action == FailureAction::Crash).await;
 
-        // A saved step may have reset the job's attempts (CP-11), so a failure reads their current number.
+        // `job.attempts` is the count at the time of the claim. With the option `attempts_per_step`, each step gets the
+        // full number of attempts, so saving a step resets the stored count (CP-11). The back-off and the job's death
+        // depend on the count, so a failure asks for the current one.
         let attempt = match action {
             FailureAction::Retry(_) | FailureAction::Crash | FailureAction::Fail => {
                 job.counted_attempts().await
@@ -150,8 +158,8 @@ impl VerdictWriter<'_> {
             delay: delay.unwrap_or_else(usual_delay),
         };
 
-        // `end` is the change to store, and `crash` is the crash to store with it. Its extent says whether one process
-        // or the whole worker has died. `Decline` offers the job again after a delay, without counting the attempt.
+        // `end` is the change to store. `crash` is the crash to store with it, as its *extent*: the death of one
+        // process or of the whole worker. `Decline` offers the job again after a delay, without counting the attempt.
         let is_spared = action == FailureAction::Crash && self.spares_last_attempt(attempt).await?;
         let (end, crash) = match action {
             FailureAction::Retry(delay) => (retry(delay), None),
@@ -165,8 +173,9 @@ impl VerdictWriter<'_> {
             FailureAction::Crash => (retry(None), Some(self.context.placement().crash_extent())),
             FailureAction::Fail => (ClaimEnd::Fail(error.text.clone()), None),
             FailureAction::Snooze(delay) => (ClaimEnd::Snooze(delay.max(1)), None),
-            // The remaining actions do not count the attempt, so the job keeps its previous crash, and its next run is
-            // isolated too. `Replay` asks for another run at once, in which a handler with steps gets further.
+            // The remaining actions store the job's previous crash again, so that its next run is isolated too.
+            // `Replay` comes from a handler with steps that must start over from its saved steps in order to continue.
+            // Like `Release`, it makes the job pending at once, without counting the attempt.
             FailureAction::Release | FailureAction::Replay => {
                 (ClaimEnd::Release, job.previous_crash.get().copied())
             }
@@ -179,7 +188,8 @@ impl VerdictWriter<'_> {
             }
         };
 
-        // Classify the change for the worker's report.
+        // Classify the change for the worker's report. A spared crash is reported as a retry, and a `Replay` as a
+        // snooze. A `Retry` without attempts left makes the job dead.
         let panicked = cause == FailureCause::Panic;
         let outcome = match end {
             _ if is_spared => RunOutcome::Retried { panicked },
@@ -189,7 +199,8 @@ impl VerdictWriter<'_> {
             ClaimEnd::Release | ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. } => RunOutcome::Snoozed,
         };
 
-        // `error.step` names the step that has failed, or whose value could not be decoded.
+        // `error.step` names a step whose saved value the handler could not decode. (If the step's own work has failed,
+        // `workflows/retries.rs` clears the field first.) The mark needs the claim, so it precedes the last write.
         let is_dead = matches!(outcome, RunOutcome::Failed { .. });
         if is_dead && let Some(step) = &error.step {
             self.mark_unreadable(step).await;
@@ -210,6 +221,7 @@ impl VerdictWriter<'_> {
                 attempt,
                 is_dead,
             };
+            // `facts` holds what the worker reports to its metrics and error hooks after the run.
             job.facts.failure.get_or_init(|| failure);
         }
         Ok(outcome)
@@ -231,10 +243,14 @@ impl VerdictWriter<'_> {
         Ok(is_last_retry && has_shared_process && can_isolate && job.queue_settings().await?.isolate)
     }
 
-    /// Makes the two writes that isolation needs before the claim ends.
+    /// Finishes the bookkeeping of an isolated run, while the claim still allows writes. Other runs write nothing here.
     ///
-    /// While a job waits to run alone, its attempt is not counted, so the first write restores the count. The second
-    /// notes for each step that has begun in isolation and not finished whether the run has ended in a crash (CP-16).
+    /// 1. While a job waits to run alone, its stored count of attempts is lowered by one, so that another job's crash
+    ///    cannot use up its last attempt. If the run has ended during that wait, the count is restored.
+    /// 2. Each step that has begun in isolation and not finished gets a note of whether the run `has_crashed`. A later
+    ///    run can then fail a step that has crashed its process, instead of repeating it (CP-16).
+    ///
+    /// A stopping worker abandons both writes after `LAST_WRITES_TIMEOUT`, once its grace period has expired.
     async fn prepare(&self, has_crashed: bool) {
         let writing = async {
             // If this fails, the count stays too low, which only gives the job one more attempt.
@@ -248,8 +264,9 @@ impl VerdictWriter<'_> {
         select(pin!(writing), pin!(time_is_over)).await;
     }
 
-    /// Marks the step whose value the job could not decode, so that a signal (a value that is sent to the job
-    /// from outside) can replace that value (CP-10).
+    /// Marks the step whose value the job could not decode. The mark lets an operator replace that value with a signal,
+    /// a value that is sent to the job from outside (CP-10). If the mark cannot be written, the remaining repair is a
+    /// redrive from that step.
     async fn mark_unreadable(&self, step: &Name) {
         let handle = &self.job.handle;
         let mark = self

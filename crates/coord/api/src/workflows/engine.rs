@@ -27,7 +27,8 @@ pub trait WorkflowEngine: Send + Sync {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Child>>>;
 
-    /// Like [`redrive`](crate::Engine::redrive). If the job is pending again, its steps change in the same transaction (CP-10).
+    /// Like [`redrive`](crate::Engine::redrive), makes a dead job pending again, and returns whether it did. If so, the
+    /// same transaction deletes or reopens the steps that `reset` names, so that the job repeats them (CP-10).
     fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>>;
 
     /// Cancels the live ones among a job and its descendants, and returns their number (CP-12).

@@ -48,6 +48,8 @@ impl AdminEngine for PostgresEngine {
         self.run(move |database| async move { details::declined(&database, &queues).await })
     }
 
+    /// Finds the jobs that have `text` as their id, key or tenant, or in their payload or error. With `is_thorough` it
+    /// searches all jobs, and otherwise only the newest ones and the one with that id.
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
         self.run(move |database| async move { details::search(&database, &text, is_thorough).await })
     }
@@ -58,17 +60,20 @@ impl AdminEngine for PostgresEngine {
         )
     }
 
-    /// Returns the oldest snapshot that keeps the server from vacuuming deleted rows.
+    /// Describes the oldest snapshot that keeps the server from vacuuming deleted rows: who holds it, such as a session
+    /// with a long transaction or a replication slot, and how to release it.
     fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
         self.run(move |database| async move { snapshots::oldest(&database).await })
     }
 
-    /// Returns the calls that split a bulk operation into short transactions.
+    /// Returns this engine as a `SliceEngine`, which runs an operation on many jobs as a series of short transactions,
+    /// its *slices*. An engine without that ability returns `None`.
     fn slices(&self) -> Option<&dyn SliceEngine> {
         Some(self)
     }
 
-    /// Returns the row-by-row access with which stores are copied.
+    /// Returns this engine as `Tables`: raw access to its rows, with which a store is copied to or from another engine.
+    /// An engine without that access returns `None`.
     fn tables(&self) -> Option<&dyn Tables> {
         Some(self)
     }

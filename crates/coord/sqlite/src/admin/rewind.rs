@@ -2,10 +2,12 @@
 //!
 //! These times would otherwise block jobs until the clock has caught up:
 //!
-//! - The deadline of a *claim*, or lease, which is a worker's hold on a job.
+//! - The deadline of a *claim*, which is a worker's hold on a job. The function names call a claim a *lease*, and to
+//!   *cut* it is to move its deadline back. To *rewind* is to move any of the following times back.
 //! - The time at which a queue's rate limit allows the next claim. It is kept with the queue's settings, in its `Gate`.
-//! - The start time (`run_at`) of a job in a fair queue. Such a queue hands out jobs in numbered *rounds*, and sets the
-//!   start time to the moment at which the job gets its round.
+//! - The start time (`run_at`) of a job in a *fair* queue. In such a queue, groups of jobs take turns, for example
+//!   those of each *tenant* (customer). When a job's turn comes, it gets the number of the next *round* in the column
+//!   `turn`, and the present time as its start time, which puts it behind the jobs that are already due.
 //! - The next time of a schedule.
 
 use esker_coord_api::{
@@ -35,12 +37,14 @@ const CUT_CLAIMS: &str = concat!(
      SET claimed_at = ?2, claim_expires_at = min(claim_expires_at, ?2 + visibility_timeout_s) WHERE ",
     future_claims!()
 );
-/// Sets a future start time to the present time `?2`, if the job got that start time with its round.
+/// Sets a job's future start time to the present time `?2`, if the job got that start time with its round.
 ///
-/// Such a job has a round (`turn <> 0`) and no claim (`token IS NULL`). It must also be one of these:
+/// `claimable!()` selects the jobs that are pending or whose claim has expired, and `token IS NULL` excludes those that
+/// still carry a claim. A job with a round has `turn <> 0`. Its start time is known to come from that round in two
+/// cases:
 ///
-/// - A job that has never run, so it has no attempts and has never slept (`sleeps_on IS NULL`).
-/// - A job with a tenant (the customer that it belongs to), which loses its round whenever its start time moves.
+/// - The job has never run: it has no attempts and has never slept (`sleeps_on IS NULL`).
+/// - The job has a tenant. Any other move of such a job's start time resets `turn` to 0.
 ///
 /// Any other job may have got its start time from a retry or a sleep, and must keep it.
 const REWIND_ROUNDS: &str = concat!(
@@ -52,7 +56,8 @@ const REWIND_ROUNDS: &str = concat!(
 const SCHEDULES: &str = "SELECT id, spec, next_at FROM esker_schedules";
 const MOVE_SCHEDULE: &str = "UPDATE esker_schedules SET next_at = ?2 WHERE id = ?1";
 
-/// True if [`cut_leases`] has work. This needs no write lock.
+/// Returns whether the queue has claims that are dated in the future, which [`cut_leases`] would shorten. This needs no
+/// write lock.
 pub(crate) fn has_future_leases(conn: &Connection, queue: &Name, now: i64) -> Result<bool, Error> {
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(false);
@@ -72,16 +77,19 @@ pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Resu
     Ok(())
 }
 
-/// Resets a queue's rate limit and the start times of its rounds, if its last claim is dated in the future.
+/// Resets a queue's rate limit, and moves back the start times that its jobs got with their rounds. The caller has
+/// already found that the queue's last claim is dated in the future.
 pub(crate) fn rewind_gate(conn: &Connection, queue: i64, gate: &mut Gate, now: i64) -> rusqlite::Result<()> {
-    // These two fields say when the rate limit allows the next claim. Zero allows it at once.
+    // The rate limit allows the next claim in the Unix second `slot_second`, and `slot_part` is the first unused place
+    // within that second. Zero for both allows a claim at once.
     gate.slot_second = 0;
     gate.slot_part = 0;
     conn.execute(REWIND_ROUNDS, [queue, now])?;
     settings::store(conn, queue, gate)
 }
 
-/// Moves back each schedule whose next time is too far ahead. It skips specifications that it cannot parse.
+/// Moves each schedule back to its first due time after `now`, if its stored next time is more than a day later than
+/// that. It skips a schedule whose rule (`spec`) it cannot parse.
 pub(crate) fn rewind_schedules(conn: &Connection, now: i64) -> Result<(), Error> {
     let schedules: Vec<(i64, String, i64)> = conn
         .prepare(SCHEDULES)?
