@@ -7,7 +7,7 @@ mod import {
 
     mod source {
         /// The part of the importer's trait that the splitter uses.
-        pub trait Sink {
+        pub trait EntrySink {
             fn add(&mut self, line: u64, entry: Result<&[u8], String>) -> std::io::Result<()>;
             fn flush(&mut self) -> std::io::Result<()>;
         }
@@ -16,7 +16,7 @@ mod import {
     /// The line of each entry, with its text if it may be an event.
     pub type Entries = Vec<(u64, Option<Vec<u8>>)>;
 
-    impl source::Sink for Entries {
+    impl source::EntrySink for Entries {
         fn add(&mut self, line: u64, entry: Result<&[u8], String>) -> std::io::Result<()> {
             self.push((line, entry.ok().map(<[u8]>::to_vec)));
             Ok(())

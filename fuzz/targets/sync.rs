@@ -9,15 +9,15 @@ use esker_support::redact;
 
 use serde_json::Value;
 
-use crate::answer::Answer;
+use crate::answer::RelayMessage;
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
-    let answer = Answer::parse(text);
+    let answer = RelayMessage::parse(text);
     if let Ok(message) = serde_json::from_str::<Value>(text)
         && message[0] == "EVENT"
         && message[2].is_object()
     {
-        let Answer::Event(_, event) = answer else {
+        let RelayMessage::Event(_, event) = answer else {
             panic!("the event was missed: {answer:?}");
         };
         assert_eq!(serde_json::from_slice::<Value>(&event).unwrap(), message[2]);
