@@ -82,10 +82,8 @@ impl Kind {
             Self::Text(Form::Plain, _) => "text".into(),
             Self::Text(Form::List, _) => "a list".into(),
             Self::Text(Form::Table, _) => "a table, or JSON as text".into(),
-            // An empty choice stands for a key that is not set.
             Self::Choice(choices) => choices
                 .iter()
-                .filter(|choice| !choice.is_empty())
                 .map(|choice| format!("`{choice}`"))
                 .collect::<Vec<_>>()
                 .join(" or "),
