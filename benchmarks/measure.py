@@ -165,11 +165,13 @@ class Run:
                     sys.exit(f"{column} failed at `{row}`; run benchmarks/compare to see why")
 
     def write(self, root: Path, method: str) -> None:
-        blocks = {"machine": method, "relay": self.relay.markdown(), "queries": self.queries.markdown()}
-        pages.write_blocks(root, blocks)
         jobs = {"coordination": self.coordination, "libraries": self.libraries}
         blocks = {name: table.markdown() for name, table in jobs.items() if table.rows}
         pages.write_blocks(root, {"machine": method, **blocks}, pages.BENCHMARKS_PAGE)
+
+        # This page comes last, because the script exits if it has grown too long.
+        blocks = {"machine": method, "relay": self.relay.markdown(), "queries": self.queries.markdown()}
+        pages.write_blocks(root, blocks)
 
 
 def main() -> None:
