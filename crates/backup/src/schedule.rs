@@ -68,7 +68,7 @@ const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 /// The least free space that a backup must leave. It must also leave half the size of the store.
 const MIN_FREE_BYTES: u64 = 256 << 20;
 
-/// Where and how often a relay backs up its store.
+/// The folder and the interval of scheduled backups.
 pub struct BackupSchedule {
     pub folder: PathBuf,
     pub interval: Duration,

@@ -371,7 +371,7 @@ impl<'a> Address<'a> {
     }
 }
 
-/// Where a complete message is.
+/// The location of a complete message.
 enum MessageLocation {
     /// A message in one frame, as a range of `incoming`.
     Whole(usize, usize),

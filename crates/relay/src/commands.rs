@@ -8,7 +8,7 @@
 //! changes that an operator has made in one step. The *history* lists the recent changes, and drops old ones.
 //!
 //! A change commits at once, but its effect on stored events follows later. A ban moves events into the
-//! *quarantine*, where they are hidden until they are restored, or *purged* (deleted for good). The *leader*, one
+//! *quarantine*, where they are hidden until they are restored, or *purged* (deleted permanently). The *leader*, one
 //! elected node, *carries out* this work.
 
 mod error;

@@ -8,7 +8,7 @@
 //! and bytes of one response, so a short response does not mean that nothing is left.
 //!
 //! A *claim* is a worker's exclusive hold on a job until a deadline. It is *valid* until it ends or expires, and its
-//! *token* is a number that tells it from the job's other claims. A *dead* job has failed for good or expired, and a
+//! *token* is a number that tells it from the job's other claims. A *dead* job has failed permanently or expired, and a
 //! *redrive* makes it pending again. Any other unfinished job is *live*. A *step* is a named part of a job whose result
 //! is saved. A queue's *journal* is a stream of its jobs' changes.
 //!

@@ -1,6 +1,6 @@
 //! The confirmation pages, called *questions*, before a retry of dead jobs that may do harm (CI-16).
 //!
-//! A job is *dead* once it has failed for good. A workflow saves the result of each step, and a retry repeats only the
+//! A job is *dead* once it has failed permanently. A workflow saves the result of each step, and a retry repeats only the
 //! step that has failed. That is risky if other steps ran after the failure, such as a refund. A `RetryWarning`
 //! describes those steps.
 

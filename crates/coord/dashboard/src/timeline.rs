@@ -6,7 +6,7 @@
 //!
 //! A step can have several attempts of its own. A `StepHistory` has the failed ones, and the step's `outcome` (its
 //! result or its wait) unless all have failed. A step is *exhausted* if it has no attempts left. A job is *dead* once
-//! it has failed for good, and a *redrive* is an operator's retry of a dead job.
+//! it has failed permanently, and a *redrive* is an operator's retry of a dead job.
 
 use esker_coord_api::{
     ChangedTo, Child, Name, Queue, Step,

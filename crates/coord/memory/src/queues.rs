@@ -10,7 +10,7 @@
 //! - While an open transaction holds a row, no worker claims it, and it is not marked as dead.
 //!
 //! A *claim* is a worker's exclusive, temporary right to run a job, and uses one of the job's *attempts*. A job is
-//! *live* while it is pending or claimed, and *dead* once it has failed for good or expired. A *redrive* makes a dead
+//! *live* while it is pending or claimed, and *dead* once it has failed permanently or expired. A *redrive* makes a dead
 //! job pending again. A *step* is a named part of a job whose result is saved, so that later attempts skip it. A
 //! *journal* is a stream that records every state change of a queue's jobs.
 //!

@@ -7,7 +7,7 @@
 //! - A *wake* is a hint to the listeners of a channel that they should read again. Wakes can be lost, so listeners also
 //!   poll at the *safety interval*.
 //! - A *claim* is a worker's exclusive, temporary hold on a job. To *ack* a job is to finish it successfully.
-//! - A *dead* job has failed for good. A *redrive* makes it pending again, and a *purge* deletes it.
+//! - A *dead* job has failed permanently. A *redrive* makes it pending again, and a *purge* deletes it.
 //! - A queue's *journal* is an optional stream of the changes of its jobs.
 //! - A *step* is a named value that a workflow saves with its job.
 //! - A *fence* is a fencing token: a number that increases whenever a free or expired lock is acquired.

@@ -5,7 +5,7 @@
 //! not delay the others. Claims are in `exchange.rs`.
 //!
 //! A *claim* is a worker's exclusive, temporary hold on a job, and its *token* is a number that identifies it. A job is
-//! *live* while it is pending or claimed, and *dead* once it has failed for good or expired. A *unique key* or an
+//! *live* while it is pending or claimed, and *dead* once it has failed permanently or expired. A *unique key* or an
 //! *idempotency key* makes a repeated enqueue return the existing job. Such a key is *held* while another open
 //! transaction has locked it.
 //!

@@ -3,7 +3,7 @@
 //! A *claim* is a worker's temporary hold on a job. Claiming writes the worker's name, a random *token* and a deadline
 //! into the job's row, and counts an attempt. The claim is *valid* while the row has that worker and token, and the
 //! deadline has not passed. To *acknowledge* (`ack`) a job is to delete it as done. A job is *live* until it is
-//! acknowledged, cancelled or *dead* (failed for good).
+//! acknowledged, cancelled or *dead* (failed permanently).
 //!
 //! - A *unique key* deduplicates jobs. A job normally gives it up at its first claim.
 //! - An *idempotency key* also deduplicates jobs, but outlasts its job for a while.

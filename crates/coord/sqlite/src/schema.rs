@@ -10,7 +10,7 @@
 //! - A *stream* is a log of events, each at an *offset*. A *consumer* saves the offset that it has reached, and a
 //!   *trim* deletes old events.
 //! - A queue's *journal* is a stream that records each state change of its jobs.
-//! - A *claim* is a worker's expiring hold on a job. A *dead* job has failed for good.
+//! - A *claim* is a worker's expiring hold on a job. A *dead* job has failed permanently.
 //! - A *unique key* keeps a job from being enqueued twice. If it stops a new job, `standing_id` is the existing one.
 //! - Jobs with the same *serial key* run in order, and those of one *tenant* share a concurrency limit.
 //! - A job's *boundary* is the due time for which a schedule has enqueued it.

@@ -12,7 +12,7 @@
 //! a missing or wrong log, so the writer leaves evidence for the next open (`pairing.rs`). The *mark* is extra bytes
 //! at the file's end, which say that the file needs its log. A *stamp* is a row with a random id, which says which log.
 //!
-//! A *fault* stops the database for good: a file was replaced or restored, or a flush failed. `check_files` looks at
+//! A *fault* stops the database permanently: a file was replaced or restored, or a flush failed. `check_files` looks at
 //! the files to detect one, and `check_intact` only reports one that is already known.
 //!
 //! # Invariants

@@ -1,7 +1,7 @@
 //! Shows the hooks on the "Work" page of the operators' web console, and in the health report (RELAY-66).
 //!
 //! A *hook* turns matching events into jobs in a queue. A background service of the relay delivers those jobs, unless
-//! the queue belongs to an app. A job is *dead* when it has failed for good.
+//! the queue belongs to an app. A job is *dead* when it has failed permanently.
 
 use esker_coord_api::{Controls, Inspection, QueueInspection};
 use maud::{Markup, html};

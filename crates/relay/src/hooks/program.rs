@@ -8,7 +8,7 @@
 //! Answers can match hooks too. An event's *depth* is the number of answers in a row that led to it, and `max_chain`
 //! limits that depth. The *follower* is the task that reads newly stored events and enqueues the hooks' jobs.
 //!
-//! `JobError::retry` runs a job again later, and `JobError::fail` ends it for good.
+//! `JobError::retry` runs a job again later, and `JobError::fail` ends it permanently.
 
 use std::{io, process::Stdio, sync::Arc, time::Duration};
 

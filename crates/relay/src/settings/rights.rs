@@ -203,7 +203,7 @@ impl Settings {
                 self.check_grant(holder, right)
             }
             // The events that a ban removes are held in a quarantine for a while, so that the ban can be undone. This
-            // change deletes them for good, and its entry is the number of the change that has removed them.
+            // change deletes them permanently, and its entry is the number of the change that has removed them.
             (Subject::Quarantine, _) => match entry.parse().map(|case| self.hold(case)) {
                 Ok(Hold::Since(_)) => Ok(()),
                 Ok(Hold::Purged) => Err(format!("the events of change {entry} are already deleted")),

@@ -1,6 +1,6 @@
 //! What the dashboard and `esker queue show` know about jobs, and why a job waits (CI-04, CI-06).
 //!
-//! A job is *live* while it is scheduled, ready or running. It ends as *done*, or as *dead* if it has failed for good
+//! A job is *live* while it is scheduled, ready or running. It ends as *done*, or as *dead* if it has failed permanently
 //! or expired. A worker's *claim* is its temporary hold on a running job. A *step* is a named part of a job whose
 //! result is saved; a job can sleep on a step until a timer, a signal or its child jobs give the step a result. A
 //! *serial key* and a *tenant* each limit how many of their jobs run at once, and a *place* is one unit of such a
@@ -197,7 +197,7 @@ pub struct Parent {
 pub struct JobFacts {
     /// The store's time.
     pub now: i64,
-    /// When the job became done.
+    /// The time at which the job finished.
     pub done_at: Option<i64>,
     /// Its unique key, which prevents duplicate jobs. It is given even if the job no longer holds the key.
     pub unique_key: Option<String>,

@@ -1,7 +1,7 @@
 //! The internal calls of an engine for the dashboard and the commands.
 //!
 //! An *engine* is a storage backend, such as SQLite or PostgreSQL. Jobs are *live* (scheduled, ready or running),
-//! *dead* (failed for good) or *done*. A `JobList` selects a queue's jobs in one of these five states. A worker
+//! *dead* (failed permanently) or *done*. A `JobList` selects a queue's jobs in one of these five states. A worker
 //! *declines* a job that it cannot run, which puts the job off for another worker without using an attempt.
 
 use crate::{

@@ -1,7 +1,7 @@
 //! The contents of a store in numbers, for its operators (CI-01).
 //!
 //! A *consumer* is a named reader of a stream that saves its *offset*, the position of the last event that it has
-//! handled. A worker *claims* a job to run it, and a *dead* job has failed for good or expired.
+//! handled. A worker *claims* a job to run it, and a *dead* job has failed permanently or expired.
 
 use serde::Serialize;
 

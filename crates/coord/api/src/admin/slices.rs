@@ -4,7 +4,7 @@
 //! hands the engine as many as fit into a slice. Only that last call writes.
 //!
 //! A *slice* is the part of an operation that one transaction handles. A *redrive* makes dead jobs (those that have
-//! failed for good) pending again, and a *purge* deletes them. A *sweep* marks expired jobs as dead. A *trim* deletes a
+//! failed permanently) pending again, and a *purge* deletes them. A *sweep* marks expired jobs as dead. A *trim* deletes a
 //! stream's oldest events, up to an offset called the *horizon*.
 //!
 //! Jobs and events move from `unmeasured` to `measured`, and leave that only after their slice has committed. An engine

@@ -5,7 +5,7 @@
 //! engine. A `Table` is a logical one, which each engine maps to its own schema. A copy stores a *fingerprint*, a hash
 //! of the object's rows, to notice later whether the object has changed.
 //!
-//! A job is *live* until it is *done* or has failed for good (*dead*). A *stream* is a log of events at increasing
+//! A job is *live* until it is *done* or has failed permanently (*dead*). A *stream* is a log of events at increasing
 //! *offsets*, and its *consumers* are named readers that save their offsets.
 
 use super::counters::LaggingCounter;

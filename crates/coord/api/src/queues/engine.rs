@@ -3,7 +3,7 @@
 //! An *engine* implements the store on one kind of database. A *claim* is a worker's temporary hold on a job, and is
 //! *valid* until it expires or ends. A worker claims several jobs with one request, and those claims share a random
 //! *token*. To *acknowledge* a job is to end its claim as done. A job is *live* while it is pending or claimed, and
-//! *dead* once it has failed for good. A job's *stored crash* records that its previous attempt ended with the death of
+//! *dead* once it has failed permanently. A job's *stored crash* records that its previous attempt ended with the death of
 //! a process or a worker.
 
 use crate::{

@@ -4,7 +4,7 @@
 //!   at a crashed worker. `Gate` applies the settings to each claim.
 //! - A *tenant* (a customer) or a *serial key* groups jobs under a concurrency limit of their own. In a *fair* queue
 //!   these groups take turns: once its group's limit admits a job, the job goes behind the jobs that are already ready.
-//! - A *done* job has succeeded, and a *dead* job has failed for good or expired.
+//! - A *done* job has succeeded, and a *dead* job has failed permanently or expired.
 //! - A queue's *journal* is an optional stream that records each state change of its jobs.
 //! - An *engine* is the implementation of the store for one kind of database.
 

@@ -10,7 +10,7 @@
 //! suspect starts, its dispatcher waits for its own jobs, and for two semaphores of this module:
 //!
 //! - `DispatcherGroup::running` counts the jobs of all dispatchers of the worker.
-//! - `LAST_ATTEMPTS` counts the last attempts of all workers in the process, which a crash would end for good.
+//! - `LAST_ATTEMPTS` counts the last attempts of all workers in the process, which a crash would end permanently.
 //!
 //! Both act as read-write locks: an ordinary job takes one permit, and a suspect takes all.
 

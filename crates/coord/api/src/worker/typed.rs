@@ -6,7 +6,7 @@
 //! runs the dispatcher alongside the stream consumers and the scheduler.
 //!
 //! A *workflow* is a handler made of *steps*, whose results are saved. Each run starts it from the top, and *replays*
-//! the saved steps instead of repeating their work. A job is *dead* once it has failed for good, and a *redrive* makes
+//! the saved steps instead of repeating their work. A job is *dead* once it has failed permanently, and a *redrive* makes
 //! it pending again. To *release* a job is to give it back to its queue without counting the attempt.
 
 mod consumers;

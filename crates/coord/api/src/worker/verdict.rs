@@ -8,7 +8,7 @@
 //! crash is stored with the job, and a worker can later *isolate* the job: run it alone, so that another crash is known
 //! to be its own (CJ-21). `Attempt::previous_crash` is the crash because of which this run is isolated.
 //!
-//! An *attempt* is a run that counts against the job's `max_attempts`. A job is *dead* once it has failed for good. A
+//! An *attempt* is a run that counts against the job's `max_attempts`. A job is *dead* once it has failed permanently. A
 //! *step* is a named piece of a handler's work, whose value is saved so that later runs do not repeat it. An operator
 //! can *redrive* a dead job, which makes it pending again. A redrive *from* a step also forgets that step and the later
 //! ones, so that they run again.

@@ -14,7 +14,7 @@
 //!
 //! # Redrives (CP-15)
 //!
-//! A job that has failed for good is *dead*, and a *redrive* makes it pending again. A redrive must retry the step that
+//! A job that has failed permanently is *dead*, and a *redrive* makes it pending again. A redrive must retry the step that
 //! has ended the job, but never one whose error the handler has dealt with, for example by paying in another way. So a
 //! run that is about to die saves the note `Fatal` for each step that should be retried. The redrive adds the note
 //! `Redriven` to those steps, and a replay gives new attempts to each step that has both notes.

@@ -11,7 +11,7 @@
 //! - A *note*, which Esker saves for itself, and which the handler never asks for.
 //!
 //! A `Claim` is a worker's expiring right to run a job. A handler's writes carry it, so a worker that has lost the job
-//! cannot change its steps. A job that has failed for good is *dead*, and keeps its steps. A *redrive* makes it pending
+//! cannot change its steps. A job that has failed permanently is *dead*, and keeps its steps. A *redrive* makes it pending
 //! again.
 //!
 //! A replay must return the answers of concurrent steps in their original sequence. So each job has a counter, whose

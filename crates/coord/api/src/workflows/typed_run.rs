@@ -89,7 +89,7 @@ impl TypedRun {
             }
         };
 
-        // The handler has been dropped. If the error ends the job for good, `conclude` notes which steps to retry in
+        // The handler has been dropped. If the error ends the job permanently, `conclude` notes which steps to retry in
         // case the job is started again.
         Err(Box::pin(self.steps.conclude(job, error)).await)
     }

@@ -5,7 +5,7 @@
 //! changes from the difference.
 //!
 //! `Jobs` holds all jobs, each in a `Row`. A *claim* is a worker's temporary hold on a running job. A done or cancelled
-//! job leaves `rows`. A *dead* job, which has failed for good, stays there until it is purged.
+//! job leaves `rows`. A *dead* job, which has failed permanently, stays there until it is purged.
 
 use std::{collections::BTreeMap, mem::take};
 

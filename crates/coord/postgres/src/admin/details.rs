@@ -4,7 +4,7 @@
 //! A queue's jobs are shown in *lists*, one for each state. A *scan* reads the start of a list, up to `MAX_SCANNED`
 //! jobs. One further job is read to learn whether the list was *cut* there, which means that it may be longer.
 //!
-//! A *live* job is ready, scheduled or running. A *dead* job has failed for good, and a *done* job has succeeded. Each
+//! A *live* job is ready, scheduled or running. A *dead* job has failed permanently, and a *done* job has succeeded. Each
 //! of the three has its own table. A job's *unique key* prevents duplicates, and its *serial key* limits how many jobs
 //! with that key run at once.
 //!

@@ -3,7 +3,7 @@
 //!
 //! A *claim* is a worker's exclusive, temporary hold on a job, and its *token* is the number under which the worker has
 //! claimed the job. An *exchange* acknowledges a worker's finished jobs and claims new ones in one call. A *dead* job
-//! has failed for good or expired.
+//! has failed permanently or expired.
 //!
 //! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
 //! `share` batches concurrent calls into one commit: `self.enqueues` collects the enqueues, and `self.exchanges` the

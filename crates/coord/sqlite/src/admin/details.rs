@@ -1,6 +1,6 @@
 //! What the dashboard and `esker queue show` read (CI-04, CI-06). Only a thorough search costs more as the store grows.
 //!
-//! A job is in one of three tables: live, dead (failed for good) or done. A live job is running while a worker holds a
+//! A job is in one of three tables: live, dead (failed permanently) or done. A live job is running while a worker holds a
 //! *claim* on it, and `token` is null for a job without one. A `JobList` is one of the lists that the dashboard shows
 //! for a queue: ready, scheduled (with a later start), running, dead or done.
 //!

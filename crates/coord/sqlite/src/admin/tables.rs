@@ -7,7 +7,7 @@
 //!
 //! # Terms
 //!
-//! - A *live* job is neither done nor *dead* (failed for good). A *step* is a named part of a job whose result is
+//! - A *live* job is neither done nor *dead* (failed permanently). A *step* is a named part of a job whose result is
 //!   saved, and a job can sleep until a step has a value.
 //! - A *serial key* or a *tenant* limits how many of the jobs that share it run at once. A job waits for a free *slot*.
 //! - A *journal* is a stream in which triggers record the changes of a queue's jobs. A copy must add nothing to it.

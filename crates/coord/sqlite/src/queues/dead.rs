@@ -1,6 +1,6 @@
 //! Dead jobs: the sweep that finds them, and the operations on them (CQ-06, CI-02).
 //!
-//! A *dead* job has failed for good or expired, and is kept in a table of its own. A *redrive* makes it live again. A
+//! A *dead* job has failed permanently or expired, and is kept in a table of its own. A *redrive* makes it live again. A
 //! *unique key* deduplicates live jobs. Jobs with the same *serial key* or *tenant* share a limited number of slots.
 //! They are inserted as waiting, and then *settled*: an insert into an `esker_settle_*` view runs a trigger that
 //! gives out the free slots. A *step* is a saved partial result of a job.

@@ -3,7 +3,7 @@
 //!
 //! A *claim*, or lease, is a worker's temporary hold on a job. The claims from one request share a random *token*. A
 //! `Crash` is stored with a job whose last attempt ended with the death of a process. A job is *dead* once it has
-//! failed for good. An enqueue can carry a *unique key* or an *idempotency key*, by which a repeated enqueue is
+//! failed permanently. An enqueue can carry a *unique key* or an *idempotency key*, by which a repeated enqueue is
 //! recognised.
 //!
 //! `read_at` runs a closure in a snapshot, and `write_at` in the next commit. Both pass it the current time. Some

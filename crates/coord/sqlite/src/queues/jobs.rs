@@ -1,6 +1,6 @@
 //! The rows of jobs: reading, inserting, and moving them between the live and the dead ones.
 //!
-//! A job is *live* until it is acknowledged, cancelled or *dead* (failed for good). A *claim* is a worker's temporary
+//! A job is *live* until it is acknowledged, cancelled or *dead* (failed permanently). A *claim* is a worker's temporary
 //! hold on it. A job's optional keys are in `esker_job_keys`:
 //!
 //! - A *unique key* deduplicates: only one job of a queue holds it at a time. A job gives it up when it starts, unless

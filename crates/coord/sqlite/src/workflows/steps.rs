@@ -106,7 +106,7 @@ const IS_TOO_LATE: &str = concat!(
     ")"
 );
 const SIGNAL: &str = "INSERT INTO esker_store_signal VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now')";
-/// Refuses the action unless the job is live (unfinished) or dead (failed for good, and kept for repair).
+/// Refuses the action unless the job is live (unfinished) or dead (failed permanently, and kept for repair).
 const IS_GONE: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),

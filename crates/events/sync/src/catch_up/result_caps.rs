@@ -31,7 +31,7 @@ impl Synchronisation<'_> {
         size: Option<usize>,
         method: ListingMethod,
     ) -> Result<bool, Failure> {
-        // If the relay refuses a request as too large, or for good, the doubt remains. Retrying would not help.
+        // If the relay refuses a request as too large, or permanently, the doubt remains. Retrying would not help.
         match self.examine_second(second, size, method).await {
             Err(Failure::Refused(refusal))
                 if matches!(refusal.cause, RefusalCause::Size | RefusalCause::Permanent) =>

@@ -123,7 +123,7 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
     act(&console, &form, console.query()).await
 }
 
-/// `POST /admin/jobs`: retries or deletes dead jobs, which have failed for good. Without the field `job`, it applies to
+/// `POST /admin/jobs`: retries or deletes dead jobs, which have failed permanently. Without the field `job`, it applies to
 /// all dead jobs of the queue.
 pub(super) async fn change_dead_jobs(console: Console, form: Bytes) -> Page {
     // Translate the form into the dashboard's. Each pair is the dashboard's name for a field, and this form's name.

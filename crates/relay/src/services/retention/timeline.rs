@@ -1,7 +1,7 @@
 //! Records the times at which the relay has run (RELAY-97).
 //!
 //! The *quarantine* holds removed events for some days, so that their removal can be undone. Those days count only
-//! while the relay runs. Otherwise a wrong clock could end them at once, and the events would be deleted for good.
+//! while the relay runs. Otherwise a wrong clock could end them at once, and the events would be deleted permanently.
 //!
 //! The *leader*, the one node (process of the relay) that does the maintenance, saves the present time in the store
 //! regularly. A gap of more than `SLACK` seconds since the saved time is a *jump*: the relay was off, or the clock has

@@ -2,7 +2,7 @@
 //!
 //! A bulk operation on many jobs or events commits in *slices*: short transactions, between which other writers can
 //! run. The caller selects the items, reads their sizes to decide how many fit into a slice, and then has the *engine*
-//! (the storage backend) change one slice at a time. A *dead* job has failed for good or expired.
+//! (the storage backend) change one slice at a time. A *dead* job has failed permanently or expired.
 
 use std::ops::RangeInclusive;
 

@@ -81,7 +81,7 @@ impl FailureReporter {
 
     /// Runs a hook in a task of its own, which `wait_for_hooks` waits for.
     fn spawn_hook(&self, hook: impl Future<Output = ()> + Send + 'static) {
-        // A worker still reports jobs that have failed for good while it is being dropped. That can happen outside of a
+        // A worker still reports jobs that have failed permanently while it is being dropped. That can happen outside of a
         // runtime, where no hook can run.
         let Ok(runtime) = Handle::try_current() else {
             return;

@@ -12,7 +12,7 @@
 //! 3. That call is removed too.
 //!
 //! A worker whose code lacks a patch that a job has used *hands the job over*: it returns the job to its queue for a
-//! worker with newer code. A *dead* job has failed for good, until an operator *redrives* (retries) it.
+//! worker with newer code. A *dead* job has failed permanently, until an operator *redrives* (retries) it.
 //!
 //! A handler may run several futures concurrently, as with `join!`. Each use of a step or a patch is a `Call`. The
 //! *sequencer* lets these calls continue one at a time, the lowest `Rank` first, so that each replay takes the same

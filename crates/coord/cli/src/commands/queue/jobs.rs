@@ -1,7 +1,7 @@
 //! `esker queue jobs` and `dead`: lists of jobs.
 //!
 //! A *pending* job is `scheduled` until its start time, and then `ready`. A job ends as *done*, or as *dead* if it has
-//! failed for good.
+//! failed permanently.
 
 use esker_coord::{Clock, Job, JobPage, JobState, Phase, Store};
 use esker_coord_api::internal::{JobList, engine_of};
