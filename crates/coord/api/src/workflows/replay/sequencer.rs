@@ -26,37 +26,24 @@
 //!   job has not saved steps beyond that point with the old code.
 //! - A job *sleeps* by dropping its handler. The store makes it ready again when an awaited step has an answer.
 
+mod driver;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::poll_fn,
-    pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     task::{Context, Poll, Wake, Waker},
-    time::Duration,
 };
 
-use esker_db_api::{internal::Instant, sleep};
-use futures_util::{FutureExt as _, task::AtomicWaker};
-use tokio::sync::Semaphore;
-
+pub(crate) use self::driver::{Driver, Suspension};
 use super::{
     call_waker::CallWaker,
     catch_up::{OtherWork, ReplayProgress},
-    probes::Departure,
 };
-use crate::{BoxFuture, Name, Step, workflows::replay_notes::CHANGE_NOTE};
-
-/// How long the driver delays a sleep, or a permit that would skip an expected answer, while there is other work.
-const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How often waiting calls check the store for their answers while the job stays awake.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The number of polls of a handler after which the driver yields to other futures.
-const POLLS_IN_A_ROW: usize = 64;
+use crate::{Name, Step, workflows::replay_notes::CHANGE_NOTE};
 
 /// If a call is polled this often within one poll of its handler, the handler is blocking on it with its own
 /// executor. The driver cannot run then, so the call continues without a permit.
@@ -143,7 +130,7 @@ struct Calls {
     /// step stays unreached, the code seems to have changed. But its branch may only be slow, so `delay` tells how long
     /// a permit should wait for that branch.
     catch_up: ReplayProgress,
-    /// The waker of the task that runs the handler. It is set once the handler has a [`HandlerWaker`].
+    /// The waker of the task that runs the handler. The driver sets it after the first call.
     task: Option<Waker>,
 }
 
@@ -296,8 +283,8 @@ impl Sequencer {
         self.stays_awake.store(stays_awake, SeqCst);
     }
 
-    /// Returns the waker of the handler's task. Unlike the clones of `HandlerWaker`, its clones do not count as other
-    /// work.
+    /// Returns the waker of the handler's task. Unlike the clones of the handler's own waker, its clones do not count
+    /// as other work.
     pub(crate) fn task(&self) -> Option<Waker> {
         self.calls().task.clone()
     }
@@ -455,302 +442,4 @@ impl Drop for CurrentCallGuard<'_> {
     fn drop(&mut self) {
         self.sequencer.calls().current = self.outer;
     }
-}
-
-/// The waker of a handler. Its clones show whether the handler awaits anything besides its calls.
-#[derive(Default)]
-struct HandlerWaker {
-    /// The waker of the task that runs the driver. It is empty while the driver polls the handler.
-    task: AtomicWaker,
-    /// True if the handler was woken since the start of its latest poll, so that it is not idle.
-    is_woken: AtomicBool,
-}
-
-impl Wake for HandlerWaker {
-    fn wake(self: Arc<Self>) {
-        self.is_woken.store(true, SeqCst);
-        self.task.wake();
-    }
-}
-
-/// What the driver does about an idle handler.
-enum DriverDecision {
-    /// Polls the handler again at once, because a call was woken.
-    PollAgain,
-    /// Waits for a wake, with an optional timeout.
-    Wait(Option<Duration>),
-    /// Keeps the job awake, and lets the waiting calls check for their answers periodically.
-    Watch,
-    /// Ends the run.
-    Suspend(Suspension),
-}
-
-/// The reason to drop a handler that has not returned.
-pub(crate) enum Suspension {
-    /// The job sleeps until one of these steps has an answer.
-    Sleep {
-        steps: Vec<Name>,
-        /// True if the handler also awaits a future that is not a call, which is dropped with it.
-        drops_other_work: bool,
-    },
-    /// The job goes back to its queue, because this worker's code may lack a patch that the job has used (CP-22).
-    Depart(Departure),
-}
-
-impl DriverDecision {
-    /// Waits for a branch that may be on its way to a saved step.
-    ///
-    /// If the step may belong to a patch that this code lacks, all such jobs would wait in vain and fill the worker.
-    /// So only one run, `catch_up.probe`, waits to find out, and `ask_to_wait` tells the others to depart.
-    fn wait_for_branch(delay: Duration, catch_up: &mut ReplayProgress) -> Self {
-        match catch_up.ask_to_wait() {
-            Some(departure) => Self::Suspend(Suspension::Depart(departure)),
-            None => Self::Wait(Some(delay)),
-        }
-    }
-}
-
-/// Polls a handler, and gives its calls their permits.
-pub(crate) struct Driver<'s> {
-    sequencer: &'s Sequencer,
-    /// Made at the first call, so that a handler without steps pays nothing.
-    waker: Option<Arc<HandlerWaker>>,
-    /// The id of the call that was last tested for a stall, and `Calls::changes` at that time.
-    probed: Option<(u64, u64)>,
-    /// `Calls::changes` and the time at the start of the wait that `OTHER_WORK_TIMEOUT` limits.
-    waiting_since: Option<(u64, Instant)>,
-    /// How long the job stays awake for a step that has begun its work and then stalled.
-    longest_stall: Duration,
-    /// The time at which such a step first kept the job awake. Each permit resets it.
-    stalled_since: Option<Instant>,
-    /// The timer of `DriverDecision::Wait`.
-    pause: Option<BoxFuture<'static, ()>>,
-    /// The timer of `DriverDecision::Watch`.
-    recheck_timer: Option<BoxFuture<'static, ()>>,
-}
-
-impl<'s> Driver<'s> {
-    pub(crate) fn new(sequencer: &'s Sequencer, longest_stall: Duration) -> Self {
-        Self {
-            sequencer,
-            waker: None,
-            probed: None,
-            waiting_since: None,
-            longest_stall,
-            stalled_since: None,
-            pause: None,
-            recheck_timer: None,
-        }
-    }
-
-    /// Resolves to the handler's result, or to the reason why it must be dropped.
-    pub(crate) fn poll<F: Future>(
-        &mut self,
-        mut handler: Pin<&mut F>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<F::Output, Suspension>> {
-        // Until its first call, the handler is polled like any future.
-        if !self.sequencer.is_used.load(SeqCst) {
-            let polled = handler.as_mut().poll(cx);
-            if polled.is_ready() || !self.sequencer.is_used.load(SeqCst) {
-                return polled.map(Ok);
-            }
-        }
-
-        let handler_waker = Arc::clone(self.waker.get_or_insert_default());
-        self.sequencer.calls().task = Some(cx.waker().clone());
-        let waker = Waker::from(Arc::clone(&handler_waker));
-        for _ in 0..POLLS_IN_A_ROW {
-            // A wake during this poll need not wake the task, because the loop checks `is_woken`.
-            handler_waker.task.take();
-            handler_waker.is_woken.store(false, SeqCst);
-            self.sequencer.calls().polls += 1;
-            if let Poll::Ready(result) = handler.as_mut().poll(&mut Context::from_waker(&waker)) {
-                return Poll::Ready(Ok(result));
-            }
-            if !has_budget() {
-                break;
-            }
-
-            // A pending future keeps a clone of the waker, so clones that no call holds reveal other work. Three
-            // references are the driver's own: `self.waker`, `handler_waker` and `waker`.
-            let clones = Arc::strong_count(&handler_waker) - 3;
-            if handler_waker.is_woken.load(SeqCst) {
-                continue;
-            }
-
-            // `is_due` is true if the handler must be polled again at once.
-            let is_due = match self.decide(&waker, clones) {
-                DriverDecision::PollAgain => true,
-                DriverDecision::Suspend(suspension) => return Poll::Ready(Err(suspension)),
-                DriverDecision::Wait(pause) => {
-                    self.pause = pause.map(|pause| sleep(pause).boxed());
-                    self.pause
-                        .as_mut()
-                        .is_some_and(|pause| pause.poll_unpin(cx).is_ready())
-                }
-                DriverDecision::Watch => self.recheck_if_due(cx),
-            };
-            handler_waker.task.register(cx.waker());
-            if !is_due && !handler_waker.is_woken.load(SeqCst) {
-                return Poll::Pending;
-            }
-        }
-
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    }
-
-    /// Decides what follows when the handler is idle. `clones` is the number of futures that hold its `waker`.
-    ///
-    /// The first case that applies decides:
-    ///
-    /// 1. No call wants a permit or waits for an answer, so there is nothing to decide.
-    /// 2. An active call holds up the decision. It is tested for a stall, and then awaited.
-    /// 3. A branch with other work may still reach a saved step, and gets time for that.
-    /// 4. No call wants a permit, so the job sleeps.
-    /// 5. The next call gets its permit.
-    fn decide(&mut self, waker: &Waker, clones: usize) -> DriverDecision {
-        let mut calls = self.sequencer.calls();
-        let next = calls.next();
-        let Calls {
-            entries,
-            changes,
-            expected,
-            catch_up,
-            ..
-        } = &mut *calls;
-
-        let is_waiting = entries
-            .values()
-            .any(|entry| matches!(entry.state, CallState::Waiting(_)));
-        if next.is_none() && !is_waiting {
-            return DriverDecision::Wait(None);
-        }
-
-        // A busy call holds up every decision. Running work holds up only a failure or a sleep.
-        let running = first_active(entries, &CallState::Running);
-        let must_be_alone = next.is_none_or(|(.., fails)| fails);
-        if let Some(id) = first_active(entries, &CallState::Busy).or(running.filter(|_| must_be_alone)) {
-            // This call was tested for a stall and nothing has changed since, so it is really active. Wait for it.
-            if self.probed.replace((id, *changes)) == Some((id, *changes)) {
-                return if is_waiting {
-                    DriverDecision::Watch
-                } else {
-                    DriverDecision::Wait(None)
-                };
-            }
-
-            // Test for a stall: set `is_stalled`, and wake the call. If the handler still polls it, `become_current`
-            // clears the flag. Otherwise the call stops holding up the others.
-            entries.entry(id).and_modify(|entry| {
-                entry.is_stalled = true;
-                entry.wake();
-            });
-            return DriverDecision::PollAgain;
-        }
-
-        // A branch with other work may still be on its way to a step. It is too early to go on without that branch if
-        // the job would sleep, or if the next permit would skip an answer that an earlier run got first.
-        let is_early = next.is_none_or(|(rank, ..)| {
-            !rank.is_decision()
-                && expected
-                    .first()
-                    .is_some_and(|first| Rank::Recorded(*first) < rank)
-        });
-
-        // Clones of the handler's waker that no call holds belong to other work. `catch_up` may then delay the permit.
-        let call_wakers = entries.values().filter(|entry| entry.waker.holds(waker));
-        let has_other_futures = clones > call_wakers.count();
-        let work = self.sequencer.other_work(has_other_futures);
-        if let Some(delay) = next.and_then(|(rank, ..)| catch_up.delay(rank, work)) {
-            return DriverDecision::wait_for_branch(delay, catch_up);
-        }
-
-        // Even if `catch_up` asks for no delay, an early decision waits for other work, for up to `OTHER_WORK_TIMEOUT`
-        // since the calls last changed. Hidden work delays only a permit, and not a sleep.
-        let has_other_work =
-            has_other_futures || next.is_some() && self.sequencer.has_hidden_work.load(SeqCst);
-        if is_early && running.is_none() && has_other_work {
-            let since = self.waiting_since.filter(|(seen, _)| seen == changes);
-            let waited = self
-                .waiting_since
-                .insert(since.unwrap_or_else(|| (*changes, Instant::now())))
-                .1
-                .elapsed();
-            if let Some(left) = OTHER_WORK_TIMEOUT.checked_sub(waited) {
-                // Dropping a clone of the waker wakes nobody, so the driver polls. Each pause is as long as the wait
-                // so far, which doubles the pauses.
-                return DriverDecision::wait_for_branch(
-                    waited.min(left).max(Duration::from_millis(1)),
-                    catch_up,
-                );
-            }
-
-            // The time is over, so no later call waits for the answers that the handler has not asked for.
-            expected.clear();
-        }
-
-        // If no call wants a permit, all wait for answers, and the job can sleep.
-        let Some((rank, id, _)) = next else {
-            // Sleeping would discard the work that a stalled step has begun, so that step gets `longest_stall` to
-            // resume.
-            let is_half_done = entries.values().any(|entry| entry.has_begun && entry.is_stalled);
-            if self.sequencer.stays_awake.load(SeqCst)
-                || is_half_done
-                    && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < self.longest_stall
-            {
-                return DriverDecision::Watch;
-            }
-
-            let steps = entries.values().filter_map(|entry| match &entry.state {
-                CallState::Waiting(step) => Some(step.clone()),
-                _ => None,
-            });
-            return DriverDecision::Suspend(Suspension::Sleep {
-                steps: steps.collect(),
-                drops_other_work: has_other_futures,
-            });
-        };
-
-        self.stalled_since = None;
-        calls.give_permit(rank, id, work);
-        DriverDecision::PollAgain
-    }
-
-    /// Wakes the waiting calls if their next check is due, and returns whether it was.
-    fn recheck_if_due(&mut self, cx: &mut Context<'_>) -> bool {
-        let timer = self
-            .recheck_timer
-            .get_or_insert_with(|| sleep(RECHECK_INTERVAL).boxed());
-        if timer.poll_unpin(cx).is_pending() {
-            return false;
-        }
-
-        self.recheck_timer = None;
-        for entry in self.sequencer.calls().entries.values_mut() {
-            if matches!(entry.state, CallState::Waiting(_)) {
-                entry.state = CallState::Busy;
-                entry.wake();
-            }
-        }
-        true
-    }
-}
-
-/// Returns the first call in `state` that is neither stalled nor waiting for a nested call.
-fn first_active(entries: &BTreeMap<u64, CallEntry>, state: &CallState) -> Option<u64> {
-    let polled = || entries.iter().filter(|(_, entry)| !entry.is_stalled);
-    let parents: BTreeSet<u64> = polled().filter_map(|(_, entry)| entry.parent).collect();
-    polled()
-        .find(|(id, entry)| entry.state == *state && !parents.contains(id))
-        .map(|(id, _)| *id)
-}
-
-/// Returns `false` if the task has spent tokio's cooperative budget. `select!` then skips branches that are
-/// ready, so the handler only seems idle.
-///
-/// Acquiring a free semaphore is pending only in that case, which makes it a test of the budget.
-fn has_budget() -> bool {
-    Semaphore::new(1).acquire().now_or_never().is_some()
 }
