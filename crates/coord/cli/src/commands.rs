@@ -6,7 +6,7 @@ pub mod dashboard;
 pub mod doctor;
 mod lock;
 pub mod migrate;
-mod queue;
+pub(crate) mod queue;
 mod schedule;
 mod stream;
 mod worker;

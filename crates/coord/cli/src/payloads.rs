@@ -44,14 +44,17 @@ struct PayloadSource {
 
 impl Payloads {
     /// Reads the payloads in batches, as they arrive.
-    pub(crate) fn read(self) -> mpsc::Receiver<io::Result<Vec<Payload>>> {
+    pub(crate) fn read(&self) -> mpsc::Receiver<io::Result<Vec<Payload>>> {
         let (batches, read) = mpsc::channel(1);
+        let payload = self.source.payload.clone();
+        let skip_blank = self.skip_blank;
+
         // Reads of standard input block. The thread ends with the process if the receiver is dropped.
-        thread::spawn(move || match self.source.payload {
+        thread::spawn(move || match payload {
             Some(text) => {
                 let _ = batches.blocking_send(argument(text).map(|payload| vec![payload]));
             }
-            None => send_lines(&batches, self.skip_blank),
+            None => send_lines(&batches, skip_blank),
         });
         read
     }

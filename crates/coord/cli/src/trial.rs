@@ -4,9 +4,9 @@
 //! the store then refuses would leave an empty database behind.
 
 use clap::{ArgMatches, FromArgMatches as _};
-use esker_coord::{CancellationToken, NewEvent, NewJob, Payload, Repeat, WorkOptions};
+use esker_coord::{CancellationToken, NewEvent, Payload, WorkOptions};
 
-use crate::job_options::JobOptions;
+use crate::{commands::queue::EnqueueArgs, job_options::JobOptions};
 
 /// Fails if the command could create a store, and any store would refuse its arguments.
 pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
@@ -22,8 +22,9 @@ pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
 
     match (noun, verb) {
         ("queue", "enqueue") => {
+            let job = EnqueueArgs::from_arg_matches(args)?.job(Payload::new(""));
             let queue = open().await?.inspected_queue(required("queue"))?;
-            queue.enqueue(job(args)?).await?;
+            queue.enqueue(job).await?;
         }
         ("queue", "work") => {
             let options = WorkOptions {
@@ -46,32 +47,15 @@ pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
         // Only the name is tested. The owner `trial` and the lifetime of 1 second are placeholders.
         ("lock", "run") => drop(open().await?.try_lock(required("name"), "trial", 1).await?),
         ("schedule", "add") => {
+            let job = JobOptions::from_arg_matches(args)?.job(Payload::new(""));
             open()
                 .await?
-                .schedule(required("name"), required("spec"), required("queue"), job(args)?)
+                .schedule(required("name"), required("spec"), required("queue"), job)
                 .await?;
         }
         _ => {}
     }
     Ok(())
-}
-
-/// A job with those options of the command that a store can refuse.
-fn job(args: &ArgMatches) -> anyhow::Result<NewJob> {
-    let mut job = JobOptions::from_arg_matches(args)?.job(Payload::new(""));
-    if let Some(key) = text(args, "unique") {
-        job = job.unique(key, Repeat::Skip);
-    }
-    if let Some(key) = text(args, "idempotency_key") {
-        job = job.idempotency_key(key);
-    }
-    if let Ok(Some(seconds)) = args.try_get_one("idempotency_ttl") {
-        job = job.idempotency_ttl(*seconds);
-    }
-    if let Some(key) = text(args, "serial") {
-        job = job.serial(key, args.get_one("serial_limit").copied().unwrap_or(1));
-    }
-    Ok(job)
 }
 
 /// The raw text of an argument, or `None` if it was not given or the command does not have it.

@@ -14,7 +14,7 @@ mod settings;
 mod show;
 mod work;
 
-use esker_coord::{Phase, Queue, Repeat, SettingsChange, Start, Store};
+use esker_coord::{NewJob, Payload, Phase, Queue, Repeat, SettingsChange, Start, Store};
 use esker_coord_api::internal::{JobList, inspect_without_streams};
 use esker_db_api::internal::parse_seconds;
 use esker_support::time::parse_time;
@@ -129,7 +129,7 @@ struct JobIds {
 
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "esker queue enqueue [OPTIONS] <QUEUE> <PAYLOAD|--lines>")]
-struct EnqueueArgs {
+pub(crate) struct EnqueueArgs {
     /// The queue
     queue: String,
     #[command(flatten)]
@@ -162,6 +162,32 @@ struct EnqueueArgs {
     serial_limit: Option<i64>,
     #[command(flatten)]
     options: JobOptions,
+}
+
+impl EnqueueArgs {
+    /// Creates a job with the options of this command.
+    pub(crate) fn job(&self, payload: Payload) -> NewJob {
+        let start = match (self.delay, self.run_at) {
+            (Some(delay), _) => Start::After(delay),
+            (None, Some(time)) => Start::At(time),
+            (None, None) => Start::Now,
+        };
+
+        let mut job = self.options.job(payload).start(start);
+        if let Some(key) = &self.unique {
+            job = job.unique(key, Repeat::Skip);
+        }
+        if let Some(key) = &self.idempotency_key {
+            job = job.idempotency_key(key);
+        }
+        if let Some(seconds) = self.idempotency_ttl {
+            job = job.idempotency_ttl(seconds);
+        }
+        if let Some(key) = &self.serial {
+            job = job.serial(key, self.serial_limit.unwrap_or(1));
+        }
+        job
+    }
 }
 
 /// Runs the command.
@@ -244,32 +270,9 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
 }
 
 async fn enqueue(queue: &Queue, args: EnqueueArgs) -> anyhow::Result<()> {
-    let start = match (args.delay, args.run_at) {
-        (Some(delay), _) => Start::After(delay),
-        (None, Some(time)) => Start::At(time),
-        (None, None) => Start::Now,
-    };
-
-    let job = |payload| {
-        let mut job = args.options.job(payload).start(start);
-        if let Some(key) = &args.unique {
-            job = job.unique(key, Repeat::Skip);
-        }
-        if let Some(key) = &args.idempotency_key {
-            job = job.idempotency_key(key);
-        }
-        if let Some(seconds) = args.idempotency_ttl {
-            job = job.idempotency_ttl(seconds);
-        }
-        if let Some(key) = &args.serial {
-            job = job.serial(key, args.serial_limit.unwrap_or(1));
-        }
-        job
-    };
-
     let mut batches = args.payloads.read();
     while let Some(batch) = batches.recv().await {
-        let jobs = batch?.into_iter().map(&job);
+        let jobs = batch?.into_iter().map(|payload| args.job(payload));
         for id in queue.enqueue_batch(jobs).await? {
             output::line(id)?;
         }
