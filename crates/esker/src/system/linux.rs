@@ -55,12 +55,16 @@ impl PortMark {
         })
     }
 
-    /// True if any process has a mark whose name starts with `prefix`.
-    pub(crate) fn exists(prefix: &str) -> bool {
+    /// Finds the marks of all processes whose names start with `prefix`, and returns the rest of each name.
+    pub(crate) fn find(prefix: &str) -> Vec<String> {
         // The path is the last column, and `@` stands for the abstract namespace.
         // Other programs' sockets may have any bytes in their names.
         let sockets = fs::read("/proc/net/unix").unwrap_or_default();
-        String::from_utf8_lossy(&sockets).contains(&format!(" @{prefix}"))
+        let start = format!(" @{prefix}");
+        String::from_utf8_lossy(&sockets)
+            .lines()
+            .filter_map(|line| Some(line.split_once(&start)?.1.to_owned()))
+            .collect()
     }
 }
 
@@ -73,9 +77,13 @@ mod tests {
         let prefix = format!("esker-test-{}-", std::process::id());
         let name = SocketAddr::from_abstract_name([b"\xff", prefix.as_bytes()].concat()).unwrap();
         let _other = UnixDatagram::bind_addr(&name).unwrap();
-        assert!(!PortMark::exists(&prefix));
+        assert!(PortMark::find(&prefix).is_empty());
 
-        let _mark = PortMark::new(&prefix).unwrap();
-        assert!(PortMark::exists(&prefix));
+        let _mark = PortMark::new(&format!("{prefix}rest ")).unwrap();
+        let found = PortMark::find(&prefix);
+        assert!(
+            matches!(&found[..], [rest] if rest.starts_with("rest ")),
+            "{found:?}"
+        );
     }
 }

@@ -25,8 +25,8 @@ impl PortMark {
         None
     }
 
-    pub(crate) fn exists(_prefix: &str) -> bool {
-        false
+    pub(crate) fn find(_prefix: &str) -> Vec<String> {
+        Vec::new()
     }
 }
 

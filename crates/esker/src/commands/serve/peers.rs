@@ -5,7 +5,6 @@
 //! process id, the listening address and the [`Openness`]. Other systems have no marks, and get no warnings.
 
 use std::{
-    fs,
     hash::{DefaultHasher, Hasher as _},
     net::SocketAddr,
     process,
@@ -112,17 +111,10 @@ fn prefix(config: &Config) -> Option<String> {
 
 /// The processes that serve the configured store. This one may be among them, but never conflicts with itself.
 fn peers(config: &Config) -> Vec<ServingProcess> {
-    let Some(prefix) = prefix(config) else {
-        return Vec::new();
-    };
-
-    // This file lists all Unix sockets, with `@` before an abstract name. Other programs' names need not be UTF-8.
-    let sockets = fs::read("/proc/net/unix").unwrap_or_default();
-    let start = format!(" @{prefix}");
-    String::from_utf8_lossy(&sockets)
-        .split(&start)
-        .skip(1)
-        .filter_map(ServingProcess::parse)
+    let marks = prefix(config).map_or_else(Vec::new, |prefix| PortMark::find(&prefix));
+    marks
+        .iter()
+        .filter_map(|mark| ServingProcess::parse(mark))
         .collect()
 }
 

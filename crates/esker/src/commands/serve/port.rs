@@ -55,7 +55,10 @@ async fn join(address: SocketAddr, store: &Location, setting: &str) -> anyhow::R
 
     let prefix = prefix(address, store);
     for _ in 0..ATTEMPTS {
-        if prefix.as_ref().is_some_and(|prefix| PortMark::exists(prefix)) {
+        if prefix
+            .as_ref()
+            .is_some_and(|prefix| !PortMark::find(prefix).is_empty())
+        {
             return Ok(esker_relay::listen_beside(address)?);
         }
         sleep(RETRY_PAUSE).await;
