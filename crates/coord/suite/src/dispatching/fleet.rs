@@ -63,6 +63,7 @@ struct Log {
 struct Worker {
     name: String,
     slots: usize,
+    host: Store,
     queues: Vec<Queue>,
     stop: CancellationToken,
     task: JoinHandle<()>,
@@ -78,6 +79,10 @@ impl Worker {
     async fn crash(self) {
         self.task.abort();
         assert!(self.task.await.unwrap_err().is_cancelled());
+
+        // Unlike a process, a task leaves its last claim with SQLite's writer thread. That claim would take a job that
+        // the next action makes ready, and never start it. The thread works in order, so this write waits for the claim.
+        self.host.stream("crashes").unwrap().publish("x").await.unwrap();
     }
 }
 
@@ -228,6 +233,7 @@ impl Fleet {
             self.workers.push(Worker {
                 name,
                 slots,
+                host,
                 queues,
                 stop,
                 task,
