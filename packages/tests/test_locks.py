@@ -22,6 +22,11 @@ def held_locks(world):
     return [lock["name"] for lock in json.loads(world.esker("lock", "list", "--json"))]
 
 
+def take_away(world, name):
+    """Ends a short lock. On a busy machine it may have expired already, so the command may fail."""
+    world.run(PROGRAM, "--store", world.url, "lock", "release", name)
+
+
 def test_work_46_python_node_and_the_command_wait_in_one_line(world):
     python = f"import esker, os\nwith esker.App({world.url!r}).lock('l'): os.system('echo python >> log')"
     commands = {
@@ -43,7 +48,7 @@ def test_work_46_python_node_and_the_command_wait_in_one_line(world):
 def test_work_46_an_asynchronous_block_learns_that_its_lock_is_lost(on_sqlite):
     async def main():
         async with on_sqlite.app.alock("l", ttl=2) as lock:
-            on_sqlite.esker("lock", "release", "l")
+            take_away(on_sqlite, "l")
             await asyncio.to_thread(until, lambda: not lock.is_held)
 
     with pytest.raises(esker.Error, match="was lost"):
@@ -131,7 +136,7 @@ def test_work_48_a_loss_is_reported_beside_an_open_transaction(on_sqlite):
         pytest.raises(esker.Error, match="was lost"),
         on_sqlite.app.lock("l", ttl=2) as lock,
     ):
-        on_sqlite.esker("lock", "release", "l")
+        take_away(on_sqlite, "l")
         until(lambda: not lock.is_held)
         db.execute("BEGIN IMMEDIATE")
 

@@ -140,7 +140,8 @@ def test_work_58_the_child_closes_no_connection_of_any_app_and_keeps_none_open(o
             os.close(writer)
             os.read(reader, 1)
             os._exit(0)
-        app.close()
+        for each in apps:
+            each.close()
     """
     assert lines_of(on_sqlite, PRELUDE, script) == ["[False, False]", "[1, 2]", "[None, None]", "[True, True]"]
 

@@ -537,6 +537,14 @@ fn catches_sigterm(child: &Child) -> bool {
 }
 
 #[cfg(target_os = "linux")]
+fn has_opened_the_store(child: &Child) -> bool {
+    let files = std::fs::read_dir(format!("/proc/{}/fd", child.id())).unwrap();
+    files
+        .filter_map(|file| std::fs::read_link(file.ok()?.path()).ok())
+        .any(|path| path.ends_with("esker.db"))
+}
+
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn ci_18_the_other_bulk_commands_print_their_results_and_exit_with_130_at_a_signal() {
     let (folder, _store) = with_work_for_several_slices().await;
@@ -550,7 +558,8 @@ async fn ci_18_the_other_bulk_commands_print_their_results_and_exit_with_130_at_
         // The write lock keeps the command from finishing before it has got the signal.
         conn.execute_batch("BEGIN IMMEDIATE").unwrap();
         let mut command = start(&folder, &words(line));
-        poll_while!(!catches_sigterm(&command));
+        // The handler exists a moment before the command listens to it. The store is opened after that.
+        poll_while!(!(catches_sigterm(&command) && has_opened_the_store(&command)));
         kill_process(Pid::from_child(&command), Signal::TERM).unwrap();
         let mut errors = BufReader::new(command.stderr.take().unwrap()).lines();
         errors.next().unwrap().unwrap();

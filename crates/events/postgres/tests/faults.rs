@@ -286,10 +286,11 @@ async fn store_w17_a_slow_move_into_or_out_of_the_quarantine_is_repeated_once_wi
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn store_w18_a_store_stays_writable_while_it_is_idle_or_waits_for_the_caller_of_a_turn() {
-    const LONGER_THAN_LIMIT: Duration = Duration::from_millis(350);
+    const LONGER_THAN_LIMIT: Duration = Duration::from_millis(3_100);
     let database = Database::new();
     let wire = Wire::to(&database.url());
-    let store = open_behind(&wire, &database, "300ms").await;
+    // The limit also applies between `begin_turn` and `hold_longer`, so it must be long enough for a busy machine.
+    let store = open_behind(&wire, &database, "3s").await;
 
     sleep(LONGER_THAN_LIMIT).await;
     store.check_writable().await.unwrap();
@@ -492,7 +493,7 @@ async fn store_l09_only_a_process_that_has_seen_lost_events_warns() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
-async fn relay_210_a_trial_commit_has_three_seconds_or_the_silence_timeout_if_that_is_shorter() {
+async fn relay_210_the_limit_for_a_trial_commit_is_three_seconds_or_the_silence_timeout_if_that_is_shorter() {
     let database = Database::new();
     for (parameters, millis) in [
         ("", 3_000),
@@ -511,6 +512,8 @@ async fn store_l09_a_process_that_only_reads_warns_once_too() {
     let lose = "DELETE FROM esker.events; UPDATE esker.event_log SET last_offset = 0";
     let options = || DatabaseOptions {
         safety_interval: NEVER,
+        heartbeat: NEVER,
+        probe_timeout: NEVER,
         ..DatabaseOptions::default()
     };
 

@@ -290,6 +290,8 @@ async fn db_33_an_offset_counter_that_is_behind_an_event_or_a_removal_is_found()
     // A store that follows its log would take the lag for a fail-over, and let the offsets jump.
     let quiet = Options {
         safety_interval: NEVER,
+        heartbeat: NEVER,
+        probe_timeout: MAX_WAIT,
         ..Options::default()
     };
     let events = PostgresStore::open(&database.url(), esker_events_api::Options::default(), quiet)

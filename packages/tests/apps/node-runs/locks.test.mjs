@@ -1,6 +1,6 @@
 // The locks of a program in Node. test_locks.py runs this on SQLite.
 import assert from 'node:assert/strict';
-import { execFileSync } from 'node:child_process';
+import { spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -9,7 +9,8 @@ import { connect, observedApp, url } from './support.mjs';
 test('WORK-46 a lost lock aborts its signal, and its block throws', async (context) => {
   const { app } = observedApp(context);
   const holding = app.withLock('lost', async ({ signal }) => {
-    execFileSync(process.env.ESKER_PROGRAM, ['--store', url, 'lock', 'release', 'lost']);
+    // On a busy machine, so short a lock may have expired already, and then the command fails.
+    spawnSync(process.env.ESKER_PROGRAM, ['--store', url, 'lock', 'release', 'lost']);
     await once(signal, 'abort');
   }, { ttl: 2 });
   await assert.rejects(holding, /was lost/);

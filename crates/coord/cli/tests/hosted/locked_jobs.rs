@@ -20,8 +20,8 @@ async fn ci_28_doctor_counts_the_locked_jobs_in_both_running_states_after_ten_se
     // The third claim has expired too, but only just.
     let expire = "UPDATE esker.jobs SET claim_expires_at = floor(date_part('epoch', now())) \
         - CASE id WHEN 3 THEN 1 ELSE 11 END";
-    client.batch_execute(expire).await.unwrap();
     let began = std::time::Instant::now();
+    client.batch_execute(expire).await.unwrap();
     client
         .batch_execute("BEGIN; SELECT FROM esker.jobs FOR UPDATE")
         .await
