@@ -85,6 +85,11 @@ async fn ask(client: &mut Client, filter: Value) -> Vec<Value> {
     events
 }
 
+/// The jobs of the queue `hooked`, as JSON. The text is empty until a hook has created that queue.
+fn hooked_jobs(folder: &Folder) -> String {
+    folder.run(&["queue", "jobs", "hooked", "--json"]).stdout
+}
+
 fn sql(file: &Path, statements: &str) {
     Connection::open(file).unwrap().execute_batch(statements).unwrap();
 }

@@ -13,7 +13,9 @@ use esker_nostr::{Event, EventFields as _};
 use esker_testing::{postgres::Database, random::Random, thorough::scaled};
 use serde_json::json;
 
-use super::{COMMUNITY, ask, damage, folder, health, ids, ids_in, key, notes, offer, root_page, sign, sql};
+use super::{
+    COMMUNITY, ask, damage, folder, health, hooked_jobs, ids, ids_in, key, notes, offer, root_page, sign, sql,
+};
 use crate::support::{Client, Folder, Relay, lines, note, until};
 
 #[tokio::test]
@@ -285,7 +287,7 @@ async fn store_k12_damaged_positions_of_hooks_keep_no_client_out() {
         let (relay, events) = (Relay::start(&folder, &[]), notes(word, 1));
         offer(&relay, &events).await;
         let id = events[0].id().to_string();
-        until(async || folder.ok(&["queue", "jobs", "hooked", "--json"]).contains(&id)).await;
+        until(async || hooked_jobs(&folder).contains(&id)).await;
         assert!(relay.stop().success());
         sql(
             &folder.path("esker.db"),

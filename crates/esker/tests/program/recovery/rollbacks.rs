@@ -16,7 +16,7 @@ use esker_testing::{
 };
 use serde_json::{Value, json};
 
-use super::{ask, document, ids, notes, sql};
+use super::{ask, document, hooked_jobs, ids, notes, sql};
 use crate::support::{Client, Folder, Relay, RunningProgram, patiently, until};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -169,7 +169,7 @@ impl Cell {
         })
         .await;
         until(async || has_all(&self.mirror.ids().concat())).await;
-        until(async || has_all(&self.folder.ok(&["queue", "jobs", "hooked", "--json"]))).await;
+        until(async || has_all(&hooked_jobs(&self.folder))).await;
     }
 }
 
