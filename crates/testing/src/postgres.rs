@@ -2,10 +2,9 @@
 
 use std::{
     env, fs,
+    hash::{BuildHasher as _, RandomState},
     path::PathBuf,
-    process,
-    sync::atomic::{AtomicU32, Ordering},
-    thread,
+    process, thread,
 };
 
 use tokio_postgres::{Client, Error, NoTls, error::SqlState};
@@ -81,9 +80,8 @@ impl Database {
     }
 
     fn create(admin: &str, options: &str) -> Result<Self, Error> {
-        static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let name = format!("esker_test_{}_{number}", process::id());
+        // The name is random, because a database can outlive its test, and a long run uses each process id many times.
+        let name = format!("esker_test_{}", RandomState::new().hash_one(process::id()));
 
         execute(admin, &format!("CREATE DATABASE {name}{options}"))?;
         Ok(Self {
