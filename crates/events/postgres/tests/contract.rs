@@ -76,7 +76,11 @@ impl<const REMEMBERS: bool> Engine for Postgres<REMEMBERS> {
             "UPDATE esker.event_kinds SET events = events + 1 WHERE kind = 1",
         ),
         (Part::Figures, "DELETE FROM esker.event_kinds WHERE kind = 62"),
-        (Part::Log, "UPDATE esker.event_log SET last_offset = 3"),
+        // An offset passes the counter. If the counter went back instead, the open store could mend it first (DB-12).
+        (
+            Part::Log,
+            "UPDATE esker.event_removals SET seq = 1000 WHERE seq = (SELECT max(seq) FROM esker.event_removals)",
+        ),
         (Part::Log, "UPDATE esker.event_removals SET reason = 'mislaid'"),
     ];
     const FORGETTING: &'static [&'static str] = &[
