@@ -115,7 +115,8 @@ class Observer:
 @pytest.mark.parametrize(
     ("world", "language"),
     [
-        ("sqlite", "rust"),
+        # The built packages have no Rust example, so `.ci/parts/packages` leaves out the cases named `rust_worker`.
+        pytest.param("sqlite", "rust", id="sqlite-rust_worker"),
         ("sqlite", "python"),
         ("postgres", "node"),
         pytest.param("postgres", "rust", marks=pytest.mark.full_matrix),
