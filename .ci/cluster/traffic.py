@@ -26,6 +26,8 @@ TRY_AGAIN_LATER = 1013
 websocket._abnf.VALID_CLOSE_STATUS += (TRY_AGAIN_LATER,)
 
 PAUSE = 0.5
+# The worker that bypasses HAProxy claims every single job first. A burst exceeds its two processes.
+JOBS_IN_BURST = 6
 CONNECTION_ERRORS = (OSError, websocket.WebSocketException)
 
 
@@ -156,9 +158,9 @@ class Traffic:
         return "EOSE" in types
 
     def _enqueue(self) -> bool:
-        number = next(self._numbers)
-        self._task.enqueue(number)
-        self.jobs.append((number, time.monotonic()))
+        for number in itertools.islice(self._numbers, JOBS_IN_BURST):
+            self._task.enqueue(number)
+            self.jobs.append((number, time.monotonic()))
         return True
 
     @staticmethod
