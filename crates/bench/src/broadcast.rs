@@ -11,8 +11,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
 use esker_nostr::Keys;
-use esker_support::table;
-use esker_terminal::progress;
+use esker_support::{progress, table};
 use serde_json::json;
 use tokio::{sync::Notify, task::JoinSet};
 

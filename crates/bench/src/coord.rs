@@ -11,9 +11,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use comfy_table::Table;
 use esker_coord_api::{Payload, Store};
-use esker_support::format::counted;
-use esker_support::table;
-use esker_terminal::progress;
+use esker_support::{format::counted, progress, table};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;

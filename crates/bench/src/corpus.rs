@@ -15,11 +15,10 @@ use std::{
 use anyhow::Context as _;
 use esker_events_api::Clock;
 use esker_nostr::{Event, EventFields as _, EventId, Keys, PublicKey, kind};
-use esker_support::table;
-use esker_support::time::parse_time;
-use esker_terminal::{
+use esker_support::{
     lines::{self, Output},
-    progress,
+    progress, table,
+    time::parse_time,
 };
 
 use crate::{Program, random::Random};

@@ -5,8 +5,7 @@ use std::time::Instant;
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
 use esker_nostr::{EventFields as _, Keys};
-use esker_support::table;
-use esker_terminal::progress;
+use esker_support::{progress, table};
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet};
 

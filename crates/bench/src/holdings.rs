@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use esker_nostr::{Event, EventFields as _, EventId, PublicKey, kind};
-use esker_terminal::lines;
+use esker_support::lines;
 
 use crate::random::Random;
 

@@ -16,8 +16,7 @@ use anyhow::{Context as _, ensure};
 use clap::ValueEnum as _;
 use esker_events_api::Clock;
 use esker_nostr::Keys;
-use esker_support::table;
-use esker_terminal::progress;
+use esker_support::{progress, table};
 use serde_json::{Value, json};
 use tokio::{sync::oneshot, task::JoinSet};
 

@@ -15,8 +15,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use esker_nostr::Event;
-use esker_support::table;
-use esker_terminal::{lines, progress};
+use esker_support::{lines, progress, table};
 use serde_json::json;
 use tokio::{
     sync::{Mutex, mpsc},

@@ -4,8 +4,7 @@ use std::{io::Write as _, path::Path, time::Duration};
 
 use anyhow::Context as _;
 use comfy_table::Table;
-use esker_support::output;
-use esker_terminal::whole::WholeFile;
+use esker_support::{output, whole::WholeFile};
 
 use crate::Program;
 

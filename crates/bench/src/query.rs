@@ -12,8 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use comfy_table::Table;
-use esker_support::{output, table};
-use esker_terminal::progress;
+use esker_support::{output, progress, table};
 use serde_json::{Value, json};
 
 use crate::{

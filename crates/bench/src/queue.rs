@@ -14,8 +14,7 @@ use clap::ValueEnum;
 use esker_coord_api::{
     Attempt, CancellationToken, NewJob, Queue, QueueOptions, SettingsChange, Start, WorkOptions,
 };
-use esker_support::format::counted;
-use esker_support::table;
+use esker_support::{format::counted, table};
 
 use crate::{
     Program,

@@ -6,7 +6,7 @@
 use std::{env, path::PathBuf, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, bail};
-use esker_terminal::progress;
+use esker_support::progress;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     process::{Child, Command},

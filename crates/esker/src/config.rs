@@ -180,7 +180,7 @@ impl Config {
             .as_deref()
             .or_else(|| default_file.exists().then_some(default_file));
         if let Some(path) = file {
-            let text = esker_terminal::text::read_file(path)
+            let text = esker_support::encoding::read_file(path)
                 .map_err(|error| Usage(format!("cannot read {}: {error}", path.display())))?;
             file::read(&text, path, &mut values, &mut problems);
         }

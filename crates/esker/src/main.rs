@@ -6,7 +6,7 @@
 //!   `doctor/public.rs` goes through the proxy.
 //! - `config/`: keys, files, and the origin of each value. `config/keys/` declares each key.
 //! - `store.rs`: the one function that opens a store.
-//! - `backups.rs`: configures the backups that a running relay makes.
+//! - `backup/`: scheduled backups, and restores.
 //! - `system/`: everything that depends on the operating system.
 
 // Its `eprintln!` replaces that of the standard library, and leaves out secrets.
@@ -15,7 +15,7 @@ extern crate esker_jobs;
 
 mod acme_checks;
 mod administration;
-mod backups;
+mod backup;
 mod cli;
 mod commands;
 mod config;
@@ -39,8 +39,7 @@ use std::process::ExitCode;
 
 use esker_jobs::{exit, interrupt, location, logging, program, secrets, suggestion};
 use esker_relay::internal::ChangeError;
-use esker_support::{output, table};
-use esker_terminal::{lines, progress};
+use esker_support::{lines, output, progress, table};
 
 fn main() -> ExitCode {
     esker_jobs::system::run_main(run)

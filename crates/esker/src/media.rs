@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::backup::uploads::free_space;
 use anyhow::Context as _;
-use esker_backup::uploads::free_space;
 use esker_events_api::Check;
 use esker_external::internal::{HttpClient, RetryPolicy};
 use esker_relay::{

@@ -23,8 +23,8 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use crate::backup::uploads::{FileCounts, Transfer, media_folder};
 use anyhow::Context as _;
-pub(crate) use esker_backup::uploads::{FileCounts, Transfer, media_folder};
 use esker_coord::{Location, Store, sqlite::SCHEMA as COORDINATION};
 use esker_db_sqlite::{Database, Error, Schema, Snapshot};
 use esker_events::internal;

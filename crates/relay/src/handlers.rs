@@ -13,8 +13,8 @@
 use std::{borrow::Cow, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use esker_db_api::BoxFuture;
+use esker_events::{Turn, TurnError};
 use esker_events_api::{Outcome, Refused};
-use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields};
 use futures_util::FutureExt as _;
 use tokio::time::timeout;

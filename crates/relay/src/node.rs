@@ -30,8 +30,8 @@ use std::sync::{
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use esker_coord_api::{Store, Stream};
+use esker_events::{Turn, TurnError};
 use esker_events_api::{Clock, EventStore, Refused, quarantine::Destination};
-use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventId};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -153,7 +153,7 @@ impl Node {
     /// nodes can soon write again (DB-39).
     pub(crate) async fn begin_short(&self) -> Result<Turn<'_>, TurnError> {
         self.own_signer().await?;
-        esker_events_turn::internal::begin_short(&*self.store, &self.coordination).await
+        Turn::begin_short(&*self.store, &self.coordination).await
     }
 
     /// Returns the relay's signer. The first call loads its key, or creates it.

@@ -2,8 +2,8 @@
 
 use std::{borrow::Cow, error::Error, fmt::Display, iter::successors};
 
+use esker_events::TurnError;
 use esker_events_api::{Error as StoreError, Outcome, internal::ReasonPrefix};
-use esker_events_turn::TurnError;
 use esker_nostr::PublicKey;
 
 use crate::text::shorten;

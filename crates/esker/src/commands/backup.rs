@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use esker_backup::{is_intact, uploads::add_media};
+use crate::backup::{is_intact, uploads::add_media};
 use serde_json::json;
 
 use crate::{context::Context, exit::Exit, output, progress, store, table};

@@ -17,8 +17,8 @@ use std::{
     time::Duration,
 };
 
+use crate::backup::uploads::mirror;
 use anyhow::Context as _;
-use esker_backup::uploads::mirror;
 use esker_coord::Location;
 use esker_relay::internal::{CopySource, StoreCopy, copy_store, is_same_store};
 use serde_json::json;

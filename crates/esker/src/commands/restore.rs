@@ -1,6 +1,6 @@
 //! `esker restore`: brings back a backup, without undoing bans and deletions (RELAY-104, 105).
 //!
-//! The command has three forms. [`esker_backup::restore`] and the relay do most of their work.
+//! The command has three forms. [`crate::backup::restore`] and the relay do most of their work.
 //!
 //! - [`replace`] swaps the SQLite file for a backup, and keeps the previous file beside it.
 //! - [`finish_in_place`] finishes a restore that another tool has made, such as `pg_restore`.
@@ -24,12 +24,12 @@ mod report;
 
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
-use esker_backup::{
+use crate::backup::{
     BackupError,
     restore::{RestoreMode, RestoreReport, Restorer, SourceStore},
     uploads::mirror,
 };
+use anyhow::{Context as _, bail};
 use esker_coord::Location;
 use esker_db_sqlite::internal::{ensure_log_present, find_damage};
 use esker_nostr::Filter;

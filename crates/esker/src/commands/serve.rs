@@ -30,7 +30,7 @@ use serde_json::json;
 
 use self::tls::Tls;
 use crate::{
-    backups,
+    backup,
     config::Config,
     context::Context,
     exit::{Exit, Usage},
@@ -211,7 +211,7 @@ fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, s
     // The list of values that the console shows. At the start, the first and the latest configuration are the same.
     configured.configured = effective::values(config, config);
 
-    let mut builder = backups::add(builder, config, store.database());
+    let mut builder = backup::setup::add(builder, config, store.database());
     // A probe is a check in the relay's health report.
     if let Ok(location) = store::configured(config) {
         let space = FreeSpace::of(config, &location);

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use esker_backup::uploads::{FileCounts, Transfer, mirror};
+use crate::backup::uploads::{FileCounts, Transfer, mirror};
 
 use super::{OpenStore, give_media, user_of};
 

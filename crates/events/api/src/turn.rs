@@ -1,7 +1,7 @@
 //! An engine's part of a write turn (STORE-T01 to T03).
 //!
 //! A *write turn* is a transaction in which a caller reads, decides and writes, while other writers wait.
-//! `esker-events-turn` joins this part with the coordination store's, so that events and jobs commit together.
+//! `esker_events::Turn` joins this part with the coordination store's, so that events and jobs commit together.
 //!
 //! The *coordination store* holds the job queues and streams, in the same database. It owns the turn's transaction, and
 //! *lends* it to the event store's engine for each call, as the parameter `held`. The transaction's type is erased,

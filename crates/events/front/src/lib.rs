@@ -118,6 +118,8 @@ pub mod internal;
 mod mirror;
 mod open;
 mod preset;
+#[cfg(feature = "coord")]
+mod turn;
 mod verify;
 #[cfg(feature = "coord")]
 mod write_turn;
@@ -145,7 +147,7 @@ pub use preset::{Preset, Settings};
 #[cfg(feature = "coord")]
 pub use {
     esker_coord as coord,
-    esker_events_turn::{Turn, TurnError},
+    turn::{Turn, TurnError},
     write_turn::open_with_coordination,
 };
 

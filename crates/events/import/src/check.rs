@@ -12,7 +12,7 @@ use std::{
 
 use esker_events_api::EventStore;
 use esker_nostr::{Event, EventFields as _, EventId};
-use esker_terminal::text::from_windows_1252;
+use esker_support::encoding::from_windows_1252;
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::oneshot};
 

@@ -11,9 +11,9 @@ use std::{
 };
 
 use esker_nostr::text::printable;
-use esker_terminal::{
+use esker_support::{
     content::{self, Format},
-    lines, text,
+    encoding, lines,
 };
 use indicatif::ProgressBar;
 use tempfile::NamedTempFile;
@@ -173,7 +173,7 @@ impl Unpacker<'_> {
                 database::read(&copy, sink)
             }
             Format::Unsupported(what) => Err(SourceError::Unsupported(what)),
-            _ => Ok(splitter::split(text::decoded(input)?, sink)?),
+            _ => Ok(splitter::split(encoding::decoded(input)?, sink)?),
         }
     }
 

@@ -3,8 +3,8 @@
 use std::{future::poll_fn, sync::Arc, task::Poll};
 
 use esker_coord_api::Store;
+use esker_events::{Turn, TurnError};
 use esker_events_api::Outcome;
-use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields, Filter};
 use esker_testing::rules::skip;
 

@@ -9,7 +9,7 @@
 
 use std::net::SocketAddr;
 
-use esker_events_turn::TurnError;
+use esker_events::TurnError;
 use esker_nostr::{EventId, PublicKey, nip19};
 
 use crate::{node::ChangeError, services::ServiceError};

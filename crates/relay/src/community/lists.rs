@@ -10,8 +10,8 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use esker_events::{Turn, TurnError};
 use esker_events_api::{Error, EventStore};
-use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields, Filter, Keys, PublicKey};
 
 use crate::{

@@ -20,7 +20,7 @@ mod requests;
 use std::sync::Arc;
 
 use esker_db_api::BoxFuture;
-use esker_events_turn::{Turn, TurnError};
+use esker_events::{Turn, TurnError};
 use esker_nostr::{Event, Filter, PublicKey};
 
 use self::invites::{Invite, InviteRecord, InviteState, Invites};

@@ -9,7 +9,7 @@
 //! priority. The blob is read and saved within one `Turn`, an exclusive write transaction.
 
 use esker_coord_api::{Attempt, NewJob};
-use esker_events_turn::{Turn, TurnError};
+use esker_events::{Turn, TurnError};
 use esker_nostr::EventId;
 
 /// The name of the blob, which is a series of entries, the oldest first.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use esker_events_turn::{Turn, TurnError};
+use esker_events::{Turn, TurnError};
 use esker_nostr::Filter;
 use serde::{Deserialize, Serialize};
 

@@ -19,11 +19,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use esker_coord_api::NewJob;
+use esker_events::Turn;
 use esker_events_api::{
     Change, Guard as _, LogPosition, LogTail, Tailed,
     search::{Candidate, Matcher},
 };
-use esker_events_turn::Turn;
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, kind};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -88,14 +88,14 @@ impl OwnAnswers {
         format!("{POSITIONS_BLOB}.{hook}.answers")
     }
 
-    pub(super) async fn read(turn: &mut Turn<'_>, hook: &Hook) -> Result<Self, esker_events_turn::TurnError> {
+    pub(super) async fn read(turn: &mut Turn<'_>, hook: &Hook) -> Result<Self, esker_events::TurnError> {
         let name = Self::blob_name(&hook.name);
         let state = turn.state(&name).await?.unwrap_or_default();
         let ids = state.as_chunks().0.iter().map(|id| EventId(*id)).collect();
         Ok(Self { name, ids })
     }
 
-    pub(super) async fn save(self, turn: &mut Turn<'_>) -> Result<(), esker_events_turn::TurnError> {
+    pub(super) async fn save(self, turn: &mut Turn<'_>) -> Result<(), esker_events::TurnError> {
         let state = (!self.ids.is_empty()).then(|| self.ids.iter().flat_map(|id| id.0).collect());
         turn.save_state(&self.name, state).await
     }

@@ -13,8 +13,8 @@
 use std::{io, process::Stdio, sync::Arc, time::Duration};
 
 use esker_coord_api::{Attempt, JobError};
+use esker_events::{Turn, TurnError};
 use esker_events_api::Outcome;
-use esker_events_turn::{Turn, TurnError};
 use esker_external::internal::{EXIT_FAIL, Exchange, Finished, Program, Scope, shell};
 use esker_nostr::{Event, EventFields, Filter, Keys, kind};
 use serde::Deserialize;

@@ -13,7 +13,7 @@
 
 use std::{collections::HashSet, ops::Range};
 
-use esker_events_turn::{Turn, TurnError};
+use esker_events::{Turn, TurnError};
 use esker_nostr::EventId;
 
 use super::follower;

@@ -22,8 +22,8 @@
 
 use std::collections::BTreeMap;
 
+use esker_events::{Turn, TurnError};
 use esker_events_api::{Error, EventStore};
-use esker_events_turn::{Turn, TurnError};
 use esker_nostr::hex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};

@@ -9,7 +9,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use esker_events_turn::TurnError;
+use esker_events::TurnError;
 use tokio::time::Instant;
 
 use super::{

@@ -19,7 +19,7 @@
 
 use std::{collections::HashSet, io, sync::Arc, time::Duration};
 
-use esker_events_turn::TurnError;
+use esker_events::TurnError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{

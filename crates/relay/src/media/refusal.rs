@@ -5,7 +5,7 @@
 use std::{borrow::Cow, collections::BTreeMap, io};
 
 use axum::response::Response;
-use esker_events_turn::TurnError;
+use esker_events::TurnError;
 use esker_nostr::{PublicKey, nip19::npub};
 use esker_support::prometheus::MetricFamily;
 use hyper::{

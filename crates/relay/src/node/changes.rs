@@ -53,7 +53,7 @@ pub enum ChangeError {
     Events(#[from] esker_events_api::Error),
     /// The transaction that stores the change together with the relay's lists of members and rooms failed.
     #[error("the change could not be stored: {0}")]
-    Turn(#[from] esker_events_turn::TurnError),
+    Turn(#[from] esker_events::TurnError),
 }
 
 /// A node's position in the stream of settings.

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use esker_events_turn::{Turn, TurnError};
+use esker_events::{Turn, TurnError};
 
 use super::{ChangeError, Node, SETTINGS_STREAM, SettingsDiff, journal};
 use crate::settings::{Record, Settings};

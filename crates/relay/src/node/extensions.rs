@@ -16,8 +16,8 @@
 use std::{any::Any, collections::HashMap, sync::Arc};
 
 use esker_db_api::BoxFuture;
+use esker_events::{Turn, TurnError};
 use esker_events_api::vanish;
-use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, PublicKey};
 
 use super::{ChangeError, Node, Restore, Transfer, VisibilityRule};

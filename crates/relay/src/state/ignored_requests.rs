@@ -8,8 +8,8 @@
 
 use std::{collections::HashSet, sync::Arc};
 
+use esker_events::TurnError;
 use esker_events_api::{Outcome, vanish};
-use esker_events_turn::TurnError;
 use esker_nostr::{Event, EventFields as _};
 
 use super::vanish::stored_after;

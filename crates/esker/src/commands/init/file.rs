@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow};
-use esker_terminal::whole::WholeFile;
+use esker_support::whole::WholeFile;
 
 use super::shown;
 use crate::{exit::Usage, system};

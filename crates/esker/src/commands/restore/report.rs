@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use esker_backup::restore::{RestoreMode, RestoreReport};
+use crate::backup::restore::{RestoreMode, RestoreReport};
 use esker_coord::engine::with_sources;
 use esker_nostr::kind;
 use esker_relay::internal::{AccessRule, Carried, LaterGrants, Merged, Subject};

@@ -3,12 +3,12 @@
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use esker_events::{Turn, TurnError};
 use esker_events_api::{
     BoxFuture, Check, Clock, Error, EventStore, Filters, Guarded, Options, Outcome, PageLimits, Query,
     Reconcile, Stats, sums::PRIVATE,
 };
 use esker_events_memory::MemoryStore;
-use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, Filter, SortedList, negentropy::Role};
 
 use super::{

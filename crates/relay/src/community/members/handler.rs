@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use esker_db_api::BoxFuture;
-use esker_events_turn::Turn;
+use esker_events::Turn;
 use esker_nostr::{Event, EventFields};
 use parking_lot::Mutex;
 

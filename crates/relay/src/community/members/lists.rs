@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
 };
 
-use esker_events_turn::{Turn, TurnError};
+use esker_events::{Turn, TurnError};
 use esker_nostr::{Event, EventFields, Filter, PublicKey, kind};
 
 use super::invites::InviteState;

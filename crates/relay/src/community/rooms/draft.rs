@@ -21,7 +21,7 @@ use std::{
     sync::Arc,
 };
 
-use esker_events_turn::{Turn, TurnError};
+use esker_events::{Turn, TurnError};
 use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 
 use super::{Edit, Edits, Flag, Rank, Room, Rooms, Standing, state::record};

@@ -19,8 +19,8 @@ use std::{
 };
 
 use esker_db_api::BoxFuture;
+use esker_events::Turn;
 use esker_events_api::{Outcome, Refused};
-use esker_events_turn::Turn;
 use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
 
 use super::{Edits, Request, RoomDraft, Rooms, events, may_create, permissions::evidence, room_of};

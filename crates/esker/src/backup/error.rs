@@ -8,11 +8,11 @@ use esker_relay::{
 };
 use esker_support::format::bytes;
 
-pub type Result<T, E = BackupError> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = BackupError> = std::result::Result<T, E>;
 
 /// A backup or a restore has failed.
 #[derive(Debug, thiserror::Error)]
-pub enum BackupError {
+pub(crate) enum BackupError {
     #[error("cannot use {}", .0.display())]
     Folder(PathBuf, #[source] io::Error),
     #[error("cannot open {}", .0.display())]
@@ -22,6 +22,7 @@ pub enum BackupError {
     NoRoom { size: u64, free: u64 },
     #[error("cannot copy the uploaded files to {}", .0.display())]
     Uploads(PathBuf, #[source] ServiceError),
+    #[cfg(not(feature = "media"))]
     #[error(
         "the store has uploaded files, but this build cannot store files; rebuild with `--features media`"
     )]

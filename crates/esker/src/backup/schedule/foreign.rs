@@ -11,7 +11,7 @@ use esker_relay::internal::{Finding, Level};
 use esker_support::format::counted;
 
 use super::{BackupFile, CHECK, DAMAGED};
-use crate::{Result, open_events};
+use crate::backup::{Result, open_events};
 
 /// The newest intact backup of another store. Among several other stores, it is that with the most events.
 pub(super) struct ForeignBackup {

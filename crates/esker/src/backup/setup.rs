@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_backup::schedule::{BackupSchedule, CHECK};
+use crate::backup::schedule::{BackupSchedule, CHECK};
 use esker_db_sqlite::Database;
 use esker_relay::{
     Builder,

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use esker_support::files;
+use crate::files;
 use tempfile::{Builder, NamedTempFile};
 
 /// A file that gets its name when it is [finished](Self::finish). Dropping it leaves nothing, and an older file

@@ -1,5 +1,3 @@
-//! Internal to Esker. Applications use `esker-events`.
-//!
 //! The write turn: one transaction over the event store and the coordination store (STORE-T01 to T03).
 //!
 //! The event store holds Nostr events, and the coordination store holds jobs, streams and their consumers' offsets.
@@ -8,7 +6,7 @@
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
-use esker_coord_api::{Effects, Store, Transaction};
+use esker_coord::{Effects, Store, Transaction};
 use esker_events_api::{Error as StoreError, EventStore, Outcome, turn::EngineTurn};
 use esker_nostr::{Event, EventError, EventId, Filter};
 
@@ -24,7 +22,7 @@ pub enum TurnError {
     Events(#[from] StoreError),
     /// The coordination store failed, or the commit did.
     #[error(transparent)]
-    Coordination(#[from] esker_coord_api::Error),
+    Coordination(#[from] esker_coord::Error),
     /// The two stores are not on one database handle.
     #[error(
         "the event store and the coordination store were opened separately; open both with `esker_events::open_with_coordination`"
@@ -68,8 +66,10 @@ impl<'s> Turn<'s> {
         Ok(turn)
     }
 
-    /// Begins a turn with the short time limits of Esker's own transactions.
-    async fn begin_short(store: &'s dyn EventStore, coordination: &Store) -> Result<Self, TurnError> {
+    /// Begins a turn for Esker's own code, which never blocks its thread. PostgreSQL rolls such a turn back soon after
+    /// its process has gone silent (DB-39).
+    #[doc(hidden)]
+    pub async fn begin_short(store: &'s dyn EventStore, coordination: &Store) -> Result<Self, TurnError> {
         let (events, held) = store.begin_turn().await?;
         Ok(Self {
             transaction: coordination.continue_held(held).ok_or(TurnError::Separate)?,
@@ -175,20 +175,5 @@ impl<'s> Turn<'s> {
             return Err(TurnError::Broken);
         }
         Ok(())
-    }
-}
-
-/// Parts that the relay shares with this crate. They may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    use super::{EventStore, Store, Turn, TurnError};
-
-    /// Begins a turn for Esker's own code, which never blocks its thread. PostgreSQL rolls such a turn back soon after
-    /// its process has gone silent (DB-39).
-    pub async fn begin_short<'s>(
-        store: &'s dyn EventStore,
-        coordination: &Store,
-    ) -> Result<Turn<'s>, TurnError> {
-        Turn::begin_short(store, coordination).await
     }
 }

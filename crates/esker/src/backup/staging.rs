@@ -21,7 +21,7 @@ use esker_db_sqlite::{
 use esker_support::files::{copy_access, flush_name, unless_missing};
 use tempfile::TempDir;
 
-use crate::{BackupError, Result};
+use crate::backup::{BackupError, Result};
 
 /// A database file in a temporary folder beside the store. Dropping this value removes the folder.
 pub(super) struct StagedCopy {

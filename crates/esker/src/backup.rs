@@ -1,22 +1,22 @@
-//! Internal to Esker. Makes, verifies and restores the backups of a SQLite store, with its uploaded files.
+//! Makes, verifies and restores the backups of a SQLite store, with its uploaded files.
 //!
-//! - `schedule.rs`: the backups that a running relay makes, and their line in the health report.
+//! - `schedule.rs`: the backups that a running relay makes, and their line in the health report. `setup.rs` reads `[backup]`.
 //! - `restore.rs` prepares a backup in a temporary copy, and `staging.rs` swaps that copy with the store.
 //! - `uploads.rs` copies the uploaded files along with their store.
-#![doc(hidden)]
 
 mod error;
-pub mod restore;
-pub mod schedule;
+pub(crate) mod restore;
+pub(crate) mod schedule;
+pub(crate) mod setup;
 mod staging;
-pub mod uploads;
+pub(crate) mod uploads;
 
 use std::path::Path;
 
 use esker_events_api::{EventStore, LogTail, Options, Quarantine as _};
 use esker_events_sqlite::{Settings, SqliteStore};
 
-pub use crate::error::{BackupError, Result};
+pub(crate) use self::error::{BackupError, Result};
 
 /// Opens the events of a backup for reading.
 async fn open_events(file: &Path) -> Result<SqliteStore> {
@@ -42,7 +42,7 @@ async fn read_all_events(store: &dyn EventStore) -> Result<()> {
 }
 
 /// Returns `true` if no event of a backup is damaged.
-pub async fn is_intact(file: &Path) -> Result<bool> {
+pub(crate) async fn is_intact(file: &Path) -> Result<bool> {
     let store = open_events(file).await?;
 
     read_all_events(&store).await?;

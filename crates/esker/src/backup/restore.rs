@@ -38,64 +38,64 @@ use esker_relay::{
     },
 };
 
-use crate::{
+use crate::backup::{
     BackupError, Result,
     staging::StagedCopy,
     uploads::{Transfer, media_folder, mirror},
 };
 
 /// Restores a store, with the options that its relay has.
-pub struct Restorer {
+pub(crate) struct Restorer {
     /// The store's file. Temporary copies are made beside it.
-    pub file: PathBuf,
+    pub(crate) file: PathBuf,
     /// The options with which the store's database is opened.
-    pub database: Options,
+    pub(crate) database: Options,
     /// The options of the event store.
-    pub events: esker_events_api::Options,
+    pub(crate) events: esker_events_api::Options,
     /// The settings of the event store's SQLite engine.
-    pub rows: esker_events_sqlite::Settings,
+    pub(crate) rows: esker_events_sqlite::Settings,
     /// The relay's configuration.
-    pub rules: Rules,
+    pub(crate) rules: Rules,
     /// The folder of the store's uploaded files, and the id of the system user who must own them, if any.
-    pub media: Option<(PathBuf, Option<u32>)>,
-    pub mode: RestoreMode,
+    pub(crate) media: Option<(PathBuf, Option<u32>)>,
+    pub(crate) mode: RestoreMode,
 }
 
 /// The operator's choices for a restore or a merge.
 #[derive(Clone, Copy)]
-pub struct RestoreMode {
+pub(crate) struct RestoreMode {
     /// Also carries over the memberships and roles that were granted after the backup (RELAY-163).
-    pub takes_grants: bool,
+    pub(crate) takes_grants: bool,
     /// Works on a temporary copy, and changes nothing (RELAY-167).
-    pub is_dry_run: bool,
+    pub(crate) is_dry_run: bool,
 }
 
 /// An open store that a restore or a merge reads from, such as a backup or the previous store. A dry run also writes
 /// to one, which is then a temporary copy.
-pub struct SourceStore {
-    pub relay: Relay,
+pub(crate) struct SourceStore {
+    pub(crate) relay: Relay,
     /// Keeps the temporary copy, if the store is one. A file of an older version is upgraded in such a copy.
     _copy: Option<StagedCopy>,
 }
 
 /// The outcome of a restore, for the operator.
 #[derive(Default)]
-pub struct RestoreReport {
+pub(crate) struct RestoreReport {
     /// The number of events in the restored store. `None` for a job database, which has no event tables.
-    pub events: Option<u64>,
+    pub(crate) events: Option<u64>,
     /// The path to which the previous store was moved. `None` in a dry run, or if there was no previous store.
-    pub aside: Option<PathBuf>,
+    pub(crate) aside: Option<PathBuf>,
     /// The previous store's decisions that were repeated in the restored one.
-    pub carried: Option<Carried>,
+    pub(crate) carried: Option<Carried>,
     /// The reason why the previous store's decisions were not all carried over.
-    pub unreadable: Option<BackupError>,
+    pub(crate) unreadable: Option<BackupError>,
     /// True if the backup is a job database, and the previous store shows no sign of decisions that the restore could
     /// undo.
-    pub has_only_jobs: bool,
+    pub(crate) has_only_jobs: bool,
     /// The problems of the backup.
-    pub problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
     /// The limits on readers and writers that the backup records, and that the restored relay may lack (RELAY-164).
-    pub missing_access: Vec<AccessRule>,
+    pub(crate) missing_access: Vec<AccessRule>,
 }
 
 impl From<Relay> for SourceStore {
@@ -106,7 +106,12 @@ impl From<Relay> for SourceStore {
 
 impl RestoreReport {
     /// Repeats the decisions of the previous store in the restored one, and records the result.
-    pub async fn carry_over(&mut self, previous: Result<SourceStore>, restored: &Relay, mode: RestoreMode) {
+    pub(crate) async fn carry_over(
+        &mut self,
+        previous: Result<SourceStore>,
+        restored: &Relay,
+        mode: RestoreMode,
+    ) {
         let carrying = async {
             let previous = previous?;
             let carried = Box::pin(carry_over(&previous.relay, restored, mode.takes_grants)).await;
@@ -122,7 +127,7 @@ impl RestoreReport {
     /// Makes the restored store ready for clients: it notes the access rules of the backup that the relay may lack, and
     /// publishes the lists of its rooms (NIP-29 groups) again. A failure is only reported, because the store is still
     /// worth having.
-    pub async fn finish(&mut self, restored: &Relay) {
+    pub(crate) async fn finish(&mut self, restored: &Relay) {
         match finish_restore(restored).await {
             Ok(missing) => self.missing_access = missing,
             Err(error) => self.problems.push(format!(
@@ -134,7 +139,7 @@ impl RestoreReport {
 
 impl Restorer {
     /// Replaces the store with a backup, and keeps the present store beside it. `options` open the backup.
-    pub async fn replace(&self, backup: &Path, options: &Options) -> Result<RestoreReport> {
+    pub(crate) async fn replace(&self, backup: &Path, options: &Options) -> Result<RestoreReport> {
         if !self.mode.is_dry_run {
             self.ensure_unused()?;
         }
@@ -156,7 +161,7 @@ impl Restorer {
     }
 
     /// Opens a backup of any version, and never changes it.
-    pub async fn open_source(&self, path: &Path, options: &Options) -> Result<SourceStore> {
+    pub(crate) async fn open_source(&self, path: &Path, options: &Options) -> Result<SourceStore> {
         let error = match open_read_only(path, options, &[COORDINATION, EVENTS]) {
             Ok(database) => return Ok(self.relay(coordination(&database), database)?.into()),
             Err(error) => error,
@@ -173,12 +178,12 @@ impl Restorer {
     }
 
     /// Opens a temporary copy of a SQLite store.
-    pub async fn copy_of_file(&self, path: &Path, options: &Options) -> Result<SourceStore> {
+    pub(crate) async fn copy_of_file(&self, path: &Path, options: &Options) -> Result<SourceStore> {
         self.open_copy(self.stage(path, options).await?)
     }
 
     /// Opens a temporary copy of a store on another engine, which is only read.
-    pub async fn copy_of_relay(&self, relay: &Relay) -> Result<SourceStore> {
+    pub(crate) async fn copy_of_relay(&self, relay: &Relay) -> Result<SourceStore> {
         let target = self.open_copy(StagedCopy::empty(&self.file)?)?;
 
         let stores = |relay: &Relay| (Arc::clone(&relay.0), relay.1.clone());

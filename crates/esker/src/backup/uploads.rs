@@ -6,13 +6,13 @@
 use std::path::{Path, PathBuf};
 
 use esker_events_api::EventStore;
-pub use esker_relay::internal::FileCounts;
+pub(crate) use esker_relay::internal::FileCounts;
 
-use crate::{BackupError, Result, open_events};
+use crate::backup::{BackupError, Result, open_events};
 
 /// Why uploaded files are copied to another folder. That decides how existing files are compared.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Transfer {
+pub(crate) enum Transfer {
     /// For a backup or a copy. These are made often, so only the sizes of files are compared.
     Copy,
     /// For a restore. The hashes of files are compared too.
@@ -25,12 +25,12 @@ pub enum Transfer {
 }
 
 /// The usual folder for the uploaded files of a SQLite file, which may be a backup.
-pub fn media_folder(file: &Path) -> PathBuf {
+pub(crate) fn media_folder(file: &Path) -> PathBuf {
     esker_db_sqlite::internal::with_suffix(file, "-media")
 }
 
 /// The free bytes of the disk that has this path.
-pub fn free_space(path: &Path) -> Option<u64> {
+pub(crate) fn free_space(path: &Path) -> Option<u64> {
     Some(esker_db_sqlite::internal::disk(path).ok()?.free)
 }
 
@@ -40,7 +40,7 @@ pub fn free_space(path: &Path) -> Option<u64> {
 /// Files are hard-linked where possible. `user` is the id of the system user who must own them, if any. The files of
 /// other users are copied instead, because a hard link keeps its owner.
 #[cfg(feature = "media")]
-pub async fn mirror(
+pub(crate) async fn mirror(
     store: &dyn EventStore,
     sources: &[PathBuf],
     folder: &Path,
@@ -78,7 +78,7 @@ pub async fn mirror(
 
 /// A build without uploads can only confirm that the store has no uploaded files.
 #[cfg(not(feature = "media"))]
-pub async fn mirror(
+pub(crate) async fn mirror(
     store: &dyn EventStore,
     _sources: &[PathBuf],
     _folder: &Path,
@@ -96,7 +96,7 @@ pub async fn mirror(
 
 /// Fills `folder` with the uploaded files that a backup lists. `sources` is empty if the files are in a bucket, and
 /// nothing is copied then.
-pub async fn add_media(backup: &Path, sources: &[PathBuf], folder: &Path) -> Result<FileCounts> {
+pub(crate) async fn add_media(backup: &Path, sources: &[PathBuf], folder: &Path) -> Result<FileCounts> {
     if sources.is_empty() {
         return Ok(FileCounts::default());
     }

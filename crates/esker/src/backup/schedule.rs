@@ -44,13 +44,13 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use self::foreign::ForeignBackup;
-use crate::{
+use crate::backup::{
     BackupError, Result, is_intact,
     uploads::{FileCounts, add_media, media_folder},
 };
 
 /// The name of the line in the health report.
-pub const CHECK: &str = "backup";
+pub(crate) const CHECK: &str = "backup";
 
 /// The suffix of a backup's name until its events are verified.
 const UNVERIFIED: &str = ".unverified";
@@ -69,13 +69,13 @@ const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 const MIN_FREE_BYTES: u64 = 256 << 20;
 
 /// The folder and the interval of scheduled backups.
-pub struct BackupSchedule {
-    pub folder: PathBuf,
-    pub interval: Duration,
+pub(crate) struct BackupSchedule {
+    pub(crate) folder: PathBuf,
+    pub(crate) interval: Duration,
     /// The number of intact backups that are kept.
-    pub keep: usize,
+    pub(crate) keep: usize,
     /// The folder of the store's uploaded files.
-    pub media: Option<PathBuf>,
+    pub(crate) media: Option<PathBuf>,
 }
 
 /// The state that the backup task, `repairs.rs` and the health report share.
@@ -125,7 +125,7 @@ fn has_free_space(free: u64, size: u64) -> bool {
 
 impl BackupSchedule {
     /// Gives a relay the service that makes the backups, and its line of the health report.
-    pub fn add_to(self, builder: Builder, database: Database) -> Builder {
+    pub(crate) fn add_to(self, builder: Builder, database: Database) -> Builder {
         let name = database.path().file_name().unwrap_or_default().to_string_lossy();
         let backups = Arc::new(BackupService {
             schedule: self,

@@ -17,7 +17,7 @@ use esker_relay::{Service, ServiceError};
 use tokio::time::{Instant, sleep};
 
 use super::{BackupFile, BackupService, DAMAGED, POLL_INTERVAL};
-use crate::{
+use crate::backup::{
     Result, read_all_events,
     uploads::{Transfer, add_media, media_folder, mirror},
 };
