@@ -23,12 +23,10 @@
 mod admin;
 mod budget;
 mod debug;
-mod deprecated;
 mod durations;
 mod engine;
 mod error;
 mod locks;
-mod log_targets;
 mod name;
 mod payload;
 mod queues;
@@ -47,11 +45,6 @@ pub use admin::{
     slices::BulkOperation,
 };
 pub use budget::Budget;
-#[expect(deprecated, reason = "older programs import these")]
-pub use deprecated::{
-    Cursor, EnqueueOptions, FiringRoom, MOST_REPLAYED, MOST_SETTLED, NewSchedule, Settlement, claim_order,
-    extent, has_lapsed, settles, spent_error,
-};
 pub use engine::{Engine, EngineEffects, EngineTransaction, Firing, LockAttempt, NextTime, SavedOffset};
 pub use error::{Error, Result, with_sources};
 pub use esker_db_api::{
@@ -81,8 +74,6 @@ pub use queues::{
     settings::{Controls, Gate, MAX_TURNS_PER_CLAIM, QueueSettings, Rate, SettingsChange},
     task::{Task, Tasks},
 };
-#[doc(hidden)]
-pub use queues::{last_error::EXPIRED, last_error::FAILED, last_error::MAX_ATTEMPTS};
 pub use schedules::{
     schedule::{CheckedSchedule, MAX_FIRED, Schedule},
     scheduler::SchedulerOptions,

@@ -461,9 +461,6 @@ mod open;
 #[cfg(feature = "sqlite")]
 mod sqlite_url;
 
-#[doc(inline)]
-#[expect(deprecated, reason = "older programs import it")]
-pub use esker_coord_api::EnqueueOptions;
 #[cfg(feature = "tower")]
 pub use esker_coord_api::serve;
 #[doc(inline)]
@@ -512,8 +509,7 @@ pub mod postgres {
 pub mod sqlite {
     pub use esker_coord_sqlite::rusqlite;
     #[doc(hidden)]
-    #[expect(deprecated, reason = "older programs import it")]
-    pub use esker_coord_sqlite::{Clock, HeldTransaction, Outcome, Schema, Transaction};
+    pub use esker_coord_sqlite::{Clock, HeldTransaction, Outcome, Schema};
     #[doc(inline)]
     pub use esker_coord_sqlite::{
         Database, Effects, Error, Join, Options, SCHEMA, Savepoint, Settings, Snapshot, SqliteEngine,
@@ -540,12 +536,6 @@ pub mod engine {
         NextTime, ReadFrom, SavedOffset, Spec, StepAction, StepCall, StepReply, WakeHub, backoff, channels,
         claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable, is_suspect,
         last_attempt_error, sleep, with_sources,
-    };
-    #[doc(hidden)]
-    #[expect(deprecated, reason = "older programs import these")]
-    pub use esker_coord_api::{
-        Cursor, FiringRoom, MOST_REPLAYED, MOST_SETTLED, NewSchedule, Settlement, Start, claim_order, extent,
-        has_lapsed, settles, spent_error,
     };
 
     #[doc(hidden)]

@@ -265,8 +265,7 @@ fn cj_10_a_worker_of_typed_jobs_can_be_spawned(store: esker_coord::Store) {
 fn every_name_of_the_api_is_in_this_crate() {
     let here = include_str!("../src/lib.rs");
     let here: Vec<&str> = here.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
-    // A hidden name repeats one that has a place of its own.
-    let api = include_str!("../../api/src/lib.rs").replace("#[doc(hidden)]\npub use ", "");
+    let api = include_str!("../../api/src/lib.rs");
     for exported in api
         .split("\npub use ")
         .skip(1)

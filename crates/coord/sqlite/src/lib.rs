@@ -49,7 +49,6 @@
 //! - `queues/keys.sql` and `queues/journal.sql`: triggers that maintain unique and serial keys, and write journals.
 
 mod admin;
-mod deprecated;
 mod engine;
 mod error;
 mod locks;
@@ -63,8 +62,6 @@ mod wakes;
 mod worker;
 mod workflows;
 
-#[expect(deprecated, reason = "older programs import it")]
-pub use deprecated::Transaction;
 pub use engine::{Settings, SqliteEngine};
 pub use error::Error;
 #[doc(hidden)]

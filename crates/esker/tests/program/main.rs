@@ -14,7 +14,6 @@ mod coordination;
 mod copying;
 mod copying_state;
 mod crash;
-mod deprecated;
 mod doctor;
 mod durations;
 mod embedding;

@@ -8,7 +8,7 @@
 use std::fmt;
 
 use crate::{
-    Error, Gate, Name, NewJob, Queue, QueueSettings, Result, SettingsChange, Store, log_targets,
+    Error, Gate, Name, NewJob, Queue, QueueSettings, Result, SettingsChange, Store,
     queues::owners::{Owners, Setting, SettingsEdit, UNNAMED, add_owner},
 };
 
@@ -128,7 +128,6 @@ impl Declarations {
             let new = setting.value(&gate.settings);
             if old != new && before.is_set_by_operator(setting, &settings) {
                 tracing::warn!(
-                    target: log_targets::DECLARATIONS,
                     queue = queue.name(),
                     "the app's code resets {} to {}, which an operator had set to {}",
                     setting.as_str(),

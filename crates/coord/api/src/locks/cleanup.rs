@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::engine::LockRequest;
-use crate::{Error, Name, Outcome, Result, Store, log_targets};
+use crate::{Error, Name, Outcome, Result, Store};
 
 /// The longest time for which a caller waits for a cleanup. The cleanup continues after it.
 pub(super) const CLEANUP_WAIT: Duration = Duration::from_secs(1);
@@ -137,7 +137,6 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
 
         if !error.is_transient() || began.elapsed().as_secs() >= ttl.unsigned_abs() {
             tracing::warn!(
-                target: log_targets::LOCK,
                 %lock,
                 error = error.report(),
                 "could not release a lock; it expires within {ttl} s"
@@ -146,12 +145,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
         }
         // Only the first failure is logged.
         if backoff.taken() == 0 {
-            tracing::warn!(
-                target: log_targets::LOCK,
-                %lock,
-                error = error.report(),
-                "could not release a lock; retrying"
-            );
+            tracing::warn!(%lock, error = error.report(), "could not release a lock; retrying");
         }
         backoff.wait().await;
     }

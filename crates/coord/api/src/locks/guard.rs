@@ -35,7 +35,7 @@ use super::{
     waiter::Waiter,
 };
 use crate::{
-    Error, LocalName, Lock, Name, Result, Store, log_targets,
+    Error, LocalName, Lock, Name, Result, Store,
     queues::options::{ceil_seconds, positive},
 };
 
@@ -124,7 +124,6 @@ impl GuardRequest {
                 Err(error) if error.is_transient() && !self.waiter.request.is_first => {
                     if backoff.taken() == 0 {
                         tracing::warn!(
-                            target: log_targets::LOCK,
                             lock = %self.waiter.request.name,
                             error = error.report(),
                             "could not request a lock; retrying"

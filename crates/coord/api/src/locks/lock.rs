@@ -17,7 +17,6 @@ use super::lease::Lease;
 use crate::{
     Error, Name, Result,
     engine::full::FullEngine,
-    log_targets,
     queues::options::{positive, renewable},
 };
 
@@ -107,12 +106,7 @@ impl Lock {
     /// Renews the lock at the times that `lease` sets, and logs failed attempts. Returns as `keep` does.
     pub(super) async fn keep_lease(&self, lease: &Lease, ttl: i64) -> Result<()> {
         let failed = |error: &Error| {
-            tracing::warn!(
-                target: log_targets::LOCK,
-                lock = %self.name,
-                error = error.report(),
-                "could not renew a lock; retrying"
-            );
+            tracing::warn!(lock = %self.name, error = error.report(), "could not renew a lock; retrying");
         };
         lease.keep(|| self.renew(ttl), failed).await
     }

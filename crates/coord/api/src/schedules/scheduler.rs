@@ -18,7 +18,7 @@ use futures_util::{FutureExt as _, select_biased};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, Firing, LocalName, Lock, LockAttempt, Name, NextTime, Result, Store, log_targets,
+    Error, Firing, LocalName, Lock, LockAttempt, Name, NextTime, Result, Store,
     queues::options::renewable,
     wakes::{
         channels,
@@ -103,17 +103,10 @@ impl Store {
             let began = Instant::now();
             match self.lead(options, &owner, &stop).await {
                 Err(Error::LeadershipLost) => {
-                    tracing::warn!(
-                        target: log_targets::SCHEDULER,
-                        "this process no longer leads the schedules; standing by"
-                    );
+                    tracing::warn!("this process no longer leads the schedules; standing by");
                 }
                 Err(error) if error.is_transient() => {
-                    tracing::warn!(
-                        target: log_targets::SCHEDULER,
-                        error = error.report(),
-                        "the database failed; retrying"
-                    );
+                    tracing::warn!(error = error.report(), "the database failed; retrying");
                 }
                 ended => return ended,
             }
@@ -182,7 +175,6 @@ impl Store {
             && let Err(error) = lock.release().await
         {
             tracing::warn!(
-                target: log_targets::SCHEDULER,
                 error = error.report(),
                 "could not release the scheduler's leader lock; it will expire"
             );
@@ -240,7 +232,6 @@ impl Store {
             if unknown != logged_unknown {
                 if !unknown.is_empty() {
                     tracing::warn!(
-                        target: log_targets::SCHEDULER,
                         schedules = ?unknown,
                         "this host does not know the time zones of some schedules; they will not run until \
                          another host becomes the leader"
@@ -252,7 +243,7 @@ impl Store {
             if jobs > 0 {
                 // This counts a lost wake if only the periodic poll has ended the last wait.
                 waiting.found();
-                tracing::debug!(target: log_targets::SCHEDULER, jobs, "schedules fired");
+                tracing::debug!(jobs, "schedules fired");
             }
             if waiting.wait(next).await == Woken::Closed {
                 return Err(Error::Closed);

@@ -42,16 +42,6 @@ impl Spec {
         Ok(Self(Recurrence::Every(seconds)))
     }
 
-    /// The interval in seconds, or 0 for a cron expression.
-    #[doc(hidden)]
-    #[deprecated(note = "a cron expression has no interval; use `first` and `catch_up`")]
-    pub fn seconds(&self) -> i64 {
-        match self.0 {
-            Recurrence::Every(seconds) => seconds,
-            Recurrence::Cron(_) => 0,
-        }
-    }
-
     /// Returns the first boundary of a schedule added at `now`: one interval later, or the next time that matches
     /// the cron expression.
     pub fn first(&self, now: i64) -> i64 {

@@ -9,7 +9,7 @@ use esker_db_api::Backoff;
 use futures_util::stream::{FusedStream, StreamExt as _, unfold};
 
 use super::feed::FeedReader;
-use crate::{Error, LocalName, Result, Stream, StreamEvent, log_targets, wakes::wait::Woken};
+use crate::{Error, LocalName, Result, Stream, StreamEvent, wakes::wait::Woken};
 
 /// A subscription that yields a stream's stored events, then new ones as they are published. Created by
 /// [`Stream::subscribe`] and [`Stream::subscribe_after`].
@@ -162,7 +162,6 @@ impl EventReceiver {
     fn move_back(&mut self, saved: i64) {
         let consumer = self.consumer.as_ref().map(LocalName::as_str);
         tracing::info!(
-            target: log_targets::STREAM,
             stream = self.stream.name(),
             consumer,
             offset = saved,
@@ -248,7 +247,6 @@ pub async fn count_missed(
 pub(crate) fn log_missed(stream: &Stream, consumer: Option<&str>, missed: u64) -> u64 {
     if missed > 0 {
         tracing::warn!(
-            target: log_targets::STREAM,
             stream = stream.name(),
             consumer,
             missed,

@@ -44,7 +44,6 @@ use super::{
 use crate::{
     Effects, Error, Job, JobError, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
     locks::lease::Lease,
-    log_targets,
     queues::{claim_end::Crash, extras::JobExtras},
     workflows::{
         replay::{
@@ -335,7 +334,6 @@ impl Attempt {
             // finds in the store may be its own.
             self.replay().has_retried = true;
             tracing::warn!(
-                target: log_targets::ATTEMPT,
                 queue = %self.queue,
                 job = self.id,
                 error = error.report(),
@@ -443,7 +441,6 @@ impl Attempt {
         let last = steps.pop().expect("the job waits for something");
         if drops_other_work {
             tracing::warn!(
-                target: log_targets::ATTEMPT,
                 queue = %self.queue,
                 job = self.id,
                 step = last.as_str(),

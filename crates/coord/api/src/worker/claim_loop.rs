@@ -68,7 +68,7 @@ use super::{
     standby::{Deferral, Standby},
 };
 use crate::{
-    BoxFuture, Error, JobHandle, NextTime, Outcome, Result, log_targets,
+    BoxFuture, Error, JobHandle, NextTime, Outcome, Result,
     queues::{
         exchange::{Admission, ClaimReply, ClaimRequest, Exchange, QueuePoll, RiskyJob},
         queue::new_token,
@@ -162,7 +162,6 @@ async fn back_off(dispatcher: &Dispatcher, error: Error, backoff: &mut Backoff) 
 
     let only_queue = (dispatcher.queues.len() == 1).then(|| dispatcher.queues[0].name.as_str());
     tracing::warn!(
-        target: log_targets::CLAIM_LOOP,
         queue = only_queue,
         error = error.report(),
         "could not claim jobs; retrying"

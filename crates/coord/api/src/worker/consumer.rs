@@ -28,7 +28,6 @@ use self::{
 use crate::{
     ConsumerFailure, Error, EventBatch, JobError, LocalName, LockGuard, Name, Result, Store, Stream,
     locks::guard::GuardRequest,
-    log_targets,
     wakes::wait::{Woken, WorkWaiter},
     with_sources,
 };
@@ -150,7 +149,7 @@ impl Consumer {
     ) -> Result<()> {
         let stream = self.stream.name();
         let consumer = self.name.as_str();
-        tracing::debug!(target: log_targets::CONSUMER, stream, consumer, "this replica runs the consumer");
+        tracing::debug!(stream, consumer, "this replica runs the consumer");
 
         let grace_is_over = async {
             until.stop.cancelled().await;
@@ -159,7 +158,6 @@ impl Consumer {
         let result = select_biased! {
             loss = pin!(lock.lost().fuse()) => {
                 tracing::warn!(
-                    target: log_targets::CONSUMER,
                     stream,
                     consumer,
                     reason = with_sources(&loss),
@@ -233,7 +231,6 @@ impl Consumer {
         }
 
         tracing::warn!(
-            target: log_targets::CONSUMER,
             stream = self.stream.name(),
             consumer = %self.name,
             error = error.report(),

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use super::{JobError, error::FailureAction};
-use crate::{Job, Name, Result, Store, log_targets};
+use crate::{Job, Name, Result, Store};
 
 /// The start of the last error of a declined job.
 pub const DECLINED_PREFIX: &str = "may wait for another worker until ";
@@ -62,7 +62,6 @@ pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
     let until = Timestamp::from_second(end).ok()?;
     if stored_end.is_none() {
         tracing::warn!(
-            target: log_targets::DECLINE,
             queue = job.queue.as_str(),
             job = job.id,
             %until,

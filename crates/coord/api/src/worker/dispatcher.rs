@@ -43,7 +43,6 @@ use crate::{
     BoxFuture, Error, JobHandle, LocalName, Queue, Result,
     engine::full::FullEngine,
     locks::lease::FirstRenewals,
-    log_targets,
     queues::claim_end::Crash,
     wakes::{change_signal::ChangeReceiver, wait::LAST_CALLS_TIMEOUT},
 };
@@ -194,7 +193,6 @@ pub async fn dispatch(
         // `background` finishes first only if `work` still hangs some time after the grace period.
         if let Either::Left(_) = select(dispatcher.background(), pin!(work)).await {
             tracing::warn!(
-                target: log_targets::DISPATCHER,
                 "the database has not answered after the grace period; unfinished jobs run again when their claims expire"
             );
         }
@@ -310,7 +308,6 @@ impl Dispatcher {
 
         self.group.stop_logged.call_once(|| {
             tracing::info!(
-                target: log_targets::STOP,
                 grace = ?self.options.grace,
                 "stopping; running jobs have the grace period to finish, so do not kill the worker sooner"
             );
@@ -379,7 +376,6 @@ impl Dispatcher {
 
         let outcome = run(job.handle, handler, context).await.unwrap_or_else(|error| {
             tracing::error!(
-                target: log_targets::DISPATCHER,
                 queue = queue.as_str(),
                 job = id,
                 error = error.report(),

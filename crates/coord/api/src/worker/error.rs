@@ -102,22 +102,6 @@ impl JobError {
         }
     }
 
-    /// The label in `esker_jobs_total` for a run that ends with this error.
-    #[doc(hidden)]
-    #[deprecated(note = "only the stored outcome decides about the label")]
-    pub fn result(&self, job: &crate::Job) -> &'static str {
-        match self.action {
-            FailureAction::Retry(_) | FailureAction::Crash if job.attempts < job.options.max_attempts => {
-                "retried"
-            }
-            FailureAction::Retry(_) | FailureAction::Crash | FailureAction::Fail => "dead",
-            FailureAction::Release
-            | FailureAction::Snooze(_)
-            | FailureAction::Decline(_)
-            | FailureAction::Replay => "released",
-        }
-    }
-
     /// Records the step that this error is about.
     pub(crate) fn about(self, step: Name) -> Self {
         Self {

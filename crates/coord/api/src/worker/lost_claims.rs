@@ -28,7 +28,6 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Claim, LocalName, Name, Result,
     engine::full::FullEngine,
-    log_targets,
     queues::claim_end::{ClaimEnd, Crash},
 };
 
@@ -177,7 +176,6 @@ impl LostClaims {
 
         if jobs > 0 {
             tracing::warn!(
-                target: log_targets::CLAIM_LOOP,
                 queue = queue.as_str(),
                 jobs,
                 "the answer to a claim was lost; its jobs were released without using an attempt"

@@ -30,8 +30,7 @@ use tokio::sync::Notify;
 
 use super::{alarms, dispatcher::Dispatcher, run::RunOutcome};
 use crate::{
-    Job, Name, NextTime, Result, admin::details::Activity, engine::full::FullEngine, log_targets,
-    wakes::channels,
+    Job, Name, NextTime, Result, admin::details::Activity, engine::full::FullEngine, wakes::channels,
 };
 
 /// The most queues whose retention one call of an engine applies.
@@ -248,11 +247,7 @@ async fn prune(
         let pause = match prune_queues(&**engine, Vec::from_iter(due)).await {
             Ok(Some(next)) if has_retention => engine.sleep_until(next),
             Err(error) if error.is_transient() && has_retention => {
-                tracing::warn!(
-                    target: log_targets::MAINTENANCE,
-                    error = error.report(),
-                    "could not delete old jobs; retrying"
-                );
+                tracing::warn!(error = error.report(), "could not delete old jobs; retrying");
                 Box::pin(sleep(PAUSE))
             }
             _ => Box::pin(pending()),
@@ -291,7 +286,6 @@ async fn cut_leases(
         for queue in queues {
             if let Err(error) = engine.cut_leases(queue).await {
                 tracing::debug!(
-                    target: log_targets::MAINTENANCE,
                     error = error.report(),
                     "could not look for claims from the future"
                 );
@@ -316,7 +310,6 @@ async fn store_activity(
             && let Err(error) = engine.add_activity(queue.name.clone(), activity).await
         {
             tracing::debug!(
-                target: log_targets::MAINTENANCE,
                 error = error.report(),
                 "could not store the figures for the dashboard's charts"
             );

@@ -15,7 +15,6 @@ use std::{
 use esker_db_api::internal::Instant;
 
 use super::{Attempt, JobFailure, maintenance, run::RunOutcome};
-use crate::log_targets;
 
 /// Receives the failures that the store has recorded. It replaces the default logging, so it must log them itself, as
 /// well as pass them to the app's error hooks.
@@ -126,17 +125,9 @@ impl Drop for HandlerTimer<'_> {
 pub(super) fn log_failure(job: &Attempt, failure: &JobFailure) {
     let JobFailure { error, attempt, .. } = failure;
     if failure.is_dead {
-        tracing::error!(
-            target: log_targets::WORKER_FAILURES,
-            queue = %job.queue,
-            job = job.id,
-            attempt,
-            error,
-            "a job is dead"
-        );
+        tracing::error!(queue = %job.queue, job = job.id, attempt, error, "a job is dead");
     } else {
         tracing::warn!(
-            target: log_targets::WORKER_FAILURES,
             queue = %job.queue,
             job = job.id,
             attempt,

@@ -13,7 +13,7 @@ use futures_util::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{BoxFuture, Name, Result, Store, engine::full::FullEngine, log_targets};
+use crate::{BoxFuture, Name, Result, Store, engine::full::FullEngine};
 
 /// An entry is stale if its last renewal is further from the store's time than this, in either direction.
 pub const WORKER_TTL_S: i64 = 90;
@@ -115,11 +115,7 @@ impl Presence {
         let removal = async {
             renewal.await;
             if let Err(error) = self.engine.unregister_worker(self.id).await {
-                tracing::debug!(
-                    target: log_targets::PRESENCE,
-                    error = error.report(),
-                    "could not unregister the worker"
-                );
+                tracing::debug!(error = error.report(), "could not unregister the worker");
             }
         };
         select(pin!(removal), pin!(sleep(LEAVE_TIMEOUT))).await;
@@ -131,11 +127,7 @@ impl Presence {
         let description = serde_json::json!(self.worker).to_string();
         let renewal = async move {
             if let Err(error) = engine.register_worker(id, description).await {
-                tracing::debug!(
-                    target: log_targets::PRESENCE,
-                    error = error.report(),
-                    "could not register the worker"
-                );
+                tracing::debug!(error = error.report(), "could not register the worker");
             }
         };
         renewal.boxed().shared()

@@ -16,7 +16,7 @@ use futures_util::future::select;
 use tokio::sync::Notify;
 
 use super::{Attempt, dispatcher::Dispatcher};
-use crate::{JobState, Name, log_targets};
+use crate::{JobState, Name};
 
 /// The time that other workers get to take the awaited jobs.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -141,7 +141,6 @@ impl Dispatcher {
                 && self.needs_slot(queue, *awaited).await
             {
                 tracing::warn!(
-                    target: log_targets::DISPATCHER,
                     slots,
                     job,
                     awaited_queue = queue.as_str(),

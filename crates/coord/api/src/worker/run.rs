@@ -27,7 +27,7 @@ use super::{
     outcomes::{HandlerTimer, Observers},
     verdict::Verdict,
 };
-use crate::{Error, JobHandle, Result, locks::lease::Lease, log_targets};
+use crate::{Error, JobHandle, Result, locks::lease::Lease};
 
 /// The time that an aborted task gets to end, even after the grace period.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -159,7 +159,6 @@ async fn supervise(
     // Drop the handler before its job is given back. Dropping can panic too.
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(work))) {
         tracing::error!(
-            target: log_targets::RUN,
             queue = %job.queue,
             job = job.id,
             panic = panic_message(&*panic),
@@ -185,7 +184,6 @@ async fn supervise(
             _ = renewing => {}
             () = Box::pin(time_is_over).fuse() => {
                 tracing::warn!(
-                    target: log_targets::RUN,
                     queue = %job.queue,
                     job = job.id,
                     "a handler blocks its thread, and keeps its slot until it ends"
@@ -200,7 +198,6 @@ async fn supervise(
         Ok(verdict) => verdict.conclude(&job, context).await,
         Err(error) => {
             tracing::warn!(
-                target: log_targets::RUN,
                 queue = %job.queue,
                 job = job.id,
                 error = error.map(|error| error.report()),
@@ -217,13 +214,7 @@ async fn call_handler(
     handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
     context: RunContext<'_>,
 ) -> Result<(), JobError> {
-    let span = tracing::info_span!(
-        target: log_targets::RUN,
-        "job",
-        queue = %job.queue,
-        id = job.id,
-        attempt = job.attempts
-    );
+    let span = tracing::info_span!("job", queue = %job.queue, id = job.id, attempt = job.attempts);
     #[cfg(feature = "opentelemetry")]
     crate::queues::telemetry::follow(&span, job.trace_context.as_deref());
 
@@ -264,7 +255,6 @@ async fn keep(attempt: &Attempt) -> Result<()> {
     };
     let failed = |error: &Error| {
         tracing::warn!(
-            target: log_targets::RUN,
             queue = %job.queue,
             job = job.id,
             error = error.report(),

@@ -21,7 +21,7 @@ use super::{
     dispatcher::{Assignment, Dispatcher, Placement},
     executors::SlotGuard,
 };
-use crate::{Result, log_targets, queues::claim_end::Crash};
+use crate::{Result, queues::claim_end::Crash};
 
 /// The capacity that a job takes while its handler runs.
 #[derive(Default)]
@@ -138,12 +138,7 @@ impl Attempt {
             Crash::Process => "it gets a process of its own",
             Crash::Worker => "this worker starts no other job until it has run alone",
         };
-        tracing::warn!(
-            target: log_targets::START,
-            queue = %self.queue,
-            job = self.id,
-            "a job's last attempt follows a crash; {plan}"
-        );
+        tracing::warn!(queue = %self.queue, job = self.id, "a job's last attempt follows a crash; {plan}");
 
         self.previous_crash.get_or_init(|| crash);
         self.is_deferred.store(true, Relaxed);

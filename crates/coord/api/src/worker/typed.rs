@@ -46,7 +46,7 @@ use super::{
     run::RunOutcome,
 };
 use crate::{
-    BoxFuture, Error, JobFailure, NewJob, Outbox, Queue, QueueOptions, Result, Store, Task, log_targets,
+    BoxFuture, Error, JobFailure, NewJob, Outbox, Queue, QueueOptions, Result, Store, Task,
     schedules::scheduler::fire_due_schedules, workflows::replay::catch_up::OnChange,
 };
 
@@ -459,7 +459,6 @@ impl<S: Send + Sync + 'static> Worker<S> {
         loop {
             match self.set_up().await {
                 Err(error) if error.is_transient() => tracing::warn!(
-                    target: log_targets::WORKER,
                     error = error.report(),
                     "could not store the worker's schedules; retrying"
                 ),

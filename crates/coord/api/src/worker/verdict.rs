@@ -29,7 +29,7 @@ use super::{
     run::{RunContext, RunOutcome},
 };
 use crate::{
-    FailureCause, JobFailure, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff, log_targets,
+    FailureCause, JobFailure, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff,
     queues::{claim_end::ClaimEnd, last_error},
     workflows::retries::note_end_of_run,
 };
@@ -274,7 +274,6 @@ impl VerdictWriter<'_> {
             .step_call(step, StepAction::MarkUnreadable(handle.claim.clone()));
         if let Err(error) = handle.engine.step(mark).await {
             tracing::warn!(
-                target: log_targets::VERDICT,
                 job = self.job.id,
                 error = error.report(),
                 "could not mark a step as unreadable; redrive the job from it"
@@ -305,7 +304,6 @@ impl VerdictWriter<'_> {
 
             may_be_stored |= error.outcome() == Outcome::Unknown;
             tracing::warn!(
-                target: log_targets::VERDICT,
                 queue = %self.job.queue,
                 job = self.job.id,
                 error = error.report(),

@@ -37,7 +37,7 @@ use super::step_attempts::{
     AttemptNote, ErrorRecord, FailedAttempt, MAX_NAME_BYTES, attempt_name, backoff_name,
 };
 use crate::{
-    backoff, log_targets,
+    backoff,
     queues::claim_end::Crash,
     worker::{Attempt, JobError, error::FailureAction},
 };
@@ -301,13 +301,7 @@ where
     if policy.fails_on_crash && has_crashed_alone(job, name) {
         let message =
             "outcome unknown: the process crashed during this step, so its work may or may not have happened";
-        tracing::warn!(
-            target: log_targets::WORKFLOW,
-            queue = %job.queue,
-            job = job.id,
-            step = name,
-            "{message}"
-        );
+        tracing::warn!(queue = %job.queue, job = job.id, step = name, "{message}");
         let error = ErrorRecord::encode(ErrorRecord::OUTCOME_UNKNOWN, message);
         return Ok(FailedAttempt {
             error,
@@ -400,7 +394,6 @@ pub(crate) async fn note_end_of_run(job: &Attempt, has_crashed: bool) {
             && let Err(error) = Box::pin(job.save_note(&note.name(&attempt), None)).await
         {
             tracing::warn!(
-                target: log_targets::WORKFLOW,
                 job = job.id,
                 step = attempt,
                 error = error.text(),

@@ -34,7 +34,7 @@ use super::{
     retries::{StepAttempt, StepOutcome, StepPolicy, WorkflowRun},
     step_attempts::{ErrorRecord, SavedError},
 };
-use crate::{Attempt, JobError, Name, Payload, StepError, log_targets, worker::error::FailureAction};
+use crate::{Attempt, JobError, Name, Payload, StepError, worker::error::FailureAction};
 
 /// Wraps `WorkflowRun`, which handles only JSON, for a handler with typed values.
 #[derive(Default)]
@@ -221,7 +221,7 @@ async fn outcome_of<T: Serialize>(
         _ => return Err(error),
     };
     let message = error.text().unwrap_or_default();
-    tracing::warn!(target: log_targets::WORKER_WORKFLOW, step, attempt, error = message, "a step has failed");
+    tracing::warn!(step, attempt, error = message, "a step has failed");
     Ok(StepOutcome::Failed {
         // The saved record has a class name for the exceptions of Python and Node. Rust always uses `Error`.
         error: ErrorRecord::encode("Error", message),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::{BatchHandler, Consumer};
 use crate::{
-    ConsumerFailure, EventBatch, JobError, ReadFrom, Result, StreamEvent, backoff, log_targets,
+    ConsumerFailure, EventBatch, JobError, ReadFrom, Result, StreamEvent, backoff,
     streams::{
         engine::{StoredConsumer, StoredFailure},
         receiver::{count_missed, log_missed},
@@ -281,7 +281,6 @@ impl<'a> ConsumerProgress<'a> {
         }
 
         tracing::info!(
-            target: log_targets::CONSUMER,
             stream = failure.stream,
             consumer = failure.consumer,
             offset = self.offset,
@@ -302,7 +301,6 @@ impl<'a> ConsumerProgress<'a> {
             .set_consumer_failure(stream.name.clone(), name.clone(), stored);
         if let Err(error) = storing.await {
             tracing::warn!(
-                target: log_targets::CONSUMER,
                 stream = stream.name(),
                 consumer = %name,
                 error = error.report(),

@@ -17,7 +17,7 @@ use tracing::Instrument as _;
 
 use super::{RunFuture, Worker, context::Shared, failures::FailureReporter};
 use crate::{
-    ConsumerFailure, ConsumerOptions, EventBatch, JobError, Result, Store, last_error, log_targets,
+    ConsumerFailure, ConsumerOptions, EventBatch, JobError, Result, Store, last_error,
     worker::consumer::{BatchHandler, Consumer},
 };
 
@@ -173,8 +173,7 @@ impl BatchHandler for SpawnedHandler<'_> {
         } = self.setup;
         // A batch is never empty.
         let offset = batch.events()[0].offset;
-        let span =
-            tracing::info_span!(target: log_targets::CONSUMER, "batch", stream, consumer = name, offset);
+        let span = tracing::info_span!("batch", stream, consumer = name, offset);
 
         // Dropping the set aborts the task.
         let mut task = JoinSet::new();

@@ -1,6 +1,6 @@
 //! Logs why a worker ends, because nobody may read the result of a spawned one (CJ-48).
 
-use crate::{Result, log_targets};
+use crate::Result;
 
 /// Runs a worker, and logs its error, or that it is dropped before its end.
 pub(super) async fn log_ending<T>(worker: impl Future<Output = Result<T>>) -> Result<T> {
@@ -10,7 +10,6 @@ pub(super) async fn log_ending<T>(worker: impl Future<Output = Result<T>>) -> Re
 
     result.inspect_err(|error| {
         tracing::error!(
-            target: log_targets::WORKER,
             error = error.report(),
             "the worker has ended with an error, and runs no more jobs"
         );
@@ -26,7 +25,6 @@ impl Drop for WarnOnDrop {
     fn drop(&mut self) {
         if !self.has_ended {
             tracing::warn!(
-                target: log_targets::WORKER,
                 "the worker was dropped without a stop, so its running jobs wait for their claims to expire; \
                  stop it through `run_until`, and await it"
             );

@@ -10,7 +10,7 @@ use futures_util::future::{Either, select};
 use tokio::{runtime::Handle, sync::watch};
 
 use crate::{
-    Attempt, BoxFuture, ConsumerFailure, JobFailure, log_targets,
+    Attempt, BoxFuture, ConsumerFailure, JobFailure,
     worker::outcomes::{FailureObserver, Observers, log_failure},
 };
 
@@ -53,17 +53,13 @@ impl FailureReporter {
     /// Waits until no hook is running, for at most `HOOK_TIMEOUT`.
     pub(super) async fn wait_for_hooks(&self) {
         if let Either::Right(_) = select(pin!(self.running_hooks.closed()), pin!(sleep(HOOK_TIMEOUT))).await {
-            tracing::warn!(
-                target: log_targets::WORKER_FAILURES,
-                "an error hook is still running; the worker no longer waits for it"
-            );
+            tracing::warn!("an error hook is still running; the worker no longer waits for it");
         }
     }
 
     /// Logs a consumer's failed batch, and starts its hooks.
     pub(super) fn on_consumer_failure(&self, failure: &ConsumerFailure) {
         tracing::warn!(
-            target: log_targets::WORKER_FAILURES,
             stream = failure.stream,
             consumer = failure.consumer,
             first_offset = failure.first_offset,

@@ -22,7 +22,7 @@ use std::{future::pending, mem::replace, sync::atomic::Ordering::Relaxed};
 
 use super::{lasting, other_use, step_name};
 use crate::{
-    Name, Payload, Step, StepAction, StepReply, log_targets,
+    Name, Payload, Step, StepAction, StepReply,
     worker::{Attempt, JobError},
     workflows::{
         replay::{
@@ -177,7 +177,7 @@ impl Attempt {
 
     /// Logs a warning, and saves it unless the job has that note. Returns the time of the note.
     pub(super) async fn warn(&self, note: &str, warning: &str) -> Result<i64, JobError> {
-        tracing::warn!(target: log_targets::CHANGES, queue = %self.queue, job = self.id, "{warning}");
+        tracing::warn!(queue = %self.queue, job = self.id, "{warning}");
 
         let note = step_name(note)?;
         if let Some(earlier) = self.replay().get(&note) {
