@@ -237,7 +237,7 @@ async fn put_to_sleep(queue: &Queue, count: usize) -> anyhow::Result<()> {
         if begun.fetch_add(1, Relaxed) + 1 == count {
             stop.cancel();
         }
-        job.sleep("rest", DAY).await
+        job.sleep("rest", Duration::from_hours(24)).await
     };
     queue
         .work(
@@ -279,7 +279,7 @@ impl OtherJobs {
             // The higher priority makes `put_to_sleep` run these jobs before any other ready job.
             Self::Asleep => |job| job.priority(1),
             Self::Keyed => |job| job.serial(coord::unique("key"), 1),
-            Self::Dead => |job| job.expires_after(0),
+            Self::Dead => |job| job.expires_in(Duration::ZERO),
         };
 
         for size in coord::batch_sizes(count, SWEEP_LIMIT) {

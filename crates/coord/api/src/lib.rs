@@ -23,7 +23,6 @@
 mod admin;
 mod budget;
 mod debug;
-mod durations;
 mod engine;
 mod error;
 mod locks;

@@ -1,5 +1,7 @@
 //! The options of a job, for each command that enqueues one.
 
+use std::time::Duration;
+
 use esker_coord::{NewJob, Payload};
 use esker_db_api::internal::parse_seconds;
 
@@ -13,8 +15,8 @@ pub(crate) struct JobOptions {
     #[arg(long, visible_alias = "max-attempts", value_name = "N")]
     attempts: Option<i64>,
     /// The time until a ready job expires if no worker claims it
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>)]
-    expires: Option<i64>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>)]
+    expires: Option<u64>,
     /// Count the attempts for each step that the job saves
     #[arg(long)]
     attempts_per_step: bool,
@@ -34,7 +36,7 @@ impl JobOptions {
             job = job.max_attempts(attempts);
         }
         if let Some(seconds) = self.expires {
-            job = job.expires_after(seconds);
+            job = job.expires_in(Duration::from_secs(seconds));
         }
         if self.attempts_per_step {
             job = job.attempts_per_step();

@@ -316,7 +316,9 @@ async fn ci_16_a_redrive_warns_on_standard_error_of_each_job_that_it_redrives() 
 async fn cj_31_a_serialised_job_has_the_fields_of_show() {
     let (folder, store) = new_store().await;
     let queue = store.inspected_queue("q").unwrap();
-    let job = NewJob::new(b"\xff").priority(7).expires_after(3600);
+    let job = NewJob::new(b"\xff")
+        .priority(7)
+        .expires_in(Duration::from_hours(1));
     queue.enqueue_batch([job.clone(), job]).await.unwrap();
     let claims = queue.claim_batch("w", 2).await.unwrap();
     assert!(claims[0].fail(Some("down")).await.unwrap());
@@ -472,7 +474,9 @@ async fn ci_18_a_failed_purge_says_how_far_it_came() {
 /// Returns a store that has work for each bulk command: expired jobs in `live`, dead ones in `dead`, and events in `s`.
 async fn with_work_for_several_slices() -> (TempDir, Store) {
     let (folder, store) = new_store().await;
-    let expired = NewJob::new("x").start(esker_coord::Start::At(0)).expires_after(1);
+    let expired = NewJob::new("x")
+        .start(esker_coord::Start::At(0))
+        .expires_in(Duration::from_secs(1));
     for name in ["live", "dead"] {
         let queue = store.inspected_queue(name).unwrap();
         queue.enqueue_batch(vec![expired.clone(); 251]).await.unwrap();

@@ -1,7 +1,9 @@
 //! The form for a queue's settings.
 
+use std::time::Duration;
+
 use esker_coord_api::{QueueSettings, SettingsChange};
-use esker_db_api::internal::parse_seconds;
+use esker_db_api::internal::parse_duration;
 use maud::{Markup, html};
 
 use crate::page::{Problem, Query};
@@ -39,23 +41,12 @@ pub(crate) fn form(queue: &str, settings: QueueSettings) -> Markup {
 
 /// The change that the form asks for. An empty field removes its limit.
 pub(crate) fn read(form: &Query) -> Result<SettingsChange, Problem> {
-    // Gives `None` for an empty field, and an error for a missing or invalid one.
-    let field = |name: &str, parse: fn(&str) -> Option<i64>, expected: &str| {
-        let text = form
-            .get(name)
-            .ok_or_else(|| Problem::bad(format!("The form lacks `{name}`.")))?
-            .trim();
-        let wrong = || Problem::bad(format!("Nothing was changed: {text:?} is not {expected}."));
-        (!text.is_empty())
-            .then(|| parse(text).ok_or_else(wrong))
-            .transpose()
-    };
-
-    let count = |name| field(name, |text| text.parse().ok(), "a whole number");
+    let count = |name| field(form, name, |text| text.parse().ok(), "a whole number");
     let time = |name| {
         field(
+            form,
             name,
-            |text| parse_seconds(text).ok(),
+            |text| parse_duration(text, "s").ok(),
             "a duration such as 90s, 5m or 7d",
         )
     };
@@ -63,12 +54,12 @@ pub(crate) fn read(form: &Query) -> Result<SettingsChange, Problem> {
     let change = SettingsChange::new()
         .concurrency(count("concurrency")?)
         .fair(form.get("fair").is_some())
-        .keep_done_for(time("keep_done")?)
-        .keep_dead_for(time("keep_dead")?)
-        .keep_journal_for(time("keep_journal")?);
+        .keep_done(time("keep_done")?)
+        .keep_dead(time("keep_dead")?)
+        .keep_journal(time("keep_journal")?);
     // A rate without a period is per second.
-    let period = time("period")?.unwrap_or(1);
-    Ok(count("rate")?.map_or(change.no_rate(), |jobs| change.rate(jobs, period)))
+    let period = time("period")?.unwrap_or(Duration::from_secs(1));
+    Ok(count("rate")?.map_or(change.no_rate(), |jobs| change.rate_per(jobs, period)))
 }
 
 /// Formats a duration in the largest unit that divides it, so that saving the form does not change it.
@@ -79,4 +70,21 @@ fn in_one_unit(seconds: i64) -> String {
         .find(|(length, _)| seconds % length == 0)
         .unwrap_or((1, 's'));
     format!("{}{unit}", seconds / length)
+}
+
+/// Returns `None` for an empty field, and an error for a missing or invalid one.
+fn field<T>(
+    form: &Query,
+    name: &str,
+    parse: fn(&str) -> Option<T>,
+    expected: &str,
+) -> Result<Option<T>, Problem> {
+    let text = form
+        .get(name)
+        .ok_or_else(|| Problem::bad(format!("The form lacks `{name}`.")))?
+        .trim();
+    let wrong = || Problem::bad(format!("Nothing was changed: {text:?} is not {expected}."));
+    (!text.is_empty())
+        .then(|| parse(text).ok_or_else(wrong))
+        .transpose()
 }

@@ -297,7 +297,7 @@ async fn ci_18_a_long_bulk_action_leads_to_its_progress() {
         let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
         let queue = store.inspected_queue("q").unwrap();
         queue
-            .enqueue_batch(vec![NewJob::new("x").expires_after(1); count])
+            .enqueue_batch(vec![NewJob::new("x").expires_in(Duration::from_secs(1)); count])
             .await
             .unwrap();
         clock.advance(1);
@@ -370,14 +370,14 @@ async fn ci_04_saving_the_form_as_it_is_changes_no_setting() {
     ];
     // Each field gets each duration, and no two fields have the same.
     let changes = (0..durations.len()).map(|round| {
-        let duration = |field: usize| durations[(round + field) % durations.len()];
+        let duration = |field: usize| Duration::from_secs(durations[(round + field) % durations.len()]);
         SettingsChange::new()
             .concurrency(1234)
             .fair(round % 2 == 0)
-            .rate(5678, duration(0))
-            .keep_done_for(duration(1))
-            .keep_dead_for(duration(2))
-            .keep_journal_for(duration(3))
+            .rate_per(5678, duration(0))
+            .keep_done(duration(1))
+            .keep_dead(duration(2))
+            .keep_journal(duration(3))
     });
     for change in std::iter::once(SettingsChange::new()).chain(changes) {
         queue.configure(change).await.unwrap();
@@ -396,7 +396,7 @@ async fn ci_04_the_overview_explains_an_empty_column_of_done_jobs() {
     browser.sees("", &[LEGEND]).await;
 
     queue
-        .configure(SettingsChange::new().keep_done_for(60))
+        .configure(SettingsChange::new().keep_done(Duration::from_mins(1)))
         .await
         .unwrap();
     assert!(!browser.sees("", &["state=done"]).await.contains(LEGEND));

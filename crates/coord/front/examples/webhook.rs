@@ -5,7 +5,7 @@
 //! cargo run -p esker-coord --features postgres --example webhook -- postgres://app@localhost/app
 //! ```
 
-use std::{env, error::Error, net::SocketAddr};
+use std::{env, error::Error, net::SocketAddr, time::Duration};
 
 use esker_coord::{Attempt, CancellationToken, Job, JobError, WorkOptions, open};
 use tokio::{
@@ -38,7 +38,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
             200..300 => Ok(()),
             // The hook would refuse the same request again.
             400..500 => Err(JobError::fail(format!("the hook refused it with {answer}"))),
-            _ => Err(JobError::retry_after(format!("the hook failed with {answer}"), 1)),
+            _ => Err(JobError::retry_in(
+                format!("the hook failed with {answer}"),
+                Duration::from_secs(1),
+            )),
         }
     };
     let outbox = store.outbox("example-hook")?;

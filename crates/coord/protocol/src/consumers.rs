@@ -30,7 +30,7 @@ use super::{
     failures::{FailedBatch, ReportSender, ReportedCause},
     link::{Link, OnHang, Parsed, RunChannel},
     messages::{CancelReason, Outgoing, RunMessage, to_json},
-    options::{QueueSpec, ceil_seconds, duration},
+    options::{QueueSpec, duration},
     streams::Event,
 };
 
@@ -343,11 +343,11 @@ fn error_of(message: RunMessage) -> (ReportedCause, JobError) {
             error,
             delay: Some(delay),
             ..
-        } => JobError::retry_after(error, ceil_seconds(delay)),
+        } => JobError::retry_in(error, duration(delay)),
         RunMessage::Retry { error, .. }
         | RunMessage::Fail { error, .. }
         | RunMessage::Decline { error, .. } => JobError::retry(error),
-        RunMessage::Snooze { delay } => JobError::snooze(ceil_seconds(delay)),
+        RunMessage::Snooze { delay } => JobError::snooze_for(duration(delay)),
         RunMessage::Release {} => JobError::release(),
         _ => {
             let error =

@@ -80,7 +80,7 @@ impl JobOptions {
             .start(start)
             .priority(self.priority.unwrap_or(0));
         if let Some(seconds) = self.expires_after {
-            job = job.expires_after(ceil_seconds(seconds));
+            job = job.expires_in(duration(seconds));
         }
 
         // These options prevent duplicates.
@@ -91,7 +91,7 @@ impl JobOptions {
             job = job.idempotency_key(key);
         }
         if let Some(seconds) = self.idempotency_ttl_s {
-            job = job.idempotency_ttl(ceil_seconds(seconds));
+            job = job.keep_idempotency_key(duration(seconds));
         }
 
         if let Some(key) = &self.serial_key {
@@ -208,14 +208,14 @@ impl QueueSpec {
         change = self.concurrency.map_or(change, |jobs| change.concurrency(jobs));
         change = self
             .rate
-            .map_or(change, |(jobs, period)| change.rate(jobs, ceil_seconds(period)));
+            .map_or(change, |(jobs, period)| change.rate_per(jobs, duration(period)));
         change = self.fair.map_or(change, |fair| change.fair(fair));
         change = self
             .keep_done
-            .map_or(change, |seconds| change.keep_done_for(ceil_seconds(seconds)));
+            .map_or(change, |seconds| change.keep_done(duration(seconds)));
         change = self
             .keep_dead
-            .map_or(change, |seconds| change.keep_dead_for(ceil_seconds(seconds)));
+            .map_or(change, |seconds| change.keep_dead(duration(seconds)));
 
         let mut declaration = QueueDeclaration::new(store.inspected_queue(&self.name)?, change);
         for schedule in self.schedule.iter().chain(&self.schedules) {

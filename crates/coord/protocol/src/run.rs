@@ -253,7 +253,7 @@ impl ForwardedRun<'_> {
                 error,
                 delay: Some(delay),
                 step,
-            } => (JobError::retry_after(error, ceil_seconds(delay)), step),
+            } => (JobError::retry_in(error, duration(delay)), step),
             RunMessage::Fail { error, step } => (JobError::fail(error), step),
             // The program leaves the job to another worker, which uses no attempt for up to `seconds`.
             RunMessage::Decline {
@@ -269,7 +269,7 @@ impl ForwardedRun<'_> {
                 None if permanent => (JobError::fail(error), None),
                 None => (JobError::retry(error), None),
             },
-            RunMessage::Snooze { delay } => (JobError::snooze(ceil_seconds(delay)), None),
+            RunMessage::Snooze { delay } => (JobError::snooze_for(duration(delay)), None),
             // Only `Release` is left.
             _ => (JobError::release(), None),
         };
@@ -489,12 +489,12 @@ impl ForwardedRun<'_> {
             RunMessage::Patched { name, .. } => Some(to_json(&job.patched(&name).await?)),
             RunMessage::RetirePatch { name, .. } => job.retire_patch(&name).await.map(|()| None)?,
             RunMessage::Sleep { name, seconds, .. } => {
-                job.sleep(&name, ceil_seconds(seconds)).await.map(|()| None)?
+                job.sleep(&name, duration(seconds)).await.map(|()| None)?
             }
             // Both wait for a value from outside the job. `Wait` takes one for each name, and `Receive` the next of
             // several.
-            RunMessage::Wait { name, seconds, .. } => job.wait(&name, ceil_seconds(seconds)).await?,
-            RunMessage::Receive { name, seconds, .. } => job.receive(&name, ceil_seconds(seconds)).await?,
+            RunMessage::Wait { name, seconds, .. } => job.wait(&name, duration(seconds)).await?,
+            RunMessage::Receive { name, seconds, .. } => job.receive(&name, duration(seconds)).await?,
             // `Spawn` enqueues child jobs, `Join` waits for their end, and `Children` reads their states.
             RunMessage::Spawn {
                 name,
@@ -520,7 +520,7 @@ impl ForwardedRun<'_> {
                 seconds: Some(seconds),
                 ..
             } => job
-                .join_within(&name, ceil_seconds(seconds))
+                .join_within(&name, duration(seconds))
                 .await?
                 .as_ref()
                 .map(to_json),

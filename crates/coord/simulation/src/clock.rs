@@ -40,6 +40,10 @@ impl Pace {
             Self::Real => seconds.div_ceil(10).into(),
         }
     }
+
+    pub(crate) fn duration(self, seconds: u32) -> Duration {
+        Duration::from_secs(self.seconds(seconds).unsigned_abs())
+    }
 }
 
 /// A timer's deadline, and a number that orders the timers of one deadline.

@@ -255,7 +255,7 @@ impl Scenario<'_> {
                 job = job.tenant(tenant.to_string(), tenant.into());
             }
             match self.rng.u8(..10) {
-                0 => job = job.expires_after(self.pace.seconds(10)),
+                0 => job = job.expires_in(self.pace.duration(10)),
                 1 => job = job.start(Start::After(self.pace.seconds(10))),
                 _ => {}
             }

@@ -8,7 +8,7 @@ use esker_coord_api::{
 
 use crate::{
     World,
-    world::{NOW, batch, claim, delayed, events, expiring, job, local, name, options},
+    world::{NOW, batch, claim, delayed, events, expiring, job, local, name, options, secs},
 };
 
 pub async fn cx_04_all_operations_use_one_clock(world: World) {
@@ -256,7 +256,7 @@ pub async fn cx_14_claims_and_rates_from_the_future_are_cut_to_their_lengths(wor
     let claimed = world.queue_with("claimed", options(30, 3));
     let limited = world.queue("limited");
     limited
-        .configure(SettingsChange::new().rate(1, 10))
+        .configure(SettingsChange::new().rate_per(1, secs(10)))
         .await
         .unwrap();
     let (near, far) = (
@@ -284,7 +284,7 @@ pub async fn cx_14_one_claim_with_the_clock_ahead_stalls_neither_a_rate_nor_the_
     let limited = world.queue("limited");
     let fair = world.queue("fair");
     limited
-        .configure(SettingsChange::new().rate(1, 10))
+        .configure(SettingsChange::new().rate_per(1, secs(10)))
         .await
         .unwrap();
     limited.enqueue_batch(batch(3)).await.unwrap();

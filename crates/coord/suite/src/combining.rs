@@ -15,7 +15,7 @@ use tokio::{sync::Notify, task::yield_now};
 
 use crate::{
     World,
-    world::{batch, job},
+    world::{batch, job, secs},
 };
 
 /// Runs the ready jobs, and returns how many fell asleep and how many are done.
@@ -39,12 +39,12 @@ pub async fn cp_07_any_branch_of_a_select_wakes_the_job_and_each_replay_takes_it
     let ids = jobs.enqueue_batch(batch(12)).await.unwrap();
     let handler = async |job: &Attempt| {
         let branch = tokio::select! {
-            got = job.wait::<()>(NAMES[0], 1000) => got.map(|_| 0)?,
-            got = job.wait::<()>(NAMES[1], 1000) => got.map(|_| 1)?,
-            over = job.sleep(NAMES[2], 100) => over.map(|()| 2)?,
+            got = job.wait::<()>(NAMES[0], secs(1000)) => got.map(|_| 0)?,
+            got = job.wait::<()>(NAMES[1], secs(1000)) => got.map(|_| 1)?,
+            over = job.sleep(NAMES[2], secs(100)) => over.map(|()| 2)?,
         };
         taken.lock().unwrap().push((job.payload_as::<usize>()?, branch));
-        job.sleep("rest", 5000).await
+        job.sleep("rest", secs(5000)).await
     };
     let signal =
         async |job: usize, branch: usize| assert!(jobs.signal(ids[job], NAMES[branch], &()).await.unwrap());
@@ -87,10 +87,10 @@ pub async fn cp_07_a_job_sleeps_or_fails_only_when_its_other_steps_have_ended(wo
         Ok(())
     };
     let handler = async |job: &Attempt| {
-        tokio::try_join!(job.step("charge", slow), job.wait::<bool>("approval", 100))?;
+        tokio::try_join!(job.step("charge", slow), job.wait::<bool>("approval", secs(100)))?;
         let once = async || {
             if job.attempts == 1 {
-                Err(JobError::retry_after("down", 0))
+                Err(JobError::retry_in("down", secs(0)))
             } else {
                 Ok(())
             }
@@ -121,9 +121,9 @@ pub async fn cp_07_a_signal_ends_a_running_step_that_then_never_starts_again(wor
         };
         tokio::select! {
             _ = job.step("render", render) => unreachable!("it never ends"),
-            aborted = job.wait::<()>("abort", 100) => assert_eq!(aborted?, Some(())),
+            aborted = job.wait::<()>("abort", secs(100)) => assert_eq!(aborted?, Some(())),
         }
-        job.sleep("rest", 10).await
+        job.sleep("rest", secs(10)).await
     };
     assert_eq!(work(&jobs, handler).await, (1, 0));
     world.advance(10).await;
@@ -134,13 +134,16 @@ pub async fn cp_07_reminders_run_beside_a_wait_that_is_pinned_or_made_anew(world
     let (jobs, reminders) = (world.queue("q"), AtomicUsize::new(0));
     let ids = jobs.enqueue_batch(["true", "false"]).await.unwrap();
     let handler = async |job: &Attempt| {
-        let (is_pinned, mut pinned) = (job.payload_as::<bool>()?, pin!(job.wait::<()>("paid", 1000)));
+        let (is_pinned, mut pinned) = (
+            job.payload_as::<bool>()?,
+            pin!(job.wait::<()>("paid", secs(1000))),
+        );
         for day in 0.. {
             let name = format!("day {day}");
             tokio::select! {
                 paid = &mut pinned, if is_pinned => assert_eq!((paid?, day), (Some(()), 3)),
-                paid = job.wait::<()>("paid", 1000), if !is_pinned => assert_eq!((paid?, day), (Some(()), 3)),
-                over = job.sleep(&name, 10) => {
+                paid = job.wait::<()>("paid", secs(1000)), if !is_pinned => assert_eq!((paid?, day), (Some(()), 3)),
+                over = job.sleep(&name, secs(10)) => {
                     over?;
                     job.step(&format!("remind {day}"), async || Ok(reminders.fetch_add(1, SeqCst))).await?;
                     continue;
@@ -148,7 +151,7 @@ pub async fn cp_07_reminders_run_beside_a_wait_that_is_pinned_or_made_anew(world
             }
             break;
         }
-        job.sleep("rest", 100).await
+        job.sleep("rest", secs(100)).await
     };
     assert_eq!(work(&jobs, handler).await, (2, 0));
     for _ in 0..3 {
@@ -172,7 +175,7 @@ pub async fn cp_07_other_futures_get_time_but_keep_no_job_awake(world: World) {
             job.step("ask", async || Ok(())).await
         };
         // A wait inside a step does not count as running work.
-        let answer = job.step("outer", || job.wait::<bool>("inner", 100));
+        let answer = job.step("outer", || job.wait::<bool>("inner", secs(100)));
         tokio::select! {
             () = never.notified() => unreachable!("nobody notifies"),
             both = async { tokio::try_join!(ask, answer) } => both.map(drop),
@@ -200,13 +203,13 @@ pub async fn cp_07_a_replay_waits_for_the_branch_that_is_slow_to_reach_its_step(
                     yield_now().await;
                 }
             }
-            job.wait::<()>("first", 100).await
+            job.wait::<()>("first", secs(100)).await
         };
         tokio::select! {
             first = slow => assert_eq!(first?, Some(())),
-            _ = job.wait::<()>("second", 100) => unreachable!("it has lost"),
+            _ = job.wait::<()>("second", secs(100)) => unreachable!("it has lost"),
         }
-        job.sleep("rest", 10).await
+        job.sleep("rest", secs(10)).await
     };
     assert_eq!(work(&jobs, handler).await, (1, 0));
     assert!(jobs.signal(id, "second", &()).await.unwrap());
@@ -220,7 +223,7 @@ pub async fn cp_09_each_receive_gets_the_next_signal_or_times_out(world: World) 
     let handler = async |job: &Attempt| {
         let mut all = Vec::new();
         for _ in 0..5 {
-            all.push(job.receive::<i64>("news", 100).await?);
+            all.push(job.receive::<i64>("news", secs(100)).await?);
         }
         *got.lock().unwrap() = all;
         Ok(())
@@ -250,7 +253,11 @@ pub async fn cp_09_a_dead_job_keeps_what_is_sent_until_its_redrive(world: World)
     assert!(!jobs.signal(id, "paid", &1).await.unwrap() && jobs.send(id, "paid", &2).await.unwrap());
     assert_eq!(job(&jobs, id).await.state, JobState::Dead);
     assert!(jobs.redrive(id).await.unwrap());
-    let handler = async |job: &Attempt| job.wait("paid", 100).await.map(|paid| assert_eq!(paid, Some(2)));
+    let handler = async |job: &Attempt| {
+        job.wait("paid", secs(100))
+            .await
+            .map(|paid| assert_eq!(paid, Some(2)))
+    };
     assert_eq!(work(&jobs, handler).await, (0, 1));
 }
 
@@ -260,11 +267,11 @@ pub async fn cp_09_a_receive_that_was_dropped_leaves_the_next_its_value_but_not_
         let id = jobs.enqueue("x").await.unwrap();
         let handler = async |job: &Attempt| {
             tokio::select! {
-                _ = job.receive::<i64>("news", first) => unreachable!(),
-                slept = job.sleep("short", 10) => slept?,
+                _ = job.receive::<i64>("news", secs(first)) => unreachable!(),
+                slept = job.sleep("short", secs(10)) => slept?,
             }
-            job.sleep("long", 30).await?;
-            let value = job.receive::<i64>("news", second).await?;
+            job.sleep("long", secs(30)).await?;
+            let value = job.receive::<i64>("news", secs(second)).await?;
             *got.lock().unwrap() = value;
             Ok(())
         };
@@ -295,7 +302,7 @@ pub async fn cp_07_a_job_stays_awake_for_a_step_that_has_begun_and_is_not_polled
             _ = &mut slow => unreachable!(),
             quick = job.step("quick", async || Ok(())) => quick?,
         }
-        job.wait::<()>("go", 100).await?;
+        job.wait::<()>("go", secs(100)).await?;
         release.notify_one();
         slow.await
     };

@@ -5,16 +5,19 @@ use esker_coord_api::{
     internal::{Declarations, QueueDeclaration},
 };
 
-use crate::{World, world::claim};
+use crate::{
+    World,
+    world::{claim, secs},
+};
 
 /// Declares a queue with a schedule and with each setting.
 async fn declare(world: &World, app: Option<&str>, queue: &str) -> QueueDeclaration {
     let settings = SettingsChange::new()
         .concurrency(2)
-        .rate(5, 1)
+        .rate_per(5, secs(1))
         .fair(true)
-        .keep_done_for(60)
-        .keep_dead_for(60);
+        .keep_done(secs(60))
+        .keep_dead(secs(60));
     let mut declared = QueueDeclaration::new(world.queue(queue), settings);
     declared.add_schedule(world.queue(queue), queue, "@daily", NewJob::new("x"));
     let stored = Declarations::read(world.store(), app).await.unwrap();

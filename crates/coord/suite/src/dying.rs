@@ -4,7 +4,7 @@ use esker_coord_api::{DeadPage, JobState, MAX_EXPIRED_PER_CLAIM, NewJob, QueueOp
 
 use crate::{
     World,
-    world::{NOW, batch, claim, dead, delayed, expiring, ids, job, options},
+    world::{NOW, batch, claim, dead, delayed, expiring, ids, job, options, secs},
 };
 
 pub async fn cq_05_a_job_with_an_expired_claim_and_no_attempts_dies_at_the_next_claim(world: World) {
@@ -85,7 +85,7 @@ pub async fn cq_05_a_dead_job_keeps_its_data(world: World) {
     };
     let queue = world.queue_with("q", queue_options);
     let given = NewJob::new("payload").start(Start::At(NOW - 5)).priority(7);
-    let id = queue.enqueue(given.expires_after(500)).await.unwrap();
+    let id = queue.enqueue(given.expires_in(secs(500))).await.unwrap();
     let before = job(&queue, id).await;
 
     assert!(claim(&queue, "w").await.fail(Some("why")).await.unwrap());
@@ -178,7 +178,7 @@ pub async fn cq_06_a_sweep_moves_expired_jobs_in_any_state(world: World) {
             expiring("held", 100),
             expiring("late", 100),
             expiring("ready", 100),
-            delayed("later", 90).expires_after(10),
+            delayed("later", 90).expires_in(secs(10)),
             NewJob::new("keeps"),
         ])
         .await

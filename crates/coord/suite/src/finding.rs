@@ -5,7 +5,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     World,
-    world::{claim, queue},
+    world::{claim, queue, secs},
 };
 
 fn unique(key: &str, repeat: Repeat) -> NewJob {
@@ -13,7 +13,9 @@ fn unique(key: &str, repeat: Repeat) -> NewJob {
 }
 
 fn idempotent(key: &str) -> NewJob {
-    NewJob::new("x").idempotency_key(key).idempotency_ttl(10)
+    NewJob::new("x")
+        .idempotency_key(key)
+        .keep_idempotency_key(secs(10))
 }
 
 async fn enqueue(queue: &Queue, job: NewJob) -> (i64, bool) {

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     World,
-    world::{NOW, batch, claim, delayed, ids, job, local, name, options},
+    world::{NOW, batch, claim, delayed, ids, job, local, name, options, secs},
 };
 
 pub async fn cq_15_a_snooze_uses_no_attempt_and_keeps_the_error_and_the_place(world: World) {
@@ -29,7 +29,10 @@ pub async fn cq_15_a_snooze_uses_no_attempt_and_keeps_the_error_and_the_place(wo
         .unwrap();
     jobs.enqueue(new()).await.unwrap();
 
-    let report = jobs.work_ready(async |_| Err(JobError::snooze(0))).await.unwrap();
+    let report = jobs
+        .work_ready(async |_| Err(JobError::snooze_for(secs(0))))
+        .await
+        .unwrap();
     assert_eq!((report.claimed, report.released), (1, 1));
 
     // It has begun, so nothing replaces it.
@@ -219,10 +222,7 @@ pub async fn cq_07_an_idle_worker_marks_a_job_as_dead_at_its_deadline(world: Wor
     jobs.keep_journal(true).await.unwrap();
     let last = jobs.enqueue("its worker dies").await.unwrap();
     claim(&jobs, "dies").await;
-    let expiring = jobs
-        .enqueue(delayed("never", 100).expires_after(-50))
-        .await
-        .unwrap();
+    let expiring = world.enqueue_expiring(&jobs, delayed("never", 100), -50).await;
 
     let watch = async {
         for (id, at, error) in [(last, 11, "max attempts exceeded"), (expiring, 50, "expired")] {
@@ -333,7 +333,9 @@ pub async fn cj_18_a_rate_binds_the_starts_of_a_worker_that_prefetches(world: Wo
     let operate = async {
         until(22, 8).await;
         // The prefetched jobs go back, and none gather while the handlers are busy.
-        jobs.configure(SettingsChange::new().rate(5, 1)).await.unwrap();
+        jobs.configure(SettingsChange::new().rate_per(5, secs(1)))
+            .await
+            .unwrap();
         until(2, 28).await;
         for _ in 0..3 {
             world.advance(1).await;

@@ -2,7 +2,7 @@
 
 pub mod cost;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
     Attempt, NewJob, Queue, Repeat, Start,
@@ -12,13 +12,15 @@ use tokio::task::JoinSet;
 
 use crate::{
     World,
-    world::{claim, ids, job, name, queue},
+    world::{claim, ids, job, name, queue, secs},
 };
 
 const TTL_S: i64 = 10;
 
 fn keyed(key: &str) -> NewJob {
-    NewJob::new(key).idempotency_key(key).idempotency_ttl(TTL_S)
+    NewJob::new(key)
+        .idempotency_key(key)
+        .keep_idempotency_key(secs(TTL_S))
 }
 
 async fn enqueue(queue: &Queue, key: &str) -> i64 {
@@ -69,7 +71,7 @@ pub async fn cj_32_an_idempotency_key_that_cannot_work_is_refused(world: World) 
     for (wrong, reason) in [
         (keyed(" "), "blank"),
         (keyed(&"x".repeat(2049)), "2048"),
-        (keyed("key").idempotency_ttl(0), "positive"),
+        (keyed("key").keep_idempotency_key(secs(0)), "positive"),
         (keyed("key").unique("other", Repeat::Skip), "both"),
     ] {
         let error = queue.enqueue(wrong).await.unwrap_err().to_string();
@@ -102,7 +104,7 @@ pub async fn cj_33_a_key_is_remembered_for_its_time_after_the_job_is_done(world:
     }
 
     let forever = queue
-        .enqueue(keyed("key").idempotency_ttl(i64::MAX))
+        .enqueue(keyed("key").keep_idempotency_key(Duration::MAX))
         .await
         .unwrap();
     finish(&queue).await;
@@ -166,7 +168,10 @@ pub async fn cj_33_a_key_is_checked_once_in_its_time_but_at_most_once_an_hour(wo
     for (ttl_s, interval_s) in [(TTL_S, 3600), (5000, 5000)] {
         // The job is gone at its first check, or else at its second.
         for checks_alive in [0, 1] {
-            let id = queue.enqueue(keyed("key").idempotency_ttl(ttl_s)).await.unwrap();
+            let id = queue
+                .enqueue(keyed("key").keep_idempotency_key(secs(ttl_s)))
+                .await
+                .unwrap();
             for _ in 0..checks_alive {
                 sweep_after(&world, interval_s).await;
             }
@@ -186,7 +191,7 @@ pub async fn cj_33_a_key_is_checked_once_in_its_time_but_at_most_once_an_hour(wo
 
 pub async fn cj_33_keys_are_swept_in_slices(world: World) {
     let queue = world.queue("q");
-    let jobs = (0..2000).map(|key| keyed(&key.to_string()).expires_after(1));
+    let jobs = (0..2000).map(|key| keyed(&key.to_string()).expires_in(secs(1)));
     queue.enqueue_batch(jobs).await.unwrap();
     world.advance(1).await;
     queue.sweep_expired().await.unwrap();
@@ -239,7 +244,7 @@ pub async fn cj_34_a_job_behind_a_repeat_in_its_batch_keeps_its_options(world: W
         let with_options = keyed(key)
             .start(start)
             .priority(2)
-            .expires_after(3)
+            .expires_in(secs(3))
             .max_attempts(4)
             .serial("serial", 5);
         let found = queue

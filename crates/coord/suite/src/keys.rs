@@ -11,7 +11,7 @@ use esker_coord_api::{
 
 use crate::{
     World,
-    world::{NOW, claim, delayed, expiring, job, name, options, queue},
+    world::{NOW, claim, delayed, expiring, job, name, options, queue, secs},
 };
 
 fn unique(payload: &str, repeat: Repeat) -> NewJob {
@@ -92,7 +92,7 @@ pub async fn cj_12_a_job_replaces_or_postpones_the_other(world: World) {
     assert!(second != first && queue.get_job(first).await.unwrap().is_none());
     let later = unique("third", Repeat::Postpone)
         .start(Start::After(5))
-        .expires_after(10);
+        .expires_in(secs(10));
     assert_eq!(queue.enqueue(later).await.unwrap(), second);
     let postponed = job(&queue, second).await;
     assert_eq!(

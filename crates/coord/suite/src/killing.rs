@@ -9,7 +9,7 @@ use esker_coord_api::{
 };
 use esker_testing::processes::Process;
 
-use crate::world::{batch, events, options, queue, stream};
+use crate::world::{batch, events, options, queue, secs, stream};
 
 const JOBS: usize = 100;
 const LIMIT: usize = 5;
@@ -53,7 +53,7 @@ pub async fn limits_and_steps_hold(store: &Store, start: impl Fn(usize) -> Proce
     jobs.configure(
         SettingsChange::new()
             .concurrency(number(LIMIT))
-            .rate(number(RATE), 1),
+            .rate_per(number(RATE), secs(1)),
     )
     .await
     .unwrap();

@@ -9,7 +9,7 @@ use esker_coord_api::{
 use crate::{
     World,
     combining::work,
-    world::{batch, claim, dead, delayed, name},
+    world::{batch, claim, dead, delayed, name, secs},
 };
 
 async fn listed(world: &World, list: JobList) -> Vec<i64> {
@@ -35,7 +35,7 @@ pub async fn cq_17_done_jobs_are_kept_with_their_steps_for_the_retention(world: 
 
     let mut kept = vec![jobs.enqueue("running").await.unwrap()];
     let running = claim(&jobs, "w").await;
-    jobs.configure(SettingsChange::new().keep_done_for(100))
+    jobs.configure(SettingsChange::new().keep_done(secs(100)))
         .await
         .unwrap();
     assert!(running.ack().await.unwrap());
@@ -71,7 +71,7 @@ pub async fn cq_17_done_jobs_are_kept_with_their_steps_for_the_retention(world: 
     // Without the setting, none stays.
     jobs.enqueue("false").await.unwrap();
     work(&jobs, handler).await;
-    jobs.configure(SettingsChange::new().keep_done_for(None))
+    jobs.configure(SettingsChange::new().keep_done(None))
         .await
         .unwrap();
     world.inner().prune(name("q")).await.unwrap();
@@ -103,7 +103,7 @@ pub async fn cq_17_dead_jobs_go_only_with_the_setting_and_by_their_own_retention
         (Some(100), 899, 1),
         (Some(100), 1, 0),
     ] {
-        jobs.configure(SettingsChange::new().keep_dead_for(kept_s))
+        jobs.configure(SettingsChange::new().keep_dead(kept_s.map(secs)))
             .await
             .unwrap();
         world.advance(passes).await;
@@ -112,7 +112,7 @@ pub async fn cq_17_dead_jobs_go_only_with_the_setting_and_by_their_own_retention
     }
 
     assert!(
-        jobs.configure(SettingsChange::new().keep_dead_for(0))
+        jobs.configure(SettingsChange::new().keep_dead(secs(0)))
             .await
             .is_err()
     );
@@ -124,7 +124,7 @@ pub async fn cq_17_each_retention_counts_from_the_end_of_a_job(world: World) {
         dead_letter_retention_s: Some(200),
         ..QueueOptions::default()
     };
-    jobs.configure(SettingsChange::new().keep_done_for(100).keep_dead_for(100))
+    jobs.configure(SettingsChange::new().keep_done(secs(100)).keep_dead(secs(100)))
         .await
         .unwrap();
     jobs.enqueue_batch(["done", "dead"]).await.unwrap();
@@ -169,7 +169,7 @@ pub async fn cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_th
     let ids = jobs.enqueue_batch(later).await.unwrap();
     let last = ids[MAX_PRUNED];
 
-    jobs.configure(SettingsChange::new().keep_journal_for(5000))
+    jobs.configure(SettingsChange::new().keep_journal(secs(5000)))
         .await
         .unwrap();
     world.inner().prune(name("q")).await.unwrap();
@@ -180,7 +180,7 @@ pub async fn cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_th
         while !jobs.history(last).await.unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
-        jobs.configure(SettingsChange::new().keep_journal_for(None))
+        jobs.configure(SettingsChange::new().keep_journal(None))
             .await
             .unwrap();
         let (outcome, _) = tokio::join!(jobs.outcome(last), async {
@@ -289,7 +289,12 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
     let sleeper = jobs.enqueue(NewJob::new("x").serial("s", 1)).await.unwrap();
     let handler = async |job: &Attempt| {
         job.spawn("a", &parts, ["p"]).await?;
-        tokio::try_join!(job.join("a"), job.wait::<()>("b", 100), job.sleep("c", 100)).map(drop)
+        tokio::try_join!(
+            job.join("a"),
+            job.wait::<()>("b", secs(100)),
+            job.sleep("c", secs(100))
+        )
+        .map(drop)
     };
     work(&jobs, handler).await;
 
@@ -339,7 +344,7 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
     let change = SettingsChange::new();
     for (change, expected) in [
         (change.concurrency(2), "worker"),
-        (change.concurrency(1).rate(1, 1), "concurrency rate"),
+        (change.concurrency(1).rate_per(1, secs(1)), "concurrency rate"),
         (change.paused(true), "paused"),
     ] {
         jobs.configure(change).await.unwrap();
@@ -356,7 +361,7 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
 
 pub async fn ci_04_a_search_finds_live_dead_and_done_jobs(world: World) {
     let jobs = world.queue("q");
-    jobs.configure(SettingsChange::new().keep_done_for(100))
+    jobs.configure(SettingsChange::new().keep_done(secs(100)))
         .await
         .unwrap();
     let large = format!("{} needle é", "x".repeat(2000));
@@ -395,7 +400,10 @@ pub async fn ci_04_a_search_finds_live_dead_and_done_jobs(world: World) {
 pub async fn ci_01_a_job_that_has_its_answer_counts_as_ready_without_a_worker(world: World) {
     let jobs = world.queue("q");
     let id = jobs.enqueue("x").await.unwrap();
-    work(&jobs, async |job| job.wait::<()>("go", 1000).await.map(drop)).await;
+    work(&jobs, async |job| {
+        job.wait::<()>("go", secs(1000)).await.map(drop)
+    })
+    .await;
     assert!(jobs.signal(id, "go", &()).await.unwrap());
     for age in [0, 60] {
         world.advance(age).await;

@@ -7,7 +7,7 @@ use esker_coord_api::{
 
 use crate::{
     World,
-    world::{NOW, claim, name},
+    world::{NOW, claim, name, secs},
 };
 
 pub async fn ci_12_a_worker_is_listed_while_it_runs(world: World) {
@@ -69,7 +69,7 @@ pub async fn ci_12_an_entry_is_stale_far_from_its_renewal_in_either_direction(wo
 
 pub async fn cj_26_the_latest_report_stays_with_its_job(world: World) {
     let jobs = world.queue("q");
-    jobs.configure(SettingsChange::new().keep_done_for(60))
+    jobs.configure(SettingsChange::new().keep_done(secs(60)))
         .await
         .unwrap();
     let progress = async |id: i64| {

@@ -1,6 +1,6 @@
 //! CQ-01 and CQ-02: the options of jobs, and the choice and order of claims.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use esker_coord_api::{
     Budget, DeadPage, Error, Job, JobState, MAX_EXPIRED_PER_CLAIM, NewJob, Payload, QueueOptions, Start,
@@ -9,7 +9,7 @@ use tokio::sync::Barrier;
 
 use crate::{
     World,
-    world::{NOW, batch, claim, delayed, expiring, ids, important, job, options, queue},
+    world::{NOW, batch, claim, delayed, expiring, ids, important, job, options, queue, secs},
 };
 
 pub async fn cq_01_a_new_job_is_pending_and_has_the_options_of_its_queue(world: World) {
@@ -65,12 +65,12 @@ pub async fn cq_01_changed_options_touch_later_jobs_only(world: World) {
 pub async fn cq_01_a_jobs_own_options_are_stored(world: World) {
     let queue = world.queue("q");
     let after = NewJob::new("a").start(Start::After(10)).priority(-3);
-    let id = queue.enqueue(after.max_attempts(1).expires_after(5)).await;
+    let id = queue.enqueue(after.max_attempts(1).expires_in(secs(5))).await;
     let stored = job(&queue, id.unwrap()).await;
     // The expiry counts from the start.
     assert_eq!((stored.run_at, stored.expires_at), (NOW + 10, Some(NOW + 15)));
     assert_eq!((stored.priority, stored.options.max_attempts), (-3, 1));
-    let at = NewJob::new("b").start(Start::At(NOW - 50)).expires_after(60);
+    let at = NewJob::new("b").start(Start::At(NOW - 50)).expires_in(secs(60));
     let stored = job(&queue, queue.enqueue(at).await.unwrap()).await;
     assert_eq!((stored.run_at, stored.expires_at), (NOW - 50, Some(NOW + 10)));
 }
@@ -78,7 +78,7 @@ pub async fn cq_01_a_jobs_own_options_are_stored(world: World) {
 pub async fn cq_01_a_delay_longer_than_the_expiry_works(world: World) {
     let queue = world.queue("q");
     let id = queue
-        .enqueue(delayed("later", 10).expires_after(5))
+        .enqueue(delayed("later", 10).expires_in(secs(5)))
         .await
         .unwrap();
     world.advance(9).await;
@@ -89,7 +89,7 @@ pub async fn cq_01_a_delay_longer_than_the_expiry_works(world: World) {
 
 pub async fn cx_05_times_of_jobs_saturate(world: World) {
     let queue = world.queue("q");
-    let far = delayed("far", i64::MAX).expires_after(i64::MAX);
+    let far = delayed("far", i64::MAX).expires_in(Duration::MAX);
     let stored = job(&queue, queue.enqueue(far).await.unwrap()).await;
     assert_eq!((stored.run_at, stored.expires_at), (i64::MAX, Some(i64::MAX)));
     let past = important("past", i64::MAX).start(Start::At(i64::MIN));

@@ -11,7 +11,7 @@ use esker_coord_api::{
 
 use crate::{
     World,
-    world::{expiring, job, local, name, options},
+    world::{expiring, job, local, name, options, secs},
 };
 
 const RETRY: ClaimEnd = ClaimEnd::Retry {
@@ -363,7 +363,7 @@ pub async fn ci_21_a_refused_job_waits_from_its_first_refusal_until_it_runs(worl
 
     // A worker has run them. They keep their errors, and are soon due again.
     world.advance(60).await;
-    end_ready_jobs(|_| JobError::snooze(60)).await;
+    end_ready_jobs(|_| JobError::snooze_for(secs(60))).await;
     assert_eq!(waited().await, None);
 }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     World,
     combining::work,
-    world::{NOW, claim, dead, delayed, job, local, name, options},
+    world::{NOW, claim, dead, delayed, job, local, name, options, secs},
 };
 
 pub async fn cp_01_floats_come_back_as_they_were(world: World) {
@@ -23,7 +23,7 @@ pub async fn cp_01_floats_come_back_as_they_were(world: World) {
     let floats: Vec<f64> = (1..=1000).map(|n| f64::from(n).sqrt() / 7e3).collect();
     let handler = async |job: &Attempt| {
         assert_eq!(job.step("floats", async || Ok(floats.clone())).await?, floats);
-        job.sleep("rest", 1).await
+        job.sleep("rest", secs(1)).await
     };
     assert_eq!(work(&jobs, handler).await, (1, 0));
     world.advance(1).await;
@@ -46,12 +46,12 @@ pub async fn cp_05_any_clash_of_names_fails_the_job_but_a_retried_transaction_is
         for call in std::str::from_utf8(job.payload.as_bytes())?.split(' ') {
             match call {
                 "step" => job.step("n", async || Ok(())).await?,
-                "wait" => drop(job.wait::<()>("n", 0).await?),
+                "wait" => drop(job.wait::<()>("n", secs(0)).await?),
                 "spawn" => job.spawn("n", &parts, ["a"]).await?,
                 "join" => drop(job.join("n").await?),
                 "signal" => drop(jobs.signal(job.id, "n", &()).await?),
                 "rollback" => spawn_in(job, "a", false).await?,
-                "restart" if job.attempts == 1 => return Err(JobError::retry_after("again", 0)),
+                "restart" if job.attempts == 1 => return Err(JobError::retry_in("again", secs(0))),
                 "restart" => {}
                 child => spawn_in(job, child, true).await?,
             }
@@ -112,9 +112,9 @@ pub async fn cp_10_a_signal_corrects_the_value_that_a_job_has_died_of(world: Wor
     let jobs = world.queue("q");
     let id = jobs.enqueue("x").await.unwrap();
     let handler = async |job: &Attempt| {
-        assert_eq!(job.wait::<bool>("approval", 100).await?, Some(true));
+        assert_eq!(job.wait::<bool>("approval", secs(100)).await?, Some(true));
         assert_eq!(job.step("ratio", async || Ok(f64::NAN)).await?.to_string(), "0.5");
-        job.sleep("rest", 10).await
+        job.sleep("rest", secs(10)).await
     };
     assert!(jobs.signal(id, "approval", "yes").await.unwrap());
     assert_eq!(jobs.work_ready(handler).await.unwrap().failed, 1);
@@ -153,8 +153,8 @@ pub async fn cj_10_a_type_may_leave_a_step_that_it_cannot_decode_to_a_newer_work
     let id = orders.enqueue(Order).await.unwrap();
     let new = async |_, job: &Attempt| {
         job.step("quote", async || Ok("a text".to_owned())).await?;
-        job.sleep("rest", 1).await?;
-        job.sleep("more", 100_000).await
+        job.sleep("rest", secs(1)).await?;
+        job.sleep("more", secs(100_000)).await
     };
     let old = async |_, job: &Attempt| job.step("quote", async || Ok(7)).await.map(drop);
     orders.work_ready(new).await.unwrap();
@@ -217,7 +217,7 @@ pub async fn cp_10_a_redrive_from_a_step_repeats_it_and_the_later_ones_and_keeps
             .await?;
         }
         job.spawn("parts", &parts, ["p"]).await?;
-        job.wait::<bool>("approval", 100).await?;
+        job.wait::<bool>("approval", secs(100)).await?;
         Err(JobError::fail("a bug"))
     };
     assert!(jobs.signal(id, "approval", &true).await.unwrap());
@@ -243,7 +243,7 @@ pub async fn cp_11_attempts_count_for_each_step_only_if_the_job_says_so(world: W
         for name in ["a", "b", "c"] {
             let flaky = async || match tries.fetch_add(1, SeqCst) % (failures + 1) {
                 last if last == failures => Ok(()),
-                _ => Err(JobError::retry_after("down", 0)),
+                _ => Err(JobError::retry_in("down", secs(0))),
             };
             job.step(name, flaky).await?;
         }
@@ -281,9 +281,12 @@ pub async fn cp_12_a_join_can_time_out_and_children_have_ids_and_results(world: 
     let id = jobs.enqueue("x").await.unwrap();
     let handler = async |job: &Attempt| {
         job.spawn("parts", &parts, ["2", "3", "4"]).await?;
-        assert_eq!(job.join_within("parts", 100).await?, None);
+        assert_eq!(job.join_within("parts", secs(100)).await?, None);
         is_late.store(true, SeqCst);
-        assert_eq!(job.join_within("parts", 100).await?, Some(Joined::new(2, 1, 0)));
+        assert_eq!(
+            job.join_within("parts", secs(100)).await?,
+            Some(Joined::new(2, 1, 0))
+        );
         let results: Vec<_> = job
             .children("parts")
             .await?
@@ -370,8 +373,8 @@ pub async fn ci_05_running_a_job_now_ends_a_delay_or_a_sleep_but_no_wait(world: 
     let id = jobs.enqueue(delayed("x", 100).serial("s", 1)).await.unwrap();
     jobs.enqueue(delayed("y", 50).serial("s", 1)).await.unwrap();
     let handler = async |job: &Attempt| {
-        job.sleep("rest", 1000).await?;
-        job.wait::<bool>("approval", 500).await.map(drop)
+        job.sleep("rest", secs(1000)).await?;
+        job.wait::<bool>("approval", secs(500)).await.map(drop)
     };
     assert!(!world.queue("other").run_now(id).await.unwrap());
     for until in [1000, 500, 500] {
@@ -388,7 +391,7 @@ pub async fn cp_10_a_value_that_is_sent_replaces_none_that_cannot_be_read(world:
     let id = jobs.enqueue("x").await.unwrap();
     let handler = async |job: &Attempt| {
         for expected in 1..=3 {
-            assert_eq!(job.receive::<i64>("news", 100).await?, Some(expected));
+            assert_eq!(job.receive::<i64>("news", secs(100)).await?, Some(expected));
         }
         Ok(())
     };
@@ -403,7 +406,7 @@ pub async fn cp_10_a_join_that_is_repeated_has_a_new_timeout(world: World) {
     let (jobs, parts) = (world.queue("q"), world.queue("parts"));
     let handler = async |job: &Attempt| {
         job.spawn("parts", &parts, ["a"]).await?;
-        let joined = job.join_within("parts", 100).await?;
+        let joined = job.join_within("parts", secs(100)).await?;
         joined
             .filter(|joined| joined.dead == 0)
             .map(drop)

@@ -4,7 +4,7 @@ use esker_coord_api::{Attempt, JobError, JobState, NewJob, Queue, Repeat};
 
 use crate::{
     World,
-    world::{claim, dead, job, options},
+    world::{claim, dead, job, options, secs},
 };
 
 fn keyed(repeat: Repeat) -> NewJob {
@@ -19,7 +19,7 @@ pub async fn cj_12_a_job_that_is_over_keeps_no_other_out(world: World) {
         Repeat::Postpone,
     ] {
         let jobs = world.queue(repeat.as_str());
-        let old = jobs.enqueue(keyed(repeat).expires_after(5)).await.unwrap();
+        let old = jobs.enqueue(keyed(repeat).expires_in(secs(5))).await.unwrap();
         world.advance(5).await;
         let new = jobs.enqueue(keyed(repeat)).await.unwrap();
         assert_eq!(

@@ -13,7 +13,7 @@ use tokio::sync::Barrier;
 
 use crate::{
     World,
-    world::{NOW, local, name},
+    world::{NOW, local, name, secs},
 };
 
 impl World {
@@ -302,7 +302,7 @@ pub async fn cd_03_the_schedules_that_have_waited_longest_fire_first(world: Worl
 pub async fn cd_03_a_fired_job_carries_its_boundary_and_its_options(world: World) {
     let lock = world.leads("l", LONG).await;
     let new = NewJob::new("payload").start(Start::After(77)).priority(4);
-    let new = new.max_attempts(9).expires_after(100);
+    let new = new.max_attempts(9).expires_in(secs(100));
     world.store().schedule("s", "@every 10s", "q", new).await.unwrap();
 
     world.advance(13).await;

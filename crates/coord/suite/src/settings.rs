@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     World,
-    world::{NOW, batch, claim, delayed, expiring, ids, job, name, options, queue},
+    world::{NOW, batch, claim, delayed, expiring, ids, job, name, options, queue, secs},
 };
 
 async fn claimed(queue: &Queue) -> usize {
@@ -32,15 +32,15 @@ pub async fn cq_11_a_change_keeps_the_settings_that_it_does_not_name(world: Worl
     let change = SettingsChange::new();
     assert_eq!(jobs.settings().await.unwrap(), QueueSettings::default());
     jobs.pause().await.unwrap();
-    jobs.configure(change.concurrency(20).rate(100, 60).fair(true))
+    jobs.configure(change.concurrency(20).rate_per(100, secs(60)).fair(true))
         .await
         .unwrap();
 
     for bad in [
         change.concurrency(0),
-        change.rate(0, 1),
-        change.rate(1, -1),
-        change.rate(i64::MAX, 1),
+        change.rate_per(0, secs(1)),
+        change.rate_per(1, secs(0)),
+        change.rate_per(i64::MAX, secs(1)),
     ] {
         assert!(matches!(
             jobs.configure(bad.paused(false)).await,
@@ -138,7 +138,7 @@ pub async fn cq_12_claims_on_many_handles_share_the_limit_and_the_rate(world: Wo
     let mut claims = JoinSet::new();
     for (name, change) in [
         ("q", SettingsChange::new().concurrency(5)),
-        ("r", SettingsChange::new().rate(7, 1)),
+        ("r", SettingsChange::new().rate_per(7, secs(1))),
     ] {
         world.queue(name).configure(change).await.unwrap();
         world.queue(name).enqueue_batch(batch(50)).await.unwrap();
@@ -167,7 +167,9 @@ pub async fn cq_12_claims_on_many_handles_share_the_limit_and_the_rate(world: Wo
 
 pub async fn cq_13_claims_are_spread_over_the_period_and_a_rest_saves_none(world: World) {
     let jobs = world.queue("q");
-    jobs.configure(SettingsChange::new().rate(3, 6)).await.unwrap();
+    jobs.configure(SettingsChange::new().rate_per(3, secs(6)))
+        .await
+        .unwrap();
     jobs.enqueue_batch(batch(40)).await.unwrap();
     let mut each = Vec::new();
     for _ in 0..7 {
@@ -176,11 +178,15 @@ pub async fn cq_13_claims_are_spread_over_the_period_and_a_rest_saves_none(world
     }
     assert_eq!((each, next(&world).await), (vec![1, 0, 1, 0, 1, 0, 1], Some(8)));
     // A deploy that sets the same rate frees nothing.
-    jobs.configure(SettingsChange::new().rate(3, 6)).await.unwrap();
+    jobs.configure(SettingsChange::new().rate_per(3, secs(6)))
+        .await
+        .unwrap();
     assert_eq!(claimed(&jobs).await, 0);
     world.advance(100).await;
     assert_eq!(claimed(&jobs).await, 1);
-    jobs.configure(SettingsChange::new().rate(10, 2)).await.unwrap();
+    jobs.configure(SettingsChange::new().rate_per(10, secs(2)))
+        .await
+        .unwrap();
     assert_eq!([claimed(&jobs).await, claimed(&jobs).await], [5, 0]);
 }
 

@@ -9,7 +9,7 @@ use esker_coord_api::{
 
 use crate::{
     World,
-    world::{batch, claim, dead, delayed, events, expiring, job, name, options},
+    world::{batch, claim, dead, delayed, events, expiring, job, name, options, secs},
 };
 
 const MIB: usize = 1 << 20;
@@ -26,7 +26,7 @@ async fn slice_sizes(mut operation: BulkOperation) -> Vec<u64> {
 }
 
 async fn enqueue_dead(world: &World, queue: &Queue, jobs: Vec<NewJob>) -> Vec<i64> {
-    let jobs = jobs.into_iter().map(|job| job.expires_after(1));
+    let jobs = jobs.into_iter().map(|job| job.expires_in(secs(1)));
     let ids = queue.enqueue_batch(jobs).await.unwrap();
     world.advance(1).await;
     assert_eq!(queue.sweep_expired().await.unwrap(), ids.len() as u64);

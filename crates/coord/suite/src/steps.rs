@@ -9,7 +9,7 @@ use esker_coord_api::{
 
 use crate::{
     World,
-    world::{NOW, batch, claim, dead, events, expiring, job, options, queue},
+    world::{NOW, batch, claim, dead, events, expiring, job, options, queue, secs},
 };
 
 async fn names(jobs: &Queue, id: i64) -> Vec<String> {
@@ -33,7 +33,7 @@ pub async fn cp_01_a_saved_step_does_not_run_again_and_a_failed_one_does(world: 
         assert_eq!(charge, "\0é 0");
         let ship = async || {
             if runs[1].fetch_add(1, SeqCst) < 2 {
-                Err(JobError::retry_after("down", 0))
+                Err(JobError::retry_in("down", secs(0)))
             } else {
                 Ok(())
             }
@@ -61,7 +61,7 @@ pub async fn cp_01_a_job_that_is_cancelled_before_its_replay_runs_no_step(world:
         }
         job.step("charge", async || Ok(charges.fetch_add(1, SeqCst)))
             .await?;
-        Err(JobError::retry_after("once more", 0))
+        Err(JobError::retry_in("once more", secs(0)))
     };
     assert_eq!(jobs.work_ready(handler).await.unwrap().lost, 1);
     assert_eq!(charges.load(SeqCst), 1);
@@ -110,7 +110,7 @@ pub async fn cp_02_a_transaction_that_saves_a_step_commits_at_most_once(world: W
             transaction.rollback().await?;
         }
         if job.attempts < 4 {
-            Err(JobError::retry_after("again", 0))
+            Err(JobError::retry_in("again", secs(0)))
         } else {
             Ok(())
         }
@@ -130,8 +130,8 @@ pub async fn cp_03_a_sleeping_job_holds_no_worker_and_uses_no_attempt(world: Wor
     let jobs = world.queue_with("q", options(300, 1));
     let id = jobs.enqueue("x").await.unwrap();
     let handler = async |job: &Attempt| {
-        job.sleep("first", 100).await?;
-        job.sleep("second", 50).await
+        job.sleep("first", secs(100)).await?;
+        job.sleep("second", secs(50)).await
     };
     for (passes, claimed, until) in [(0, 1, 100), (99, 0, 100), (11, 1, 160)] {
         world.advance(passes).await;
@@ -150,8 +150,8 @@ pub async fn cp_04_the_first_value_of_a_wait_counts_and_a_timeout_is_one(world: 
     let jobs = world.queue("q");
     let ids = jobs.enqueue_batch(["1", "2", "null"]).await.unwrap();
     let handler = async |job: &Attempt| {
-        assert_eq!(job.wait::<i64>("approval", 100).await?, job.payload_as()?);
-        job.sleep("rest", 1000).await
+        assert_eq!(job.wait::<i64>("approval", secs(100)).await?, job.payload_as()?);
+        job.sleep("rest", secs(1000)).await
     };
     let signal = async |job: usize, value: i64| jobs.signal(ids[job], "approval", &value).await.unwrap();
     assert!(signal(0, 1).await && !signal(0, 9).await);
@@ -194,7 +194,7 @@ pub async fn cp_04_no_wake_is_lost_while_jobs_fall_asleep_and_their_children_end
             [job.id.to_string(), job.id.to_string()],
         )
         .await?;
-        assert_eq!(job.wait("first", 1_000_000).await?, Some(true));
+        assert_eq!(job.wait("first", secs(1_000_000)).await?, Some(true));
         assert_eq!(job.join("parts").await?, Joined::new(2, 0, 0));
         if done.fetch_add(1, SeqCst) + 1 == JOBS {
             stop.cancel();

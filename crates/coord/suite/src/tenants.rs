@@ -5,7 +5,7 @@ use esker_coord_api::{Attempt, Error, JobHandle, NewJob, Queue, SettingsChange};
 use crate::{
     World,
     combining::work,
-    world::{claim, ids},
+    world::{claim, ids, secs},
 };
 
 fn of(tenant: &str, limit: i64, count: usize) -> Vec<NewJob> {
@@ -25,7 +25,7 @@ pub async fn cq_16_jobs_that_sleep_or_back_off_hold_no_place_of_their_tenant(wor
     assert_eq!(ids(&claim_all(&jobs).await), all[5..7]);
     assert_eq!(world.store().inspect().await.unwrap().queues[0].ready, 13);
     world.advance(301).await;
-    let handler = async |job: &Attempt| job.wait::<()>("paid", 1_000_000).await.map(drop);
+    let handler = async |job: &Attempt| job.wait::<()>("paid", secs(1_000_000)).await.map(drop);
     assert_eq!(work(&jobs, handler).await, (20, 0));
     for id in all.iter().rev().take(7) {
         assert!(jobs.signal(*id, "paid", &()).await.unwrap());

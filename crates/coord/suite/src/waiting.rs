@@ -41,10 +41,7 @@ pub async fn cq_07_jobs_that_cannot_be_claimed_have_no_next_time(world: World) {
     assert_eq!(next().await, None);
     // The job expires before it starts, when it starts, and after.
     for (expires, expected) in [(0, None), (-5, None), (1, Some(NOW + 50))] {
-        let id = queue
-            .enqueue(delayed("x", 50).expires_after(expires))
-            .await
-            .unwrap();
+        let id = world.enqueue_expiring(&queue, delayed("x", 50), expires).await;
         assert_eq!(next().await, expected, "expires {expires}");
         assert!(queue.cancel(id).await.unwrap());
     }

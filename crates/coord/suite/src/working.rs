@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     World,
-    world::{NOW, batch, dead, delayed, job, options, queue},
+    world::{NOW, batch, dead, delayed, job, options, queue, secs},
 };
 
 /// So long that no heartbeat comes.
@@ -255,7 +255,7 @@ pub async fn cj_17_a_queue_is_run_until_nothing_is_ready(world: World) {
     jobs.enqueue("x").await.unwrap();
     for (claimed, passes) in [(1, 0), (0, 5), (0, 5), (1, 0), (0, 10), (1, 3600), (0, 0)] {
         let report = jobs
-            .work_ready(async |_| Err(JobError::retry_after("down", 10)))
+            .work_ready(async |_| Err(JobError::retry_in("down", secs(10))))
             .await;
         assert_eq!(report.unwrap().claimed, claimed, "{}", world.now() - NOW);
         world.advance(passes).await;

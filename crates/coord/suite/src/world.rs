@@ -1,8 +1,10 @@
 //! A store under test with its clock, and short functions to use it.
 
+use std::time::Duration;
+
 use esker_coord_api::{
-    Clock, DeadPage, Job, JobHandle, LocalName, Name, NewJob, Payload, Queue, QueueOptions, Start, Store,
-    Stream, StreamEvent,
+    CheckedJob, Clock, DeadPage, Job, JobHandle, LocalName, Name, NewJob, Payload, Queue, QueueOptions,
+    Start, Store, Stream, StreamEvent,
     internal::{FullEngine, JobDetails, engine},
 };
 
@@ -53,6 +55,13 @@ impl World {
     /// The engine of another handle.
     pub fn inner_of<'s>(&self, store: &'s Store) -> &'s dyn FullEngine {
         engine(store)
+    }
+
+    /// Enqueues a job with an expiry that may be negative, as it may be in SQL.
+    pub async fn enqueue_expiring(&self, queue: &Queue, job: NewJob, seconds: i64) -> i64 {
+        let mut job = CheckedJob::new(job, queue.options()).unwrap();
+        job.expires_after = Some(seconds);
+        self.inner().enqueue(name(queue.name()), vec![job]).await.unwrap()[0]
     }
 
     /// See [`Engine::WRITERS_WAIT`].
@@ -144,6 +153,11 @@ pub fn options(visibility: i64, attempts: i64) -> QueueOptions {
     }
 }
 
+/// A time of the tests, which count in seconds, as a duration.
+pub fn secs(seconds: i64) -> Duration {
+    Duration::from_secs(seconds.try_into().expect("a duration is not negative"))
+}
+
 /// A job that starts after so many seconds.
 pub fn delayed(payload: impl Into<Payload>, seconds: i64) -> NewJob {
     NewJob::new(payload).start(Start::After(seconds))
@@ -151,7 +165,7 @@ pub fn delayed(payload: impl Into<Payload>, seconds: i64) -> NewJob {
 
 /// A job that starts now and expires after so many seconds.
 pub fn expiring(payload: impl Into<Payload>, seconds: i64) -> NewJob {
-    NewJob::new(payload).expires_after(seconds)
+    NewJob::new(payload).expires_in(secs(seconds))
 }
 
 /// A job of this priority.

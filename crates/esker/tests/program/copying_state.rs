@@ -1,5 +1,7 @@
 //! `copy` with everything but events: bots, rooms, stores that have failed over, and apps (RELAY-103, CX-15).
 
+use std::time::Duration;
+
 use esker_coord::{
     Attempt, JobError, JobPage, NewJob, Phase, QueueOptions, Repeat, SettingsChange, Store,
     sqlite::rusqlite::Connection,
@@ -237,7 +239,11 @@ async fn fill(store: &Store) {
     let (mails, flows) = (queue("mails"), queue("flows"));
     mails.keep_journal(true).await.unwrap();
     mails
-        .configure(SettingsChange::new().concurrency(5).rate(1000, 1))
+        .configure(
+            SettingsChange::new()
+                .concurrency(5)
+                .rate_per(1000, Duration::from_secs(1)),
+        )
         .await
         .unwrap();
     mails.enqueue("dies").await.unwrap();
@@ -264,7 +270,11 @@ async fn fill(store: &Store) {
     assert_eq!(flows.work_ready(flow).await.unwrap().acked, 0);
     let tenants = queue("tenants");
     tenants
-        .configure(SettingsChange::new().keep_done_for(9000).keep_dead_for(9000))
+        .configure(
+            SettingsChange::new()
+                .keep_done(Duration::from_mins(150))
+                .keep_dead(Duration::from_mins(150)),
+        )
         .await
         .unwrap();
     let of_tenant = |payload| NewJob::new(payload).tenant("a", 1).attempts_per_step();
@@ -277,7 +287,7 @@ async fn fill(store: &Store) {
         .unwrap();
     let running = tenants.claim_one("w").await.unwrap().unwrap();
     running.report("half\0way").await.unwrap();
-    let declared = QueueDeclaration::new(tenants, SettingsChange::new().keep_dead_for(9000));
+    let declared = QueueDeclaration::new(tenants, SettingsChange::new().keep_dead(Duration::from_mins(150)));
     let of_shop = Declarations::read(store, Some("shop")).await.unwrap();
     of_shop.declare(&declared).await.unwrap();
     store.outbox("posts").unwrap().queue().enqueue("x").await.unwrap();
@@ -309,7 +319,7 @@ async fn flow(job: &Attempt) -> Result<(), JobError> {
     let first: u64 = job
         .step("first", async || Ok::<_, JobError>(fastrand::u64(..99)))
         .await?;
-    let answer: Option<Value> = job.wait("go", 9000).await?;
+    let answer: Option<Value> = job.wait("go", Duration::from_mins(150)).await?;
     assert!(first < 99 && answer == Some(json!(1)));
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::{
     io::{BufRead as _, BufReader},
     process::Stdio,
+    time::Duration,
 };
 
 use esker_coord::{
@@ -27,12 +28,12 @@ async fn order(job: &Attempt, parcels: &Queue) -> Result<(), JobError> {
         Ok(json!({ "receipt": format!("r-{}", job.id) }))
     })
     .await?;
-    job.wait::<bool>("approval", 86_400).await?;
+    job.wait::<bool>("approval", Duration::from_hours(24)).await?;
     job.spawn("parcels", parcels, ["teapot", "cups"]).await?;
     if job.join("parcels").await?.dead > 0 {
         return Err(JobError::fail("a parcel was not sent"));
     }
-    job.sleep("cool-off", 3600).await
+    job.sleep("cool-off", Duration::from_hours(1)).await
 }
 
 /// The cups fail once.
@@ -123,7 +124,7 @@ async fn ci_04_an_operator_finds_and_repairs_a_stuck_order_in_a_browser() {
     let (_store, orders, parcels) = open(&folder, folder.path("app.db").to_str().unwrap()).await;
     for queue in [&orders, &parcels] {
         queue
-            .configure(SettingsChange::new().keep_done_for(3600))
+            .configure(SettingsChange::new().keep_done(Duration::from_hours(1)))
             .await
             .unwrap();
     }

@@ -76,7 +76,7 @@ impl Endpoint {
     pub(super) async fn deliver(&self, hook: &Hook, job: &Attempt, now: i64) -> Result<(), JobError> {
         let paused_until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(left) = paused_until.and_then(|until| until.checked_duration_since(Instant::now())) {
-            return Err(JobError::snooze(left.as_secs().cast_signed() + 1));
+            return Err(JobError::snooze_for(Duration::from_secs(left.as_secs() + 1)));
         }
 
         let answered = timeout(
@@ -101,7 +101,10 @@ impl Endpoint {
                 // must not use up the attempts sooner than that. Jobs count whole seconds, so one more ensures that the
                 // pause is over.
                 let usual = 5 << (job.attempts - 1).clamp(0, 9);
-                Err(JobError::retry_after(error, (pause + 1).max(usual)))
+                Err(JobError::retry_in(
+                    error,
+                    Duration::from_secs((pause.cast_unsigned() + 1).max(usual)),
+                ))
             }
         }
     }

@@ -66,7 +66,7 @@ impl Queue {
     /// Turns the queue's journal on or off for jobs that are enqueued from now on (CJ-15).
     ///
     /// Every change to a journaled job is appended to a stream in the same commit. The stream grows until you
-    /// [trim](Stream::trim_to) it, or give it a [retention](crate::SettingsChange::keep_journal_for). Call
+    /// [trim](Stream::trim_to) it, or give it a [retention](crate::SettingsChange::keep_journal). Call
     /// this at application startup; if the setting is unchanged, it costs one read.
     pub async fn keep_journal(&self, keep: bool) -> Result<()> {
         self.engine.keep_journal(self.name.clone(), keep).await

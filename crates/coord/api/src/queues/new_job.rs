@@ -1,16 +1,18 @@
 //! A job to enqueue, and its checked form, which engines store (CQ-01).
 
+use std::time::Duration;
+
 use super::{
     extras::{FullJob, JobExtras},
-    options::positive,
+    options::{ceil_seconds, positive},
 };
 use crate::{JobKeys, Name, Payload, QueueOptions, Repeat, Result};
 
 /// A job to enqueue: a payload and the job's own options.
 ///
 /// Anything that converts into a [`Payload`] also converts into a job with the default options, so
-/// `queue.enqueue("text")` works. All values of `start` and `expires_after` are valid, because the arithmetic
-/// saturates (CX-05).
+/// `queue.enqueue("text")` works. Durations are rounded up to whole seconds. Any start and expiry is valid, because the
+/// arithmetic saturates (CX-05).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NewJob {
     payload: Payload,
@@ -53,6 +55,12 @@ impl NewJob {
         self
     }
 
+    /// Lets the job start this long after its enqueue.
+    #[must_use]
+    pub fn delay(self, delay: Duration) -> Self {
+        self.start(Start::After(ceil_seconds(delay)))
+    }
+
     /// Sets the priority. Jobs with a higher priority are claimed first. Default 0.
     ///
     /// Use only a handful of distinct priorities, because a claim searches every priority that has waiting jobs
@@ -70,11 +78,11 @@ impl NewJob {
         self
     }
 
-    /// Makes the job expire this many seconds after its start time. An expired job cannot be claimed. By default, a
-    /// job never expires.
+    /// Makes the job expire this long after its start time. An expired job cannot be claimed. By default, a job
+    /// never expires.
     #[must_use]
-    pub fn expires_after(mut self, seconds: i64) -> Self {
-        self.expires_after = Some(seconds);
+    pub fn expires_in(mut self, lifetime: Duration) -> Self {
+        self.expires_after = Some(ceil_seconds(lifetime));
         self
     }
 
@@ -109,7 +117,7 @@ impl NewJob {
     ///
     /// While the queue remembers the key, enqueuing with it stores nothing and returns the first job's id.
     /// The queue remembers it while that job is pending, running or dead, and for
-    /// [a day](Self::idempotency_ttl) after that. A key has at most 2,048 bytes. It is refused in a
+    /// [a day](Self::keep_idempotency_key) after that. A key has at most 2,048 bytes. It is refused in a
     /// schedule, for a child job, and together with a [unique key](Self::unique).
     ///
     /// ```
@@ -122,11 +130,11 @@ impl NewJob {
         self
     }
 
-    /// Sets for how many seconds the [idempotency key](Self::idempotency_key) is remembered after the job
-    /// is done (CJ-33). It must be positive. Default 86,400, which is one day.
+    /// Sets how long the [idempotency key](Self::idempotency_key) is remembered after the job
+    /// is done (CJ-33). It must be positive. The default is one day.
     #[must_use]
-    pub fn idempotency_ttl(mut self, seconds: i64) -> Self {
-        self.extras.idempotency_ttl_s = Some(seconds);
+    pub fn keep_idempotency_key(mut self, ttl: Duration) -> Self {
+        self.extras.idempotency_ttl_s = Some(ceil_seconds(ttl));
         self
     }
 
@@ -283,7 +291,11 @@ mod tests {
 
     #[test]
     fn cq_01_the_expiry_counts_from_the_start() {
-        let after = checked(NewJob::new("x").start(Start::After(10)).expires_after(3));
+        let after = checked(
+            NewJob::new("x")
+                .start(Start::After(10))
+                .expires_in(Duration::from_secs(3)),
+        );
         assert_eq!((after.run_at(100), after.expires_at(100)), (110, Some(113)));
         let at = checked(NewJob::new("x").start(Start::At(5)));
         assert_eq!((at.run_at(100), at.expires_at(100)), (5, None));
@@ -295,7 +307,7 @@ mod tests {
         let far = checked(
             NewJob::new("x")
                 .start(Start::After(i64::MAX))
-                .expires_after(i64::MAX),
+                .expires_in(Duration::MAX),
         );
         assert_eq!((far.run_at(100), far.expires_at(100)), (i64::MAX, Some(i64::MAX)));
         let past = checked(NewJob::new("x").start(Start::After(i64::MIN)));

@@ -1,11 +1,14 @@
 //! The options of queues (CQ-01), and checks of numbers (CX-05).
 
+use std::time::Duration;
+
 use crate::{Error, Result};
 
 /// Options for a queue's jobs.
 ///
 /// Each job keeps the options that its queue had when it was enqueued, so a change affects only later jobs.
-/// [`Store::queue`](crate::Store::queue) rejects zero and negative values (CX-05).
+/// [`Store::queue`](crate::Store::queue) rejects zero and negative values (CX-05). The methods round a duration up to
+/// whole seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueOptions {
     /// Seconds until a claim expires without a heartbeat. Default 300.
@@ -38,6 +41,27 @@ impl QueueOptions {
         dead_letter_retention_s: None,
     };
 
+    /// Sets [`visibility_timeout_s`](Self::visibility_timeout_s).
+    #[must_use]
+    pub fn visibility_timeout(mut self, timeout: Duration) -> Self {
+        self.visibility_timeout_s = ceil_seconds(timeout);
+        self
+    }
+
+    /// Sets [`backoff_base_s`](Self::backoff_base_s).
+    #[must_use]
+    pub fn backoff_base(mut self, delay: Duration) -> Self {
+        self.backoff_base_s = ceil_seconds(delay);
+        self
+    }
+
+    /// Sets [`dead_letter_retention_s`](Self::dead_letter_retention_s).
+    #[must_use]
+    pub fn dead_letter_retention(mut self, retention: Duration) -> Self {
+        self.dead_letter_retention_s = Some(ceil_seconds(retention));
+        self
+    }
+
     pub(crate) fn check(&self) -> Result<()> {
         positive("visibility_timeout_s", self.visibility_timeout_s)?;
         positive("max_attempts", self.max_attempts)?;
@@ -69,7 +93,7 @@ pub(crate) fn renewable(option: &'static str, ttl: i64) -> Result<()> {
 }
 
 /// Rounds a duration up to the whole seconds that a store works with.
-pub(crate) fn ceil_seconds(duration: std::time::Duration) -> i64 {
+pub(crate) fn ceil_seconds(duration: Duration) -> i64 {
     let seconds = i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
     seconds.saturating_add((duration.subsec_nanos() > 0).into())
 }

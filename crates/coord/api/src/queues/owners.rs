@@ -108,8 +108,8 @@ impl Setting {
             Self::Concurrency => change.concurrency(None),
             Self::Rate => change.no_rate(),
             Self::Fair => change.fair(false),
-            Self::KeepDone => change.keep_done_for(None),
-            Self::KeepDead => change.keep_dead_for(None),
+            Self::KeepDone => change.keep_done(None),
+            Self::KeepDead => change.keep_dead(None),
         }
     }
 }
@@ -248,13 +248,17 @@ pub struct Owners {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
     fn cd_06_a_setting_that_an_older_program_has_changed_has_no_owner() {
         let mut gate = Gate::default();
         let mut owners = SettingOwners::default();
-        let declared = SettingsChange::new().concurrency(2).rate(5, 1);
+        let declared = SettingsChange::new()
+            .concurrency(2)
+            .rate_per(5, Duration::from_secs(1));
         owners.apply(&mut gate, &SettingsEdit::Declare("shop".into(), declared));
         gate.change(&SettingsChange::new().concurrency(3));
         let read = SettingOwners::from_options(Some(&owners.to_options(None)), &gate.settings);

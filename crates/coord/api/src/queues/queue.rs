@@ -4,7 +4,7 @@
 //! which deletes it. A job that has failed permanently or expired is *dead*, and stays stored. All other jobs are
 //! *live*.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use esker_db_api::internal::{Instant, random};
 use serde::de::DeserializeOwned;
@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use super::{
     backoff::backoff,
     extras::FullJob,
-    options::{clamp_limit, positive},
+    options::{ceil_seconds, clamp_limit, positive},
 };
 use crate::{
     Claim, Claimed, Effects, Job, LocalName, Name, NewJob, QueueOptions, Result, WakeReceiver,
@@ -307,6 +307,11 @@ impl JobHandle {
             .await
     }
 
+    /// Like [`retry`](Self::retry), with a delay that is rounded up to whole seconds.
+    pub async fn retry_in(&self, error: Option<&str>, delay: Duration) -> Result<bool> {
+        self.retry(error, Some(ceil_seconds(delay))).await
+    }
+
     /// Reports a permanent failure, which makes the job dead. For an [`Error`](crate::Error), pass its
     /// [`report`](crate::Error::report), which includes the cause.
     pub async fn fail(&self, error: Option<&str>) -> Result<bool> {
@@ -326,12 +331,22 @@ impl JobHandle {
             .await
     }
 
+    /// Like [`snooze`](Self::snooze), with a delay that is rounded up to whole seconds.
+    pub async fn snooze_for(&self, delay: Duration) -> Result<bool> {
+        self.snooze(ceil_seconds(delay)).await
+    }
+
     /// Moves the deadline to `extend` seconds from now. `extend` must be positive.
     pub async fn heartbeat(&self, extend: i64) -> Result<bool> {
         positive("extend", extend)?;
         self.engine
             .heartbeat(self.queue(), self.claim.clone(), extend)
             .await
+    }
+
+    /// Like [`heartbeat`](Self::heartbeat), with a duration that is rounded up to whole seconds.
+    pub async fn heartbeat_for(&self, extend: Duration) -> Result<bool> {
+        self.heartbeat(ceil_seconds(extend)).await
     }
 
     pub(crate) fn queue(&self) -> Name {

@@ -11,11 +11,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
 
-use super::options::clamp_limit;
+use super::options::{ceil_seconds, clamp_limit};
 use crate::{Error, Name, Queue, Result, Store};
 
 /// The most jobs that one claim of a fair queue moves behind the other ready jobs (CQ-14). Each such move is a *turn*.
@@ -132,6 +133,7 @@ pub struct SettingsChange {
     keep_journal_s: Option<Option<i64>>,
 }
 
+/// Durations are rounded up to whole seconds.
 impl SettingsChange {
     /// A change of nothing.
     pub fn new() -> Self {
@@ -156,11 +158,11 @@ impl SettingsChange {
         }
     }
 
-    /// Lets at most `jobs` be claimed in any period of so many seconds, evenly spread (CQ-13). Retries count too.
+    /// Lets at most `jobs` be claimed in any such period, evenly spread (CQ-13). Retries count too.
     #[must_use]
-    pub fn rate(self, jobs: i64, seconds: i64) -> Self {
+    pub fn rate_per(self, jobs: i64, period: Duration) -> Self {
         Self {
-            rate: Some(Some(Rate::new(jobs, seconds))),
+            rate: Some(Some(Rate::new(jobs, ceil_seconds(period)))),
             ..self
         }
     }
@@ -194,32 +196,32 @@ impl SettingsChange {
         }
     }
 
-    /// Keeps done jobs with their steps for so many seconds, for the dashboard and `esker queue show` (CQ-17). `None`
+    /// Keeps done jobs with their steps for this long, for the dashboard and `esker queue show` (CQ-17). `None`
     /// deletes them at once.
     #[must_use]
-    pub fn keep_done_for(self, seconds: impl Into<Option<i64>>) -> Self {
+    pub fn keep_done(self, retention: impl Into<Option<Duration>>) -> Self {
         Self {
-            keep_done_s: Some(seconds.into()),
+            keep_done_s: Some(retention.into().map(ceil_seconds)),
             ..self
         }
     }
 
-    /// Lets running workers delete dead jobs after so many seconds, or after a job's own retention if it has one
+    /// Lets running workers delete dead jobs after this long, or after a job's own retention if it has one
     /// (CQ-17). `None` keeps them.
     #[must_use]
-    pub fn keep_dead_for(self, seconds: impl Into<Option<i64>>) -> Self {
+    pub fn keep_dead(self, retention: impl Into<Option<Duration>>) -> Self {
         Self {
-            keep_dead_s: Some(seconds.into()),
+            keep_dead_s: Some(retention.into().map(ceil_seconds)),
             ..self
         }
     }
 
-    /// Lets running workers trim the changes in the [journal](Queue::keep_journal) after so many seconds (CQ-17).
+    /// Lets running workers trim the changes in the [journal](Queue::keep_journal) after this long (CQ-17).
     /// `None` keeps them.
     #[must_use]
-    pub fn keep_journal_for(self, seconds: impl Into<Option<i64>>) -> Self {
+    pub fn keep_journal(self, retention: impl Into<Option<Duration>>) -> Self {
         Self {
-            keep_journal_s: Some(seconds.into()),
+            keep_journal_s: Some(retention.into().map(ceil_seconds)),
             ..self
         }
     }
@@ -386,9 +388,10 @@ impl Queue {
     /// after this returns. An app can call it at each start: a pause stays, unless the change names it.
     ///
     /// ```
+    /// # use std::time::Duration;
     /// # use esker_coord_api::{Queue, Result, SettingsChange};
     /// # async fn run(mails: Queue) -> Result<()> {
-    /// mails.configure(SettingsChange::new().concurrency(20).rate(100, 60)).await?;
+    /// mails.configure(SettingsChange::new().concurrency(20).rate_per(100, Duration::from_mins(1))).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -448,7 +451,9 @@ mod tests {
             (MAX_JOBS, MAX_PERIOD_S),
         ] {
             let mut gate = Gate::default();
-            gate.change(&SettingsChange::new().rate(jobs, seconds));
+            gate.change(
+                &SettingsChange::new().rate_per(jobs, Duration::from_secs(i64::unsigned_abs(seconds))),
+            );
 
             let period = usize::try_from(seconds.min(3600)).unwrap();
             let claim = |now| {

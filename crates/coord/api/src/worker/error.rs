@@ -7,9 +7,12 @@ use std::{
     error::Error as StdError,
     fmt::{self, Display},
     iter::successors,
+    time::Duration,
 };
 
-use crate::{Error, Name, error::with_sources, workflows::step_attempts::SavedError};
+use crate::{
+    Error, Name, error::with_sources, queues::options::ceil_seconds, workflows::step_attempts::SavedError,
+};
 
 /// An error from a handler. It says why the job was not done, and what happens to the job next.
 ///
@@ -60,10 +63,10 @@ impl JobError {
         Self::new(error, FailureAction::Retry(None))
     }
 
-    /// Retries the job after `delay` seconds. For an [`Error`], pass its [`report`](Error::report), which includes
-    /// the cause.
-    pub fn retry_after(error: impl Display, delay: i64) -> Self {
-        Self::new(error, FailureAction::Retry(Some(delay)))
+    /// Retries the job after `delay`, rounded up to whole seconds. For an [`Error`], pass its
+    /// [`report`](Error::report), which includes the cause.
+    pub fn retry_in(error: impl Display, delay: Duration) -> Self {
+        Self::new(error, FailureAction::Retry(Some(ceil_seconds(delay))))
     }
 
     /// Fails the job permanently, which makes it dead. For an [`Error`], pass its [`report`](Error::report), which
@@ -75,14 +78,15 @@ impl JobError {
     /// Releases the job back to the queue without counting the attempt.
     ///
     /// The job can be claimed again immediately, even by the same worker. To wait for something, use
-    /// [`snooze`](Self::snooze).
+    /// [`snooze_for`](Self::snooze_for).
     pub fn release() -> Self {
         Self::with(None, FailureAction::Release)
     }
 
-    /// Runs the job again after `delay` seconds, at least one, without counting the attempt (CQ-15).
-    pub fn snooze(delay: i64) -> Self {
-        Self::with(None, FailureAction::Snooze(delay))
+    /// Runs the job again after `delay`, without counting the attempt (CQ-15). The delay is rounded up to whole
+    /// seconds, and is at least one.
+    pub fn snooze_for(delay: Duration) -> Self {
+        Self::with(None, FailureAction::Snooze(ceil_seconds(delay)))
     }
 
     pub(crate) fn replay() -> Self {
@@ -175,7 +179,7 @@ pub enum FailureCause {
     Panic,
     /// The run has exceeded its [timeout](crate::Task::timeout).
     Timeout,
-    /// The job has [expired](crate::NewJob::expires_after) while no worker held it.
+    /// The job has [expired](crate::NewJob::expires_in) while no worker held it.
     Expired,
     /// The claim of the job's last attempt has expired, usually because its worker has died.
     Crash,

@@ -52,12 +52,13 @@ impl Attempt {
     /// final error is saved.
     ///
     /// ```
+    /// # use std::time::Duration;
     /// # use esker_coord_api::{Attempt, JobError};
     /// # async fn charge(_: i64) -> std::io::Result<String> { Ok(String::new()) }
     /// async fn order(job: &Attempt) -> Result<(), JobError> {
     ///     let receipt = job.step("charge", async || Ok(charge(job.id).await?)).await?;
     ///     // The job holds no worker while it waits.
-    ///     if job.wait::<bool>("approval", 86_400).await? == Some(true) {
+    ///     if job.wait::<bool>("approval", Duration::from_hours(24)).await? == Some(true) {
     ///         println!("{receipt} is approved");
     ///     }
     ///     Ok(())
@@ -166,6 +167,7 @@ impl Attempt {
     }
 
     /// Returns the value that is saved under a name, if there is one. That includes a signal with this name (CP-14).
+    /// The failed attempts of a workflow's step do not count.
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
         if TypedRun::of(self).is_some() {
             return Box::pin(TypedRun::saved(self, name)).await;
@@ -194,6 +196,8 @@ impl Attempt {
 
     /// Saves a step inside the handler's transaction, which therefore commits at most once for this job (CP-02). Call it right before
     /// the commit. It fails if the step is saved already or the claim was lost; roll the transaction back then.
+    ///
+    /// In a workflow, the name of the running step saves that step's current attempt.
     ///
     /// ```
     /// # use esker_coord_api::{Attempt, JobError, Store};

@@ -14,6 +14,8 @@ mod settings;
 mod show;
 mod work;
 
+use std::time::Duration;
+
 use esker_coord::{NewJob, Payload, Phase, Queue, Repeat, SettingsChange, Start, Store};
 use esker_coord_api::internal::{JobList, inspect_without_streams};
 use esker_db_api::internal::parse_seconds;
@@ -152,8 +154,8 @@ pub(crate) struct EnqueueArgs {
     #[arg(long, value_name = "KEY", conflicts_with_all = ["lines", "unique"])]
     idempotency_key: Option<String>,
     /// How long the idempotency key is remembered after the job is done [default: 1d]
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>, requires = "idempotency_key")]
-    idempotency_ttl: Option<i64>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>, requires = "idempotency_key")]
+    idempotency_ttl: Option<u64>,
     /// Run jobs with this key in order
     #[arg(long, value_name = "KEY")]
     serial: Option<String>,
@@ -181,7 +183,7 @@ impl EnqueueArgs {
             job = job.idempotency_key(key);
         }
         if let Some(seconds) = self.idempotency_ttl {
-            job = job.idempotency_ttl(seconds);
+            job = job.keep_idempotency_key(Duration::from_secs(seconds));
         }
         if let Some(key) = &self.serial {
             job = job.serial(key, self.serial_limit.unwrap_or(1));

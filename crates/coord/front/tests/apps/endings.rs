@@ -58,8 +58,8 @@ async fn end(Ending { action }: Ending, job: JobContext) -> Result<(), JobError>
         "raise" => Err(JobError::retry("broken")),
         "fail" => Err(JobError::fail("broken")),
         "crash" => panic!("a bug"),
-        "snooze" => Err(JobError::snooze(3600)),
-        "sleep" => job.sleep("nap", 3600).await,
+        "snooze" => Err(JobError::snooze_for(Duration::from_hours(1))),
+        "sleep" => job.sleep("nap", Duration::from_hours(1)).await,
         "hold" | "time_out" => pending().await,
         _ => Ok(()),
     }

@@ -46,10 +46,10 @@ async fn handle(batch: BatchContext<Log>) -> Result<(), JobError> {
         return Err(JobError::fail("on purpose"));
     }
     if has("later") {
-        return Err(JobError::retry_after("on purpose", 5));
+        return Err(JobError::retry_in("on purpose", Duration::from_secs(5)));
     }
     if has("snoozes") {
-        return Err(JobError::snooze(3));
+        return Err(JobError::snooze_for(Duration::from_secs(3)));
     }
 
     if !has("forgets") {

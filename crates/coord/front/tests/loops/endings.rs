@@ -60,7 +60,7 @@ impl World {
     }
 
     async fn add_expired_job(&self, payload: &str) {
-        let job = NewJob::new(payload.to_owned()).expires_after(1);
+        let job = NewJob::new(payload.to_owned()).expires_in(Duration::from_secs(1));
         self.queue.enqueue(job).await.unwrap();
         self.clock.advance(1);
     }
@@ -136,7 +136,11 @@ fn cj_46_a_test_reports_an_expired_job_and_the_last_attempt_of_a_lost_worker() {
         let world = World::new();
         world
             .queue
-            .enqueue(NewJob::new("lost").max_attempts(1).expires_after(302))
+            .enqueue(
+                NewJob::new("lost")
+                    .max_attempts(1)
+                    .expires_in(Duration::from_secs(302)),
+            )
             .await
             .unwrap();
         world.queue.claim_one("gone").await.unwrap().unwrap();

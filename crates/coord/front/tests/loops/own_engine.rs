@@ -128,8 +128,8 @@ fn cq_07_a_worker_runs_jobs_and_workflows_on_an_engine_with_only_the_public_oper
         let log = Log::default();
         let worker = Worker::with_state(&world.store, log.clone())
             .task(async |Mail(how), job| match (how.as_str(), job.attempts) {
-                ("retry", 1) => Err(JobError::retry_after("down", 60)),
-                ("snooze", _) => Err(JobError::snooze(3600)),
+                ("retry", 1) => Err(JobError::retry_in("down", Duration::from_mins(1))),
+                ("snooze", _) => Err(JobError::snooze_for(Duration::from_hours(1))),
                 ("fail", _) => Err(JobError::fail("no address")),
                 _ => Ok(()),
             })

@@ -1,5 +1,7 @@
 //! The steps that cause a warning before a dead workflow is redriven (CI-16).
 
+use std::time::Duration;
+
 use esker_coord::{JobError, Joined, NewJob, Step, Task, Worker};
 use esker_coord_api::internal::{RESULT_STEP, RetryWarning, RetryWarnings, StepHistory};
 use serde::{Deserialize, Serialize};
@@ -99,7 +101,7 @@ fn ci_16_the_first_thousand_dead_jobs_are_checked() {
     run(async {
         let world = World::new();
         let queue = world.queue();
-        let expiring = NewJob::new("x").expires_after(1);
+        let expiring = NewJob::new("x").expires_in(Duration::from_secs(1));
         queue.enqueue_batch(vec![expiring; 998]).await.unwrap();
         world.clock.advance(1);
         queue.sweep_expired().await.unwrap();

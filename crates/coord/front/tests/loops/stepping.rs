@@ -1,6 +1,6 @@
 //! What steps cost, and handlers that poll them in unusual ways.
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 use esker_coord::{Attempt, JobError, QueueOptions};
 use esker_coord_simulation::Fault;
@@ -17,7 +17,8 @@ fn cp_08_each_run_reads_its_steps_once() {
         let handler = async |job: &Attempt| {
             for round in 0..200 {
                 job.step(&format!("work {round}"), async || Ok(round)).await?;
-                job.sleep(&format!("rest {round}"), 1).await?;
+                job.sleep(&format!("rest {round}"), Duration::from_secs(1))
+                    .await?;
             }
             Ok(())
         };
@@ -60,7 +61,7 @@ fn cp_07_many_steps_run_together_and_a_stream_that_is_not_polled_blocks_none() {
             while let Some(n) = fetched.next().await {
                 job.step(&format!("store {}", n?), async || Ok(())).await?;
             }
-            job.sleep("rest", 1).await
+            job.sleep("rest", Duration::from_secs(1)).await
         };
         assert_eq!(queue.work_ready(handler).await.unwrap().released, 1);
         world.clock.advance(1);

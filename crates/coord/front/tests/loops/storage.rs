@@ -1,6 +1,6 @@
 //! Workers while the database fails: they keep trying, and no job is lost.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use esker_coord::{CancellationToken, Error, JobError, JobState, WorkReport};
 use esker_coord_simulation::Fault;
@@ -22,7 +22,7 @@ fn cq_09_the_end_of_a_job_is_stored_when_the_storage_works_again() {
             counted.add_permits(1);
             match job.payload.as_bytes() {
                 b"done" => Ok(()),
-                b"down" => Err(JobError::retry_after("down", 1000)),
+                b"down" => Err(JobError::retry_in("down", Duration::from_secs(1000))),
                 _ => Err(JobError::fail("never")),
             }
         });

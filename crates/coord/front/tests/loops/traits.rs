@@ -1,5 +1,7 @@
 //! The traits that other libraries expect: `Stream`, `Serialize` and `Display`.
 
+use std::time::Duration;
+
 use esker_coord::{JobError, JobState, NewJob, Start};
 use esker_coord_simulation::Fault;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -149,10 +151,13 @@ fn cj_31_a_binary_payload_is_serialised_without_loss() {
 fn cj_31_each_job_error_can_be_printed() {
     for (error, text) in [
         (JobError::fail("declined"), "declined"),
-        (JobError::retry_after("busy", 30), "busy"),
+        (JobError::retry_in("busy", Duration::from_secs(30)), "busy"),
         (std::io::Error::other("no route").into(), "no route"),
-        (JobError::snooze(30), "the job snoozes for 30 s"),
-        (JobError::snooze(0), "the job snoozes for 1 s"),
+        (
+            JobError::snooze_for(Duration::from_secs(30)),
+            "the job snoozes for 30 s",
+        ),
+        (JobError::snooze_for(Duration::ZERO), "the job snoozes for 1 s"),
         (JobError::release(), "the job is released"),
     ] {
         assert_eq!(error.to_string(), text);

@@ -90,7 +90,7 @@ fn cj_42_options_reach_single_jobs_batches_transactions_children_and_schedules()
 }
 
 #[test]
-fn cj_43_options_round_a_duration_up_to_seconds() {
+fn options_round_a_duration_up_to_seconds() {
     for (duration, seconds) in [
         (Duration::from_secs(4), 4),
         (FIVE, 5),
@@ -99,17 +99,18 @@ fn cj_43_options_round_a_duration_up_to_seconds() {
     ] {
         let job = || NewJob::new("x");
         assert_eq!(job().delay(duration), job().start(Start::After(seconds)));
-        assert_eq!(job().expires_in(duration), job().expires_after(seconds));
+        let whole = Duration::from_secs(seconds.unsigned_abs());
+        assert_eq!(job().expires_in(duration), job().expires_in(whole));
         assert_eq!(
             job().keep_idempotency_key(duration),
-            job().idempotency_ttl(seconds)
+            job().keep_idempotency_key(whole)
         );
 
         let change = SettingsChange::new();
-        assert_eq!(change.rate_per(3, duration), change.rate(3, seconds));
-        assert_eq!(change.keep_done(duration), change.keep_done_for(seconds));
-        assert_eq!(change.keep_dead(duration), change.keep_dead_for(seconds));
-        assert_eq!(change.keep_journal(duration), change.keep_journal_for(seconds));
+        assert_eq!(change.rate_per(3, duration), change.rate_per(3, whole));
+        assert_eq!(change.keep_done(duration), change.keep_done(whole));
+        assert_eq!(change.keep_dead(duration), change.keep_dead(whole));
+        assert_eq!(change.keep_journal(duration), change.keep_journal(whole));
 
         let options = QueueOptions::default();
         assert_eq!(options.visibility_timeout(duration).visibility_timeout_s, seconds);
@@ -122,7 +123,7 @@ fn cj_43_options_round_a_duration_up_to_seconds() {
 }
 
 #[test]
-fn cj_43_the_calls_of_a_claim_and_of_a_handler_round_a_duration_up_to_seconds() {
+fn the_calls_of_a_claim_and_of_a_handler_round_a_duration_up_to_seconds() {
     run(async {
         let store = open(&Clock::manual(START));
         let queue = store.queue("q", QueueOptions::default()).unwrap();
@@ -143,12 +144,12 @@ fn cj_43_the_calls_of_a_claim_and_of_a_handler_round_a_duration_up_to_seconds() 
         let handler = async |job: &Attempt| match job.payload.as_bytes() {
             b"retry" => Err(JobError::retry_in("again", FIVE)),
             b"snooze" => Err(JobError::snooze_for(FIVE)),
-            b"sleep" => job.sleep_for("step", FIVE).await,
-            b"wait" => job.wait_timeout::<()>("step", FIVE).await.map(drop),
-            b"receive" => job.receive_timeout::<()>("step", FIVE).await.map(drop),
+            b"sleep" => job.sleep("step", FIVE).await,
+            b"wait" => job.wait::<()>("step", FIVE).await.map(drop),
+            b"receive" => job.receive::<()>("step", FIVE).await.map(drop),
             _ => {
                 job.spawn("step", &children, ["child"]).await?;
-                job.join_timeout("step", FIVE).await.map(drop)
+                job.join_within("step", FIVE).await.map(drop)
             }
         };
         queue.work_ready(handler).await.unwrap();

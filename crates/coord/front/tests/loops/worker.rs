@@ -194,7 +194,7 @@ fn cj_27_a_result_is_kept_under_the_settings_that_hold_when_its_job_ends() {
 
             for queue in [&world.queue(), pictures.queue()] {
                 queue
-                    .configure(SettingsChange::new().keep_done_for(60))
+                    .configure(SettingsChange::new().keep_done(Duration::from_mins(1)))
                     .await
                     .unwrap();
             }
@@ -217,7 +217,7 @@ fn cj_27_a_run_that_times_out_or_fails_in_its_middleware_leaves_no_result() {
         let world = World::new();
         let queue = world.queue();
         queue
-            .configure(SettingsChange::new().keep_done_for(3600))
+            .configure(SettingsChange::new().keep_done(Duration::from_hours(1)))
             .await
             .unwrap();
         let id = enqueue_mail(&world, "x").await;
@@ -391,7 +391,7 @@ async fn misbehave<S>(Mail(how): Mail, job: JobContext<S>) -> Result<(), JobErro
     match how.as_str() {
         "retry" => Err("down".into()),
         "fail" => Err(JobError::fail("no address")),
-        "snooze" => Err(JobError::snooze(60)),
+        "snooze" => Err(JobError::snooze_for(Duration::from_mins(1))),
         "panic" => panic!("a bug"),
         "hang" => {
             job.set_timeout(Duration::ZERO);
@@ -490,7 +490,7 @@ fn cj_30_run_ready_goes_on_after_a_snooze_and_runs_the_jobs_that_handlers_add() 
                 .task(async |_: Resize, _| Ok(()))
                 .task(async |Mail(text), job| {
                     if text == "snoozes" {
-                        return Err(JobError::snooze(60));
+                        return Err(JobError::snooze_for(Duration::from_mins(1)));
                     }
                     job.store().tasks::<Resize>()?.enqueue(Resize(1)).await?;
                     Ok(())

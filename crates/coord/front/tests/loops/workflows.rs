@@ -317,7 +317,7 @@ async fn render(_: Order, job: Context) -> Result<(), JobError> {
     let shop = job.state();
     let rendered = job.step_with("render", StepOptions::new().fail_on_crash(), async || {
         if shop.broken.lock().unwrap().remove("snoozes") {
-            return Err(JobError::snooze(60));
+            return Err(JobError::snooze_for(Duration::from_mins(1)));
         }
         if shop.broken.lock().unwrap().remove("times out") {
             job.set_timeout(Duration::ZERO);

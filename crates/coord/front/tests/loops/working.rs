@@ -118,7 +118,7 @@ fn cq_03_the_handlers_result_decides_about_the_job() {
 
         let worker = RunningWorker::start(&queue, quick(), async |job| match job.payload.as_bytes() {
             b"done" => Ok(()),
-            b"later" => Err(JobError::retry_after("not now", 77)),
+            b"later" => Err(JobError::retry_in("not now", Duration::from_secs(77))),
             b"never" => Err(JobError::fail("no such customer")),
             b"panic" => panic!("at {}", job.attempts),
             b"undecodable" => {
@@ -349,7 +349,9 @@ fn cj_33_a_running_worker_sweeps_the_keys_of_queues_without_a_retention() {
         let names = ["a", "b"];
         let queues = names.map(|name| world.store.queue(name, QueueOptions::default()).unwrap());
         for queue in &queues {
-            let job = NewJob::new("x").idempotency_key("key").idempotency_ttl(10);
+            let job = NewJob::new("x")
+                .idempotency_key("key")
+                .keep_idempotency_key(Duration::from_secs(10));
             assert!(queue.cancel(queue.enqueue(job).await.unwrap()).await.unwrap());
         }
 

@@ -1,6 +1,6 @@
 //! The clock on Postgres is the database's, not the host's.
 
-use std::ops::RangeInclusive;
+use std::{ops::RangeInclusive, time::Duration};
 
 use esker_coord_api::{Clock, Engine as _, Firing, Name, NewJob, QueueOptions, Start};
 use tokio_postgres::Client;
@@ -43,7 +43,10 @@ async fn cx_04_every_time_is_the_databases_not_the_hosts() {
 
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     let later = NewJob::new("later").start(Start::After(10 * DAY));
-    let delayed = queue.enqueue(later.expires_after(5 * DAY)).await.unwrap();
+    let delayed = queue
+        .enqueue(later.expires_in(Duration::from_hours(5 * 24)))
+        .await
+        .unwrap();
     let delayed = queue.get_job(delayed).await.unwrap().unwrap();
     assert!(after(0).contains(&delayed.created_at) && after(10 * DAY).contains(&delayed.run_at));
     assert!(after(15 * DAY).contains(&delayed.expires_at.unwrap()));

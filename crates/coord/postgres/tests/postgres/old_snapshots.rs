@@ -1,6 +1,6 @@
 //! Claims and polls while an old snapshot blocks the vacuum (CQ-21 to CQ-26).
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 use esker_coord_api::{
     Attempt, CancellationToken, Clock, JobHandle, LocalName, Name, NewJob, Queue, QueueOptions,
@@ -168,7 +168,7 @@ async fn cq_21_past_deadlines_expiries_and_settled_keys_are_not_reread() {
         // Each round's jobs come before all finished ones.
         let job = NewJob::new("x")
             .start(Start::At(NOW - round))
-            .expires_after(302 * round + 5);
+            .expires_in(Duration::from_secs(i64::unsigned_abs(302 * round + 5)));
         scene.queue.enqueue_batch(vec![job; 10]).await.unwrap();
         scene.execute(unsettle).await;
 
@@ -496,7 +496,10 @@ async fn cq_23_limits_and_times_follow_the_changes_of_other_programs() {
         .execute("SELECT esker.heartbeat_job(id, token, 5, 1010) FROM esker.jobs WHERE worker = 'sql'")
         .await;
     assert_eq!(scene.next_time().await, Some(NOW + 16));
-    let expiring = queue.enqueue(NewJob::new("x").expires_after(5)).await.unwrap();
+    let expiring = queue
+        .enqueue(NewJob::new("x").expires_in(Duration::from_secs(5)))
+        .await
+        .unwrap();
     assert_eq!(scene.next_time().await, Some(NOW + 15));
 
     scene.clock.advance(5);

@@ -1,6 +1,6 @@
 //! Jobs and events from other programs, through functions (CJ-04). The suite runs with them, too.
 
-use std::{ops::RangeInclusive, sync::Arc};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_api::{
     BoxFuture, CheckedJob, Claim, Clock, Engine, EngineEffects, Error, ForeignError, ForeignTransaction, Job,
@@ -472,7 +472,7 @@ async fn cj_04_another_program_gives_jobs_a_tenant_and_repeats_a_signal() {
     running[0].release().await.unwrap();
     let handler = async |job: &esker_coord_api::Attempt| {
         for number in [1, 2] {
-            assert_eq!(job.receive("paid", 9000).await?, Some(number));
+            assert_eq!(job.receive("paid", Duration::from_mins(150)).await?, Some(number));
         }
         Ok(())
     };

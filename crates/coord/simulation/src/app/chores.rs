@@ -76,7 +76,7 @@ impl App {
                 job.set_timeout(self.pace.millis(2000));
                 pending().await
             }
-            Ending::MaySnooze if random(Rng::bool) => Err(JobError::snooze(self.pace.seconds(3))),
+            Ending::MaySnooze if random(Rng::bool) => Err(JobError::snooze_for(self.pace.duration(3))),
             Ending::AcksInTransaction => {
                 let mut transaction = self.store.begin().await?;
                 job.ack_in(&mut transaction).await?;

@@ -198,7 +198,7 @@ impl OrderRun<'_> {
         let next = tokio::select! {
             biased;
             value = self.job.wait::<bool>(APPROVAL, Duration::MAX) => value.map(|_| "approve")?,
-            done = self.job.sleep("deadline", self.seconds(15)) => done.map(|()| "remind")?,
+            done = self.job.sleep("deadline", self.app.pace.duration(15)) => done.map(|()| "remind")?,
         };
         self.step(next).await
     }
@@ -218,7 +218,7 @@ impl OrderRun<'_> {
     }
 
     async fn rest(&self) -> HandlerResult {
-        self.job.sleep("rest", self.seconds(12)).await
+        self.job.sleep("rest", self.app.pace.duration(12)).await
     }
 
     async fn steps(&self, names: &[&'static str]) -> HandlerResult {
@@ -246,7 +246,7 @@ impl OrderRun<'_> {
 
     async fn flaky_step(&self, name: &'static str) -> HandlerResult {
         let outcome = || match random(|rng| rng.u8(..3)) {
-            0 => Err(JobError::retry_after("busy", 1)),
+            0 => Err(JobError::retry_in("busy", Duration::from_secs(1))),
             _ => Ok(()),
         };
         self.step_that(name, outcome).await
@@ -260,9 +260,5 @@ impl OrderRun<'_> {
             outcome()
         };
         Ok(self.job.step(name, work).await?)
-    }
-
-    fn seconds(&self, seconds: u32) -> Duration {
-        Duration::from_secs(self.app.pace.seconds(seconds).unsigned_abs())
     }
 }

@@ -1,6 +1,8 @@
 //! Tests of the cost of a claim, in steps of SQLite's virtual machine. It depends on the jobs that the claim returns,
 //! not on those in the queue (CQ-08).
 
+use std::time::Duration;
+
 use esker_coord_api::{
     Claimed, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NewJob, QueueOptions, Start,
     internal::{Admission, ClaimRequest},
@@ -120,7 +122,7 @@ const KINDS: [(&str, Fill); 7] = [
         assert_eq!(backlog.claim(count), 1);
     }),
     ("claimed and expired", |backlog, count| {
-        backlog.enqueue(count, NewJob::new("x").expires_after(1));
+        backlog.enqueue(count, NewJob::new("x").expires_in(Duration::from_secs(1)));
         assert_eq!(backlog.claim(count), count);
         let expire = "UPDATE esker_jobs SET expires_at = ?1 WHERE state = 'final_attempt'";
         assert_eq!(backlog.conn.execute(expire, [NOW - 1]).unwrap(), count);
@@ -130,7 +132,7 @@ const KINDS: [(&str, Fill); 7] = [
         assert_eq!(backlog.claim(count), count);
     }),
     ("dead", |backlog, count| {
-        backlog.enqueue(count, NewJob::new("x").expires_after(0));
+        backlog.enqueue(count, NewJob::new("x").expires_in(Duration::ZERO));
         let swept = dead::sweep_expired(&backlog.conn, &backlog.queue, NOW).unwrap();
         assert_eq!(swept, count as u64);
     }),
@@ -253,7 +255,7 @@ fn cq_08_a_claim_and_its_acks_run_one_statement_for_each_job_and_a_few_more() {
 #[test]
 fn cq_08_a_claim_moves_a_bounded_number_of_expired_jobs() {
     let backlog = Backlog::new();
-    let expired = NewJob::new("x").expires_after(0).priority(9);
+    let expired = NewJob::new("x").expires_in(Duration::ZERO).priority(9);
     backlog.enqueue(2 * MAX_EXPIRED_PER_CLAIM + 500, expired);
     backlog.enqueue(4, "x");
     for left in [MAX_EXPIRED_PER_CLAIM + 500, 500, 0, 0] {

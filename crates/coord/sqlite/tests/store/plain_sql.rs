@@ -1,5 +1,7 @@
 //! Jobs and events from other programs, through the views (CJ-04).
 
+use std::time::Duration;
+
 use esker_coord_api::{Clock, Job, NewJob, QueueOptions, Start};
 use esker_coord_sqlite::{
     Settings,
@@ -169,7 +171,7 @@ async fn cj_04_a_row_of_the_view_is_a_job_as_the_store_makes_it() {
         let theirs = queue.get_job(id).await.unwrap().unwrap();
         let job = NewJob::new(payload)
             .start(Start::After(delay))
-            .expires_after(delay);
+            .expires_in(Duration::from_secs(delay.unsigned_abs()));
         let ours = queue.enqueue(job).await.unwrap();
         let ours = queue.get_job(ours).await.unwrap().unwrap();
         assert_eq!(Job { id, ..ours }, theirs);
@@ -219,7 +221,7 @@ async fn cj_22_another_program_saves_steps_and_sends_signals_and_no_step_outlive
         if job.id == ids[1] {
             return Err(esker_coord_api::JobError::fail("bad"));
         }
-        assert_eq!(job.wait("approval", i64::MAX).await?, Some(true));
+        assert_eq!(job.wait("approval", Duration::MAX).await?, Some(true));
         Ok(())
     };
     assert_eq!(jobs.work_ready(handler).await.unwrap().claimed, 2);
@@ -361,7 +363,7 @@ async fn cj_04_another_program_gives_jobs_a_tenant_and_repeats_a_signal() {
     running[0].release().await.unwrap();
     let handler = async |job: &esker_coord_api::Attempt| {
         for number in [1, 2] {
-            assert_eq!(job.receive("paid", 9000).await?, Some(number));
+            assert_eq!(job.receive("paid", Duration::from_mins(150)).await?, Some(number));
         }
         Ok(())
     };

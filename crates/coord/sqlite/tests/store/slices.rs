@@ -20,7 +20,7 @@ async fn with_expired(job: NewJob, count: usize) -> Fixture {
         ..Settings::default()
     });
     fx.queue()
-        .enqueue_batch(vec![job.expires_after(1); count])
+        .enqueue_batch(vec![job.expires_in(Duration::from_secs(1)); count])
         .await
         .unwrap();
     clock.advance(1);
@@ -78,7 +78,7 @@ async fn cx_17_keys_make_slices_smaller() {
 async fn cx_17_a_unique_key_counts_in_a_sweep_and_no_key_counts_in_a_purge() {
     let fx = with_expired("x".into(), 0).await;
     let keyed = |key: u8| NewJob::new("x").unique(key.to_string(), Repeat::Skip);
-    let expired = (0..51).map(|key| keyed(key).start(Start::At(0)).expires_after(1));
+    let expired = (0..51).map(|key| keyed(key).start(Start::At(0)).expires_in(Duration::from_secs(1)));
     fx.queue().enqueue_batch(expired).await.unwrap();
 
     let mut sweep = fx.queue().sweep_in_slices().await.unwrap();

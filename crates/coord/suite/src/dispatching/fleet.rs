@@ -25,7 +25,7 @@ use tokio::{
 
 use crate::{
     Engine, World, block_on,
-    world::{dead, important, options, queue},
+    world::{dead, important, options, queue, secs},
 };
 
 const ACTIONS: usize = 24;
@@ -128,7 +128,7 @@ impl Fleet {
         for queue in &queues {
             let change = SettingsChange::new();
             let change = match random.below(6) {
-                0 => change.rate(2, 1),
+                0 => change.rate_per(2, secs(1)),
                 1 => change.concurrency(2),
                 2 => change.fair(true),
                 _ => continue,
@@ -175,7 +175,7 @@ impl Fleet {
 
         for queue in &self.queues {
             queue
-                .configure(SettingsChange::new().rate(1000, 1))
+                .configure(SettingsChange::new().rate_per(1000, secs(1)))
                 .await
                 .unwrap();
         }
@@ -262,7 +262,7 @@ impl Fleet {
                     .collect();
                 for run in ended {
                     let result = if self.random.once_in(5) {
-                        Err(JobError::snooze(1))
+                        Err(JobError::snooze_for(secs(1)))
                     } else {
                         Ok(())
                     };
@@ -299,7 +299,7 @@ impl Fleet {
             let priority = self.random.pick(&[-10, 0, 0, 100]);
             let job = match self.random.below(6) {
                 0 | 1 => important("tenant", priority).tenant("t", 1),
-                2 => important("x", priority).expires_after(2),
+                2 => important("x", priority).expires_in(secs(2)),
                 3 => important("x", priority).start(Start::After(2)),
                 _ => important("x", priority),
             };

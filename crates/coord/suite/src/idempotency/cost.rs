@@ -3,13 +3,13 @@
 use esker_coord_api::{NewJob, Queue};
 
 use super::{finish, keyed};
-use crate::world::claim;
+use crate::world::{claim, secs};
 
 /// Runs jobs without a key to each of their ends. The caller has dropped the table of keys (CJ-35).
 pub async fn run_jobs_without_the_table(queue: &Queue) {
     for new_job in [
         NewJob::new("x"),
-        NewJob::new("x").tenant("tenant", 5).idempotency_ttl(1),
+        NewJob::new("x").tenant("tenant", 5).keep_idempotency_key(secs(1)),
     ] {
         let id = queue.enqueue(new_job.clone()).await.unwrap();
         assert!(claim(queue, "w").await.fail(None).await.unwrap());

@@ -11,7 +11,7 @@ use super::{
     same::{Verdict, answered, same},
     step::{NewJobStep, QUEUES, SCHEDULES},
 };
-use crate::world::name;
+use crate::world::{name, secs};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Control {
@@ -52,17 +52,17 @@ impl Control {
                 let limits = [
                     change.concurrency(2),
                     change.concurrency(None),
-                    change.rate(3, 2),
-                    change.rate(1, 7),
+                    change.rate_per(3, secs(2)),
+                    change.rate_per(1, secs(7)),
                     change.no_rate(),
-                    change.keep_done_for(10).keep_dead_for(10),
+                    change.keep_done(secs(10)).keep_dead(secs(10)),
                 ];
                 let flags = [
                     change.fair(true),
                     change.fair(true),
                     change.fair(false),
                     change.isolate(false),
-                    change.keep_done_for(None),
+                    change.keep_done(None),
                     change.paused(random.once_in(2)),
                 ];
                 return Self::Configure(queue, random.pick(&[limits, flags].concat()));

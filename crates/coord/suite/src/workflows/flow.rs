@@ -7,6 +7,7 @@ use esker_testing::random::Random;
 use tokio::task::yield_now;
 
 use super::{Scene, ledger::Mishap};
+use crate::world::secs;
 
 /// A part of a handler. Its name is its path, so it begins with the names of the parts around it.
 #[derive(Debug)]
@@ -84,11 +85,11 @@ impl Flow {
                 }
                 Kind::Sleep(seconds) => {
                     ledger.note_awaited(job.id, name);
-                    job.sleep(name, *seconds).await.map(|()| 0)?
+                    job.sleep(name, secs(*seconds)).await.map(|()| 0)?
                 }
                 Kind::Wait(seconds) => {
                     ledger.note_awaited(job.id, name);
-                    let value = job.wait::<String>(name, *seconds).await?;
+                    let value = job.wait::<String>(name, secs(*seconds)).await?;
                     assert!(
                         value
                             .as_ref()
@@ -144,7 +145,7 @@ async fn work(
     Err(if *is_final {
         JobError::fail("a bug")
     } else {
-        JobError::retry_after("down", 0)
+        JobError::retry_in("down", secs(0))
     })
 }
 
@@ -159,7 +160,7 @@ async fn children(
     job.spawn(name, &scene.parts, vec![name; count]).await?;
     scene.ledger.note_awaited(job.id, name);
     let joined = match timeout {
-        Some(seconds) => job.join_within(name, seconds).await?,
+        Some(seconds) => job.join_within(name, secs(seconds)).await?,
         None => Some(job.join(name).await?),
     };
     scene.ledger.end_waits(job.id, name);

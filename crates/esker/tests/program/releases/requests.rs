@@ -1,5 +1,7 @@
 //! The idempotency keys, the offsets and the patched jobs that `fixtures/coordination.rs` wrote.
 
+use std::time::Duration;
+
 use esker_coord::{Attempt, JobError, JobState, NewJob, QueueOptions, Store};
 
 use super::CENTURY;
@@ -58,7 +60,8 @@ async fn check_patches(store: &Store) {
             job.step("check", again).await?;
         }
         job.step("charge", again).await?;
-        job.sleep("rest", CENTURY).await
+        job.sleep("rest", Duration::from_secs(CENTURY.unsigned_abs()))
+            .await
     };
     for id in [FIRST_ID + 3, FIRST_ID + 4] {
         assert!(checkouts.signal(id, "rest", &true).await.unwrap());

@@ -11,7 +11,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::JobContext;
 use crate::{
-    Effects, JobError, Joined,
+    JobError,
     queues::options::ceil_seconds,
     workflows::{
         retries::StepPolicy,
@@ -24,10 +24,9 @@ use crate::{
 ///
 /// Each run starts the handler from the top, and saved steps return their results or errors at once. Calls
 /// can be combined with `join!`, `try_join!` and `select!`, but must be awaited in the handler's own task.
-/// Durations are rounded up to whole seconds.
 ///
-/// It dereferences to the [`JobContext`], which has the other calls, such as
-/// [`spawn`](crate::Attempt::spawn), [`join`](crate::Attempt::join) and [`patched`](crate::Attempt::patched).
+/// It dereferences to the [`JobContext`], which has the other calls, such as [`sleep`](crate::Attempt::sleep),
+/// [`wait`](crate::Attempt::wait), [`spawn`](crate::Attempt::spawn) and [`patched`](crate::Attempt::patched).
 /// A helper that takes the [`JobContext`] runs the same kind of [step](crate::Attempt::step).
 pub struct WorkflowContext<S = ()> {
     job: JobContext<S>,
@@ -97,52 +96,6 @@ impl<S> WorkflowContext<S> {
         F: Future<Output = Result<T, JobError>>,
     {
         self.run.step(&self.job, name.as_ref(), options.0, work).await
-    }
-
-    /// Returns the value of a step or a signal, or `None` if there is none. Failed attempts do not count.
-    pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
-        self.job.saved(name).await
-    }
-
-    /// Saves a step inside your transaction, like [`Attempt::save_in`](crate::Attempt::save_in). With the
-    /// name of the running step, it saves that step's current attempt.
-    pub async fn save_in<T: Serialize + ?Sized>(
-        &self,
-        effects: &mut Effects<'_>,
-        name: &str,
-        value: &T,
-    ) -> Result<(), JobError> {
-        self.job.save_in(effects, name, value).await
-    }
-
-    /// Suspends the job for this time, like [`Attempt::sleep`](crate::Attempt::sleep).
-    pub async fn sleep(&self, name: &str, duration: Duration) -> Result<(), JobError> {
-        self.job.sleep(name, ceil_seconds(duration)).await
-    }
-
-    /// Returns the value of a signal, or `None` at the timeout, like [`Attempt::wait`](crate::Attempt::wait).
-    pub async fn wait<T: DeserializeOwned>(
-        &self,
-        name: &str,
-        timeout: Duration,
-    ) -> Result<Option<T>, JobError> {
-        self.job.wait(name, ceil_seconds(timeout)).await
-    }
-
-    /// Returns the next value that was sent, or `None` at the timeout, like
-    /// [`Attempt::receive`](crate::Attempt::receive).
-    pub async fn receive<T: DeserializeOwned>(
-        &self,
-        name: &str,
-        timeout: Duration,
-    ) -> Result<Option<T>, JobError> {
-        self.job.receive(name, ceil_seconds(timeout)).await
-    }
-
-    /// Returns how the children have ended, or `None` at the timeout, like
-    /// [`Attempt::join_within`](crate::Attempt::join_within).
-    pub async fn join_within(&self, name: &str, timeout: Duration) -> Result<Option<Joined>, JobError> {
-        self.job.join_within(name, ceil_seconds(timeout)).await
     }
 }
 

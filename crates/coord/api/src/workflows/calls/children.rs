@@ -21,6 +21,7 @@
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::atomic::Ordering::Relaxed,
+    time::Duration,
 };
 
 use super::{finish, held, lasting, other_use, step_name};
@@ -206,12 +207,12 @@ impl Attempt {
         finish(&call, body).await
     }
 
-    /// Like [`join`](Self::join), but returns `None` if the children have not ended within `seconds` of the
+    /// Like [`join`](Self::join), but returns `None` if the children have not ended within `timeout` of the
     /// first call (CP-12). They keep running, and the job may cancel them or join them again.
-    pub async fn join_within(&self, name: &str, seconds: i64) -> Result<Option<Joined>, JobError> {
+    pub async fn join_within(&self, name: &str, timeout: Duration) -> Result<Option<Joined>, JobError> {
         // The timeout is a step with a name of its own, which races against the join.
         let timer = self.next_timeout(step_name(name)?.as_str());
-        self.within(&timer, seconds, self.join(name)).await
+        self.within(&timer, timeout, self.join(name)).await
     }
 
     /// Returns the children with this name in the order of their spawn, with their results (CP-12).

@@ -18,6 +18,8 @@
 //! *sequencer* lets these calls continue one at a time, the lowest `Rank` first, so that each replay takes the same
 //! course. `finish` runs the body of a call, and holds back its error until no other step is running.
 
+use std::time::Duration;
+
 use super::{finish, lasting, other_use, step_name};
 use crate::{
     Name, Step,
@@ -160,7 +162,7 @@ impl Attempt {
     pub(crate) async fn depart(&self, departure: Departure) -> JobError {
         match departure {
             Departure::HandOver(patch) => self.hand_over(&patch).await,
-            Departure::AfterProbe => JobError::snooze(1),
+            Departure::AfterProbe => JobError::snooze_for(Duration::from_secs(1)),
         }
     }
 
@@ -178,8 +180,9 @@ impl Attempt {
                 let reason = format!("this worker's code lacks the patch {patch:?}");
 
                 // A refusal postpones the job like a snooze, and also shows operators why it waits, and until when.
-                refusal(self, &reason, since + HANDOVER_TIMEOUT_S, HANDOVER_DELAY_S)
-                    .unwrap_or_else(|| JobError::snooze(HANDOVER_DELAY_S))
+                refusal(self, &reason, since + HANDOVER_TIMEOUT_S, HANDOVER_DELAY_S).unwrap_or_else(|| {
+                    JobError::snooze_for(Duration::from_secs(HANDOVER_DELAY_S.unsigned_abs()))
+                })
             }
             Ok(_) => JobError::fail(format!(
                 "the job has used the patch {patch:?}, which this worker's code lacks; \

@@ -20,7 +20,7 @@
 //! `self.replay()` is the run's cache of the saved steps. It also *reserves* step names, so that no two calls of a run
 //! use the same step. `count_call` counts the handler's requests, which shows whether it went on after a step's error.
 
-use std::pin::pin;
+use std::{pin::pin, time::Duration};
 
 use futures_util::future::{Either, select};
 use serde::de::DeserializeOwned;
@@ -28,6 +28,7 @@ use serde::de::DeserializeOwned;
 use super::{Reserved, finish, other_use, step_name};
 use crate::{
     Name, Payload, Step, StepAction, StepReply, Timer,
+    queues::options::ceil_seconds,
     worker::{Attempt, JobError},
     workflows::{
         replay::sequencer::{Call, Rank},
@@ -36,13 +37,14 @@ use crate::{
 };
 
 impl Attempt {
-    /// Sleeps for `seconds`, counted from the first call (CP-03).
+    /// Sleeps for `duration`, counted from the first call (CP-03). Like the timeouts of waits, it is rounded up to whole
+    /// seconds.
     ///
     /// Once no other step runs, the handler is dropped. The sleeping job occupies no worker and uses no
     /// attempt. When it wakes, the handler runs again from the start.
-    pub async fn sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
+    pub async fn sleep(&self, name: &str, duration: Duration) -> Result<(), JobError> {
         self.count_call();
-        self.run_sleep(name, seconds).await
+        self.run_sleep(name, ceil_seconds(duration)).await
     }
 
     /// Like [`sleep`](Self::sleep), but without `count_call`, for a sleep that is not a new request of the handler.
@@ -54,12 +56,16 @@ impl Attempt {
     }
 
     /// Returns the value of the [signal](crate::Queue::signal) with this name, or `None` if none arrives
-    /// within `seconds` of the first call (CP-04). Meanwhile the job [sleeps](Self::sleep).
-    pub async fn wait<T: DeserializeOwned>(&self, name: &str, seconds: i64) -> Result<Option<T>, JobError> {
+    /// within `timeout` of the first call (CP-04). Meanwhile the job [sleeps](Self::sleep).
+    pub async fn wait<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Option<T>, JobError> {
         self.count_call();
         let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
-        self.wait_step(&name, Some(reserved), seconds, None, |value| {
+        self.wait_step(&name, Some(reserved), ceil_seconds(timeout), None, |value| {
             self.decode_unless_empty(&name, value)
         })
         .await
@@ -69,11 +75,12 @@ impl Attempt {
     /// [sent](crate::Queue::send), and has its own timeout (CP-09).
     ///
     /// ```
+    /// # use std::time::Duration;
     /// # use esker_coord_api::{Attempt, JobError};
     /// # async fn remind() -> std::io::Result<()> { Ok(()) }
     /// async fn collect(job: &Attempt) -> Result<(), JobError> {
     ///     for day in 1..=7 {
-    ///         if job.receive::<bool>("paid", 86_400).await? == Some(true) {
+    ///         if job.receive::<bool>("paid", Duration::from_hours(24)).await? == Some(true) {
     ///             return Ok(());
     ///         }
     ///         job.step(&format!("remind {day}"), async || Ok(remind().await?)).await?;
@@ -84,7 +91,7 @@ impl Attempt {
     pub async fn receive<T: DeserializeOwned>(
         &self,
         name: &str,
-        seconds: i64,
+        timeout: Duration,
     ) -> Result<Option<T>, JobError> {
         self.count_call();
         // Each call uses two steps. One receives the value: the first free name among `name`, `name#2` and so on. The
@@ -106,7 +113,7 @@ impl Attempt {
             self.decode_unless_empty(&value_step, value)
         });
         if needs_timer {
-            Ok(self.within(&timer, seconds, value).await?.flatten())
+            Ok(self.within(&timer, timeout, value).await?.flatten())
         } else {
             value.await
         }
@@ -118,13 +125,14 @@ impl Attempt {
         self.replay().reserve_next(&timeout_of(name))
     }
 
-    /// Races `answer` against the timeout step `timer`. Returns `None` if `seconds` pass first.
+    /// Races `answer` against the timeout step `timer`. Returns `None` if `timeout` passes first.
     pub(super) async fn within<T>(
         &self,
         timer: &Name,
-        seconds: i64,
+        timeout: Duration,
         answer: impl Future<Output = Result<T, JobError>>,
     ) -> Result<Option<T>, JobError> {
+        let seconds = ceil_seconds(timeout);
         let timeout = self.wait_step(timer, None, seconds, Some(Timer::Timeout), |_| Ok(()));
         match select(pin!(answer), pin!(timeout)).await {
             Either::Left((answer, _)) => answer.map(Some),

@@ -1,8 +1,10 @@
 //! `esker queue configure`, `pause` and `resume`, which show or change the stored settings that bind a queue's workers.
 
+use std::time::Duration;
+
 use esker_coord::{QueueSettings, Rate, SettingsChange, Store};
 use esker_coord_api::internal::override_warnings;
-use esker_db_api::internal::{parse_duration, parse_seconds};
+use esker_db_api::internal::parse_duration;
 use serde_json::json;
 
 use super::ensure_queue_exists;
@@ -40,13 +42,13 @@ pub(super) struct Configure {
     isolate: Option<String>,
     /// How long to keep done jobs for the dashboard, or `none`
     #[arg(long, value_name = "DURATION", value_parser = retention("none"))]
-    keep_done: Option<OptionalLimit<i64>>,
+    keep_done: Option<OptionalLimit<Duration>>,
     /// The time after which workers delete dead jobs, or `forever`
     #[arg(long, value_name = "DURATION", value_parser = retention("forever"))]
-    keep_dead: Option<OptionalLimit<i64>>,
+    keep_dead: Option<OptionalLimit<Duration>>,
     /// The time after which workers trim the journal, or `forever`
     #[arg(long, value_name = "DURATION", value_parser = retention("forever"))]
-    keep_journal: Option<OptionalLimit<i64>>,
+    keep_journal: Option<OptionalLimit<Duration>>,
 }
 
 /// The value of a flag that sets a limit, or removes it with a word such as `none`.
@@ -59,11 +61,10 @@ fn concurrency(text: &str) -> Result<OptionalLimit<i64>, &'static str> {
 }
 
 /// Returns a parser for a duration in seconds. The word `default`, such as `forever`, removes the setting.
-fn retention(default: &'static str) -> impl Fn(&str) -> Result<OptionalLimit<i64>, String> + Clone {
+fn retention(default: &'static str) -> impl Fn(&str) -> Result<OptionalLimit<Duration>, String> + Clone {
     move |text| {
-        let seconds = (text != default).then(|| parse_seconds(text)).transpose();
-        seconds
-            .map(OptionalLimit)
+        let time = (text != default).then(|| parse_duration(text, "s")).transpose();
+        time.map(OptionalLimit)
             .map_err(|_| format!("use a duration such as 7d, or `{default}`"))
     }
 }
@@ -108,17 +109,19 @@ impl Configure {
             .concurrency
             .map_or(change, |OptionalLimit(jobs)| change.concurrency(jobs));
         change = self.rate.map_or(change, |OptionalLimit(rate)| {
-            rate.map_or(change.no_rate(), |rate| change.rate(rate.jobs, rate.seconds))
+            rate.map_or(change.no_rate(), |rate| {
+                change.rate_per(rate.jobs, Duration::from_secs(rate.seconds.unsigned_abs()))
+            })
         });
         change = self
             .keep_done
-            .map_or(change, |OptionalLimit(seconds)| change.keep_done_for(seconds));
+            .map_or(change, |OptionalLimit(time)| change.keep_done(time));
         change = self
             .keep_dead
-            .map_or(change, |OptionalLimit(seconds)| change.keep_dead_for(seconds));
+            .map_or(change, |OptionalLimit(time)| change.keep_dead(time));
         change = self
             .keep_journal
-            .map_or(change, |OptionalLimit(seconds)| change.keep_journal_for(seconds));
+            .map_or(change, |OptionalLimit(time)| change.keep_journal(time));
 
         if let Some(word) = self.fair {
             change = change.fair(switch("--fair", word)?);

@@ -284,7 +284,9 @@ fn verdict(job: &Attempt, status: ExitStatus, errors: &str, is_interrupted: bool
         Some(0) => Ok(()),
         Some(EXIT_FAIL) => Err(JobError::fail(error)),
         // A *snooze* runs the job again after a delay, without using an attempt.
-        Some(EXIT_SNOOZE) => Err(JobError::snooze(job.options.backoff_base_s)),
+        Some(EXIT_SNOOZE) => Err(JobError::snooze_for(Duration::from_secs(
+            job.options.backoff_base_s.unsigned_abs(),
+        ))),
         _ if is_interrupted => Err(JobError::release()),
         _ => Err(JobError::retry(error)),
     }

@@ -238,7 +238,7 @@ fn cp_17_a_step_that_was_saved_in_a_dropped_branch_is_not_missed() {
 
                 interpret(after_race, &job).await?;
                 if !is_replay {
-                    return Err(JobError::snooze(1));
+                    return Err(JobError::snooze_for(Duration::from_secs(1)));
                 }
                 interpret("ship", &job).await
             });
@@ -374,7 +374,7 @@ fn cp_19_the_nested_steps_of_a_plain_task_do_not_count_as_later_ones() {
         let shop = Shop::with_broken(&[]).await;
         let worker = shop.worker().task(async |Order, job| {
             job.step("outer", || job.step("inner", async || Ok(()))).await?;
-            job.sleep("rest", 1).await?;
+            job.sleep("rest", Duration::from_secs(1)).await?;
             let applies = job.patched("v2").await?;
             job.state().calls.add(applies.to_string());
             Ok(())
@@ -462,7 +462,7 @@ fn cp_20_a_job_whose_patch_was_rolled_back_is_dead_after_an_hour() {
             let shop = Shop::with_broken(&[]).await;
             let new = shop.worker().workflow(async |Order, job| {
                 job.patched("v2").await?;
-                Err::<(), _>(JobError::snooze(1))
+                Err::<(), _>(JobError::snooze_for(Duration::from_secs(1)))
             });
             shop.run_after(0, &new).await;
             shop.run_after(DAY, &shop.lenient("charge")).await;

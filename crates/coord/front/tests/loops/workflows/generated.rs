@@ -176,7 +176,7 @@ impl Trial {
         match fault {
             None => Ok(()),
             Some(Fault::Retry) => Err(JobError::retry("disturbed")),
-            Some(Fault::Snooze) => Err(JobError::snooze(1)),
+            Some(Fault::Snooze) => Err(JobError::snooze_for(Duration::from_secs(1))),
             Some(Fault::Fatal) => Err(JobError::fail(FATAL)),
             Some(Fault::Crash) => {
                 self.crash.notify_one();

@@ -43,7 +43,7 @@ fn work_13_a_helpers_step_is_retried_at_once_and_after_a_redrive() {
             let plain: &JobContext<_> = &job;
             let charge = async || {
                 let charged = job.state().call("card").await;
-                charged.map_err(|error| JobError::retry_after(error, 0))
+                charged.map_err(|error| JobError::retry_in(error, Duration::ZERO))
             };
             plain.step("card", charge).await
         });

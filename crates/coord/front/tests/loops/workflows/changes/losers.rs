@@ -52,7 +52,7 @@ impl Shop {
                 _ = step("wallet") => unreachable!(),
             }
             step("book").await?;
-            job.sleep("rest", 3600).await
+            job.sleep("rest", Duration::from_hours(1)).await
         });
 
         shop.run_after(0, &plain_task).await;

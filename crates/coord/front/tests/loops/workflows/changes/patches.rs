@@ -33,7 +33,7 @@ async fn run_into_first_step(shop: &Arc<Shop>, code: &'static str, seconds: i64)
     let worker = shop.worker().strict_workflow(move |Order, job| async move {
         let before_step = code.split(" sleep").next().unwrap().replace("pay", "");
         interpret(&before_step, &job).await?;
-        Err::<(), _>(JobError::snooze(1))
+        Err::<(), _>(JobError::snooze_for(Duration::from_secs(1)))
     });
     shop.run_after(seconds, &worker).await;
 }
