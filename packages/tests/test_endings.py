@@ -56,7 +56,7 @@ ENDINGS = [
 ]
 CANCELLED = Ending("hold", "lost")
 UNDECODABLE = Ending("return", "dead", "payload", ("esker", "Error"))
-EXPIRED = Ending("return", "dead", "^expired$", ("esker", "Expired"))
+EXPIRED = Ending("return", "dead", "^expired$", ("expired", "Expired"))
 WORKER_KILLED = Ending("hold", "dead", "^max attempts exceeded$", ("crash", "Crash"), LAST)
 
 STATES = {"done": None, "lost": None, "retried": "pending", "released": "pending", "dead": "dead"}

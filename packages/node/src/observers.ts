@@ -23,10 +23,11 @@ export interface Failure {
   /** True if the job will not be retried. */
   readonly dead: boolean;
   /**
-   * `handler`: it has thrown. `crash`: its process has died. `esker`: Esker has ended the run, for example because a result was too large.
+   * `handler`: it has thrown. `crash`: its process has died. `expired`: the job has expired while no worker held it.
+   * `esker`: Esker has ended the run, for example because a result was too large.
    * `suspended`: the handler carried on after its job was suspended. That job is still asleep, and has lost no attempt.
    */
-  readonly cause: 'handler' | 'timeout' | 'crash' | 'esker' | 'suspended';
+  readonly cause: 'handler' | 'timeout' | 'crash' | 'expired' | 'esker' | 'suspended';
   /** What the handler has thrown, with all its fields, if this process has it. Otherwise an `EskerError`. */
   readonly error: unknown;
   /** The job's payload. It may be private, so it is not enumerable. */

@@ -47,7 +47,9 @@ pub(super) enum ReportedCause {
     Timeout,
     /// The process, or an earlier worker, has died.
     Crash,
-    /// Esker has ended the run, or the job has expired.
+    /// The job has expired while no worker held it.
+    Expired,
+    /// Esker has ended the run.
     Esker,
 }
 
@@ -191,6 +193,7 @@ impl FailureObserver for WorkerObserver {
             state: if stored.is_dead { "dead" } else { "retrying" },
             cause: match stored.cause {
                 FailureCause::Crash => ReportedCause::Crash,
+                FailureCause::Expired => ReportedCause::Expired,
                 _ => ReportedCause::Esker,
             },
             error: stored.error,

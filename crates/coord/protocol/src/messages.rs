@@ -218,7 +218,6 @@ pub(super) enum Request {
     Status {
         queue: String,
         id: i64,
-        /// The answer has the progress only on request, because version 0.1.1 of the Python package rejects new fields.
         #[serde(default)]
         progress: bool,
         #[serde(default)]

@@ -49,7 +49,7 @@ use super::{
 /// The most calls that one run may have open. Each poll goes through all of them.
 const MAX_CALLS: usize = 1000;
 
-/// The start of the error of a job whose process has died. Workers of 0.1.2 recognise a crash by this text.
+/// The start of the error of a job whose process has died.
 const PROCESS_ENDED: &str = "the worker's process ended";
 
 /// Gives jobs to programs.

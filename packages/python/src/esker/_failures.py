@@ -22,7 +22,7 @@ class Failure:
     max_attempts: int
     dead: bool
     """Whether the job will not run again unless it is redriven."""
-    cause: Literal["handler", "timeout", "crash", "esker", "suspended"]
+    cause: Literal["handler", "timeout", "crash", "expired", "esker", "suspended"]
     """`suspended` uses no attempt: the job was suspended although its handler awaited work outside of steps."""
     error: BaseException
     """The handler's exception if this process has it, and otherwise a `JobTimeout` or a `JobFailed`."""

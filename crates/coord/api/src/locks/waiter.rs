@@ -32,7 +32,7 @@ use crate::{
     BoxFuture, Error, LocalName, Lock, Name, Outcome, Result, Store, WakeReceiver, wakes::wait::until,
 };
 
-/// The longest time between two requests. Wakes can be lost, and older versions of Esker send none.
+/// The longest time between two requests, because a wake can be lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The polling interval of the first waiter. It is shorter than every [`reservation`], so a lost wake costs no turn.

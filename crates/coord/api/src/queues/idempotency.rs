@@ -7,8 +7,7 @@
 //! - While the flag is unset, `due_at` is when a worker next checks whether the job still exists. If the job is gone,
 //!   that worker sets the flag.
 //!
-//! So the code that cancels or purges jobs, and workers of older versions, need not know about keys. At worst, they
-//! make a key last longer.
+//! So the code that cancels or purges jobs need not know about keys. At worst, it makes a key last longer.
 
 use super::{extras::JobExtras, options::positive};
 use crate::{Error, JobKeys, Name, Result};

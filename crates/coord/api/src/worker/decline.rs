@@ -160,8 +160,7 @@ fn is_next_offer(run_at: i64, refused_at: i64) -> bool {
     run_at <= refused_at.saturating_add(2 * MAX_DECLINE_DELAY_S)
 }
 
-/// Returns the times of the first and the latest refusal, from the error's second line. Workers of Esker 0.1.3 do not
-/// write that line.
+/// Returns the times of the first and the latest refusal, from the error's second line.
 fn parse_refusals(last_error: &str) -> Option<(i64, i64)> {
     let times = last_error.strip_prefix(DECLINED_PREFIX)?.lines().nth(1)?;
     let (first, latest) = times.strip_prefix("refused from ")?.split_once(" to ")?;

@@ -29,7 +29,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct LiveWorker {
     /// Its name, which need not be unique.
     pub name: String,
-    /// The name of its machine or container. Workers of earlier releases register none.
+    /// The name of its machine or container, if the system tells it.
     pub host: Option<String>,
     /// The queues that it serves.
     pub queues: Vec<String>,

@@ -13,8 +13,8 @@
 //! | `vat (patch missing)` | the warning of the first worker whose code lacked that patch |
 //! | `(changed)` | the warning of the first replay that did not match the saved steps |
 //!
-//! An ordinary step has an `answer_order`, which records when the workflow's code first got its value. A note has none,
-//! so workers of earlier releases ignore it. `Step::unasked_value` returns a step's value only if it has no such order.
+//! An ordinary step has an `answer_order`, which records when the workflow's code first got its value. A note has none.
+//! `Step::unasked_value` returns a step's value only if it has no such order.
 
 use crate::Step;
 

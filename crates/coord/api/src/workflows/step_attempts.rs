@@ -1,4 +1,4 @@
-//! The stored form of a workflow's step attempts (WORK-13). Workers of earlier releases and the readers
+//! The stored form of a workflow's step attempts (WORK-13). Stored jobs and the readers
 //! of `--json` rely on it, so it can only be extended. All other Rust code uses the types of this module.
 //!
 //! Each attempt is an ordinary step, so replays and `redrive --from` need nothing special:
