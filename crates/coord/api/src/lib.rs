@@ -96,10 +96,14 @@ pub use wakes::channels;
 #[cfg(feature = "tower")]
 pub use worker::tower::serve;
 pub use worker::{
-    Attempt, FailureCause, JobError, JobFailure, WorkOptions, WorkReport,
+    attempt::Attempt,
     consumer::options::ConsumerOptions,
-    typed::{BatchContext, JobContext, Next, StepError, StepOptions, Worker, WorkflowContext},
+    error::{FailureCause, JobError, JobFailure},
+    options::WorkOptions,
+    report::WorkReport,
+    typed::{BatchContext, JobContext, Next, StepOptions, Worker, WorkflowContext},
 };
+pub use workflows::step_error::StepError;
 use workflows::steps::Timer;
 pub use workflows::steps::{Child, Joined, MAX_STEP_BYTES, Step, StepAction, StepCall, StepReply};
 
@@ -154,32 +158,30 @@ pub mod internal {
         },
         wakes::engine::WakeEngine,
         worker::{
+            attempt::{facts::FailureObserver, result_waits::ResultWait},
             consumer::{BatchHandler, Consumer, ConsumerStop, ReadyBatches, options::DEFAULT_BATCH_TIMEOUT},
-            decline::{
-                DECLINED_PREFIX, DeclinedJob, MAX_DECLINE_DELAY_S, MAX_DECLINED, WorkerWait, decline,
-                worker_waits,
-            },
-            dispatcher::{Execution, Placement, dispatch},
-            engine::WorkerEngine,
+            decline::{decline, worker_waits},
+            declined_job::{DECLINED_PREFIX, DeclinedJob, MAX_DECLINE_DELAY_S, MAX_DECLINED, WorkerWait},
+            dispatcher::{Execution, dispatch},
+            engine::{MAX_PRUNED, WORKER_TTL_S, WorkerEngine, next_pruning},
             executors::{Executor, ExecutorId, ExecutorSlot, Executors},
             isolation::{DispatcherGroup, SimulatedProcess},
-            maintenance::{MAX_PRUNED, next_pruning},
-            outcomes::{FailureObserver, JobMetrics, Measurement, Observers},
-            presence::{LiveWorker, WORKER_TTL_S, is_unserved, live_workers},
+            outcomes::{JobMetrics, Measurement, Observers},
+            presence::{LiveWorker, is_unserved, live_workers},
             remote::Remote,
             result::store_result,
-            result_waits::ResultWait,
-            work_ready_observed,
+            start::Placement,
+            untyped::work_ready_observed,
         },
         workflows::{
             engine::WorkflowEngine,
-            repair::StepReset,
             replay_notes::{RESULT_STEP, replay_warning},
-            retries::{StepAttempt, StepOutcome, StepPolicy, WorkflowRun},
+            retries::{StepAttempt, StepOutcome, StepPolicy},
             retry_warning::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings},
-            signals::numbered,
+            run_state::WorkflowRun,
             step_attempts::{AttemptFailure, ErrorRecord, StepHistory, redrive_note},
-            steps::Timer,
+            step_reset::StepReset,
+            steps::{Timer, numbered},
         },
     };
 

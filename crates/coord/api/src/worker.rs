@@ -1,367 +1,43 @@
 //! Workers, which claim jobs and run a handler for each (CQ-07, CO-02).
 //!
-//! - `dispatcher.rs` runs the jobs of many queues. `claim_loop.rs` claims them, in the order that `claim_planner.rs` decides.
-//!   `lost_claims.rs` gives back the jobs of a claim whose answer was lost.
-//! - `start.rs`, `run.rs` and `verdict.rs` take one job from its claim to its stored outcome. Its handler gets an [`Attempt`].
-//! - `outcomes.rs` passes each outcome to the metrics, the log and the error hooks. `deaths.rs` adds the jobs that die without a run.
-//! - `maintenance.rs` applies retention, and `presence.rs` lists the live workers.
-//! - `consumer.rs` runs a consumer of a stream, under a lock and with retries.
-//! - `typed.rs` is the [`Worker`](crate::Worker) for Rust. `remote.rs` serves handlers in other processes.
+//! Each layer uses only those before it:
+//!
+//! 1. `engine.rs` and `declined_job.rs`: what the engines implement and store.
+//! 2. `attempt.rs`: a claimed job as its handler sees it. It refers to its `served_queue.rs`, and to its place among the
+//!    `executors.rs`. `error.rs` has the handler's errors, and `decline.rs` the one that leaves the job to another worker.
+//! 3. [`crate::workflows`], which gives the attempt its steps.
+//! 4. `start.rs` and `run.rs` take one job from its claim to its stored outcome. `outcomes.rs` passes that to the metrics,
+//!    the log and the error hooks, and `deaths.rs` adds the jobs that die without a run.
+//! 5. `dispatcher.rs` claims and runs the jobs of many queues, and `presence.rs` lists it among the live workers.
+//!    `consumer.rs` runs a consumer of a stream, under a lock and with retries.
+//! 6. `untyped.rs` has `Queue::work`, and `typed.rs` the [`Worker`](crate::Worker) for Rust. `remote.rs` serves handlers
+//!    in other processes.
 //!
 //! A *claim* is a worker's exclusive hold on a job, and expires after the job's *visibility timeout* unless it is
 //! renewed. A *slot* is the capacity for one running handler.
 
-mod alarms;
 pub(crate) mod attempt;
-mod claim_loop;
-mod claim_planner;
 pub(crate) mod consumer;
 mod deaths;
 pub(crate) mod decline;
+pub(crate) mod declined_job;
 pub(crate) mod dispatcher;
 pub(crate) mod engine;
 pub(crate) mod error;
 pub(crate) mod executors;
 pub(crate) mod isolation;
-mod lost_claims;
-pub(crate) mod maintenance;
-#[cfg(feature = "metrics")]
-mod measured;
+pub(crate) mod options;
 pub(crate) mod outcomes;
 pub(crate) mod presence;
 pub(crate) mod remote;
+pub(crate) mod report;
 pub(crate) mod result;
-pub(crate) mod result_waits;
 mod run;
 mod served_queue;
-mod slots;
+mod slot;
 mod spawned;
-mod standby;
-mod start;
+pub(crate) mod start;
 #[cfg(feature = "tower")]
 pub(crate) mod tower;
 pub(crate) mod typed;
-mod verdict;
-
-use std::{process, time::Duration};
-
-use esker_db_api::internal::{Instant, random};
-use serde::Serialize;
-use tokio_util::sync::CancellationToken;
-
-pub use self::{
-    attempt::Attempt,
-    error::{FailureCause, JobError, JobFailure},
-};
-use self::{
-    deaths::Deaths,
-    dispatcher::{Execution, dispatch},
-    outcomes::Observers,
-    run::{RunContext, RunOutcome, run},
-};
-use crate::{
-    Error, JobHandle, LocalName, Queue, Result, Store,
-    queues::{
-        exchange::{Admission, Exchange},
-        queue::new_token,
-    },
-};
-
-/// The most handlers that one worker runs at the same time.
-const MAX_CONCURRENCY: usize = 65_536;
-
-/// Options for a worker. [`Queue::work`] and [`Store::work`] reject invalid values (CX-05).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WorkOptions {
-    /// The worker's name, which is recorded on the jobs it claims. It need not be unique. The default contains the
-    /// process id.
-    pub worker: String,
-    /// The number of handlers that run concurrently: 1 to 65,536. Default 10.
-    pub concurrency: usize,
-    /// The number of extra jobs that the worker may hold, either claimed and waiting for a free handler, or done
-    /// but not yet acknowledged: 0 to 65,536. Default 0.
-    ///
-    /// With a value such as 100, short jobs share commits and run many times faster. The trade-off is that
-    /// prefetched jobs are unavailable to other workers, an urgent job waits behind them, and a crash costs each of
-    /// them an attempt. Stopping the worker releases them. A job that was claimed before its expiry may start after
-    /// it. A queue with a rate is not prefetched.
-    pub prefetch: usize,
-    /// How many times a claim is renewed per visibility timeout while its handler runs. At least 2. Default 3.
-    pub heartbeats: u32,
-    /// How long running handlers have to finish once the worker is told to stop. After that, they are dropped and
-    /// their jobs are released. It is also the time to clean up after a [timeout](Attempt::set_timeout). Default 20 s.
-    pub grace: Duration,
-}
-
-impl Default for WorkOptions {
-    fn default() -> Self {
-        Self {
-            worker: format!("worker-{}-{:08x}", process::id(), random(|rng| rng.u32(..))),
-            concurrency: 10,
-            prefetch: 0,
-            heartbeats: 3,
-            grace: Duration::from_secs(20),
-        }
-    }
-}
-
-impl WorkOptions {
-    fn check(&self) -> Result<()> {
-        LocalName::new(&self.worker)?;
-        if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
-            let reason = format!("it must be from 1 to {MAX_CONCURRENCY}, not {}", self.concurrency);
-            return Err(Error::option("concurrency", reason));
-        }
-        if self.heartbeats < 2 {
-            let reason = format!("it must be 2 or more, not {}", self.heartbeats);
-            return Err(Error::option("heartbeats", reason));
-        }
-        Ok(())
-    }
-}
-
-fn check_prefetch(prefetch: usize) -> Result<()> {
-    if prefetch > MAX_CONCURRENCY {
-        let reason = format!("it must be from 0 to {MAX_CONCURRENCY}, not {prefetch}");
-        return Err(Error::option("prefetch", reason));
-    }
-    Ok(())
-}
-
-/// The results of a worker's jobs. Each claimed job counts once in `acked`, `retried`, `failed`, `released` or
-/// `lost`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-pub struct WorkReport {
-    /// Claimed jobs.
-    pub claimed: u64,
-    /// Jobs that completed successfully.
-    pub acked: u64,
-    /// Jobs that failed and are pending again.
-    pub retried: u64,
-    /// Jobs that became dead because they failed permanently or ran out of attempts.
-    pub failed: u64,
-    /// Jobs that were released without counting the attempt, either at shutdown or by their handler. That includes
-    /// jobs that snooze or sleep.
-    pub released: u64,
-    /// Jobs whose claim was lost before the handler finished, or whose result could not be stored. Another worker
-    /// will pick them up.
-    pub lost: u64,
-    /// Handlers that panicked. Their jobs also count in `retried` or `failed`.
-    pub panicked: u64,
-}
-
-impl WorkReport {
-    /// Counts one claimed job with its outcome.
-    fn count(&mut self, outcome: RunOutcome) {
-        let (counter, panicked) = match outcome {
-            RunOutcome::Acked => (&mut self.acked, false),
-            RunOutcome::Retried { panicked } => (&mut self.retried, panicked),
-            RunOutcome::Failed { panicked } => (&mut self.failed, panicked),
-            RunOutcome::Released | RunOutcome::Snoozed => (&mut self.released, false),
-            RunOutcome::Lost => (&mut self.lost, false),
-        };
-
-        *counter += 1;
-        self.claimed += 1;
-        self.panicked += u64::from(panicked);
-    }
-}
-
-impl Store {
-    /// Works on several queues with one untyped handler, like [`Queue::work`].
-    ///
-    /// Prefer a [`Worker`](crate::Worker). Use this if the payloads are not JSON, the handler borrows or is not `Send`,
-    /// or the names of the queues are known only at run time. The queues share the
-    /// [slots](WorkOptions::concurrency) (CQ-18).
-    ///
-    /// A free slot gets the ready job with the highest priority in any of the queues. Queues with equally urgent jobs take turns, and
-    /// none starves (CQ-19). The handler tells the jobs apart by their [queue](crate::Job::queue).
-    ///
-    /// ```
-    /// # use esker_coord_api::{Attempt, CancellationToken, JobError, Result, Store, Task, WorkOptions};
-    /// # #[derive(serde::Serialize, serde::Deserialize)]
-    /// # struct SendMail;
-    /// # impl Task for SendMail { const QUEUE: &'static str = "mails"; }
-    /// # #[derive(serde::Serialize, serde::Deserialize)]
-    /// # struct Resize;
-    /// # impl Task for Resize { const QUEUE: &'static str = "pictures"; }
-    /// # async fn send(_: SendMail) -> Result<(), JobError> { Ok(()) }
-    /// # async fn resize(_: Resize) -> Result<(), JobError> { Ok(()) }
-    /// # async fn work(store: Store, stop: CancellationToken) -> Result<()> {
-    /// let handler = async |job: &Attempt| match job.queue.as_str() {
-    ///     SendMail::QUEUE => send(job.task()?).await,
-    ///     Resize::QUEUE => resize(job.task()?).await,
-    ///     other => Err(JobError::fail(format!("no handler for {other}"))),
-    /// };
-    /// store.work(&[SendMail::QUEUE, Resize::QUEUE], WorkOptions::default(), handler, stop).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn work(
-        &self,
-        queues: &[impl AsRef<str>],
-        options: WorkOptions,
-        handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
-        stop: CancellationToken,
-    ) -> Result<WorkReport> {
-        let mut served = Vec::new();
-        for name in queues {
-            // Unlike `queue`, `inspected_queue` also accepts the name of an outbox's queue.
-            served.push((self.inspected_queue(name.as_ref())?, options.prefetch));
-        }
-
-        dispatch(served, options, Execution::default(), handler, stop).await
-    }
-}
-
-impl Queue {
-    /// Claims jobs from the queue and runs `handler` for each, until `stop` is cancelled (CQ-07).
-    ///
-    /// Prefer a [`Worker`](crate::Worker). Use this if the payloads are not JSON, or the handler borrows or is not
-    /// `Send`. [`Store::work`] does the same for several queues.
-    ///
-    /// - Returning `Ok` acknowledges the job. After an error or a panic, the job is retried with the default
-    ///   back-off, unless a [`JobError`] says otherwise.
-    /// - When the job is cancelled, the handler is dropped immediately. A handler that needs to clean up can
-    ///   request the [token](Attempt::cancellation).
-    /// - The claim is renewed while the handler runs. If the claim is lost anyway because the store is
-    ///   unresponsive, the handler is dropped before another worker can claim the job.
-    /// - Once the worker is told to stop, running handlers have the [grace period](WorkOptions::grace) to finish.
-    ///   The remaining jobs are released.
-    /// - A failed attempt is logged as a warning. A dead job is logged as an error, also if it has expired.
-    /// - If the database fails, the worker keeps retrying.
-    /// - A last attempt that follows an expired claim runs alone, in case that job kills its process (CJ-21).
-    /// - The worker deletes what the queue's [settings](Self::configure) no longer keep (CQ-17).
-    ///
-    /// All handlers run inside this one future. Spawn long computations and blocking work separately, or use a
-    /// [`Worker`](crate::Worker). Otherwise they delay the renewal of every claim.
-    /// To spawn the future itself, make the handler an `async move` closure.
-    /// Dropping the future drops the handlers, and their claims expire.
-    ///
-    /// If the store is closed, returns [`Error::Closed`] once the running handlers have finished.
-    ///
-    /// ```
-    /// # use esker_coord_api::{CancellationToken, JobError, Queue, Result, WorkOptions};
-    /// # struct Mailer;
-    /// # #[derive(serde::Deserialize)]
-    /// # struct Welcome { to: String }
-    /// # impl Mailer { async fn send(&self, _: &str) -> std::io::Result<()> { Ok(()) } }
-    /// # async fn work(queue: Queue, mailer: Mailer, stop: CancellationToken) -> Result<()> {
-    /// let handler = async move |job: &esker_coord_api::Attempt| {
-    ///     // A payload that cannot be decoded makes the job dead.
-    ///     let welcome: Welcome = job.payload_as()?;
-    ///     if !welcome.to.contains('@') {
-    ///         return Err(JobError::fail("no address"));
-    ///     }
-    ///     // A mail that cannot be sent is tried again.
-    ///     mailer.send(&welcome.to).await?;
-    ///     Ok(())
-    /// };
-    /// let report = queue.work(WorkOptions::default(), handler, stop).await?;
-    /// println!("{} sent, {} to be tried again", report.acked, report.retried);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn work(
-        &self,
-        options: WorkOptions,
-        handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
-        stop: CancellationToken,
-    ) -> Result<WorkReport> {
-        dispatch(
-            vec![(self.clone(), options.prefetch)],
-            options,
-            Execution::default(),
-            handler,
-            stop,
-        )
-        .await
-    }
-
-    /// Runs `handler` for each ready job, one at a time, until none are left. This includes ready jobs that a
-    /// handler adds to this queue (CJ-17).
-    ///
-    /// This is for tests of a handler of [`work`](Self::work). To test a [`Worker`](crate::Worker), use its
-    /// [`run_ready`](crate::Worker::run_ready).
-    ///
-    /// With a manual [`Clock`](crate::Clock), days of delays, retries and schedules pass instantly.
-    /// Results are handled as in [`work`](Self::work), except that a handler that
-    /// releases its job ends the run, because the job would be ready again.
-    pub async fn work_ready(
-        &self,
-        handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
-    ) -> Result<WorkReport> {
-        work_ready_observed(self, &Observers::default(), handler).await
-    }
-
-    /// Claims a job and runs the handler. Returns `None` if there is no job to claim.
-    pub(crate) async fn work_one(
-        &self,
-        worker: &str,
-        observers: &Observers,
-        handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
-    ) -> Result<Option<RunOutcome>> {
-        let Some(handle) = Box::pin(self.claim_and_report_deaths(worker, observers)).await? else {
-            return Ok(None);
-        };
-
-        // This run has no worker that could stop it.
-        let never = CancellationToken::new();
-        let options = WorkOptions::default();
-        let context = RunContext {
-            options: &options,
-            observers,
-            stopping: &never,
-            grace_expired: &never,
-            dispatched: None,
-        };
-        run(handle, handler, context).await.map(Some)
-    }
-
-    /// Like [`claim_one`](Self::claim_one), and reports the jobs that the claim marks as dead.
-    async fn claim_and_report_deaths(
-        &self,
-        worker: &str,
-        observers: &Observers,
-    ) -> Result<Option<JobHandle>> {
-        let worker = LocalName::new(worker)?;
-        // Ask the engine for one job. The token identifies the claim, and `Admission::All` excludes no job.
-        let exchange = Exchange::claim(self.name.clone(), worker.clone(), new_token(), 1, Admission::All);
-        let asked = Instant::now();
-        let mut reply = self
-            .engine
-            .exchange(exchange)
-            .await?
-            .claims
-            .pop()
-            .unwrap_or_default();
-
-        // The report reads the dead jobs' payloads. Nothing renews the new claim yet, so a token that is already
-        // cancelled keeps a failed read from being retried.
-        let give_up = CancellationToken::new();
-        give_up.cancel();
-        let deaths = Deaths::new(self.engine.clone(), worker.clone(), observers.clone());
-        deaths.add(reply.dead);
-        deaths.report_all(&give_up).await;
-
-        let handle = |claimed| JobHandle::new(self.engine.clone(), claimed, worker, asked);
-        Ok(reply.jobs.pop().map(handle))
-    }
-}
-
-/// Like [`Queue::work_ready`], and reports the outcomes to `observers`.
-pub async fn work_ready_observed(
-    queue: &Queue,
-    observers: &Observers,
-    handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
-) -> Result<WorkReport> {
-    let worker = WorkOptions::default().worker;
-    let mut report = WorkReport::default();
-    while let Some(outcome) = queue.work_one(&worker, observers, &handler).await? {
-        report.count(outcome);
-        if outcome == RunOutcome::Released {
-            break;
-        }
-    }
-    Ok(report)
-}
+pub(crate) mod untyped;

@@ -13,7 +13,7 @@ use crate::{
         tables::Tables,
     },
     queues::owners::Owners,
-    worker::decline::DeclinedJob,
+    worker::declined_job::DeclinedJob,
 };
 
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for the dashboard and the commands.

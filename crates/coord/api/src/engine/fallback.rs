@@ -40,9 +40,9 @@ use crate::{
         status::{ConsumerQuery, ConsumerStatus},
     },
     wakes::engine::WakeEngine,
-    worker::decline::DeclinedJob,
+    worker::declined_job::DeclinedJob,
     worker::engine::WorkerEngine,
-    workflows::{engine::WorkflowEngine, repair::StepReset},
+    workflows::{engine::WorkflowEngine, step_reset::StepReset},
 };
 
 /// Wraps an application's engine, and implements `FullEngine` for it.

@@ -12,7 +12,7 @@ use crate::{
         channels,
         wait::{Woken, WorkWaiter},
     },
-    worker::result_waits::ResultWait,
+    worker::attempt::result_waits::ResultWait,
 };
 
 /// A change to a job, as recorded in its queue's journal.

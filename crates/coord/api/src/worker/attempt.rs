@@ -17,12 +17,15 @@
 //! `fall_asleep` and `abort` only record a reason to end the handler. `interrupted` reports that reason, and the
 //! worker acts on it.
 
+pub(crate) mod facts;
+pub(crate) mod result_waits;
+
 use std::{
-    future::{pending, poll_fn},
+    future::pending,
     ops::Deref,
-    pin::{Pin, pin},
+    pin::pin,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -35,23 +38,18 @@ use serde_json::value::RawValue;
 use tokio::{sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    executors::ExecutorSlot,
-    outcomes::{FailureObserver, OutcomeFacts},
+use self::{
+    facts::{FailureObserver, OutcomeFacts},
     result_waits::ResultWaits,
-    served_queue::ServedQueue,
 };
+use super::{error::JobError, executors::ExecutorSlot, served_queue::ServedQueue};
 use crate::{
-    Effects, Error, Job, JobError, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
+    Effects, Error, Job, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
     locks::lease::Lease,
     queues::{claim_end::Crash, extras::JobExtras},
     workflows::{
-        replay::{
-            Replay,
-            probes::Probes,
-            sequencer::{Driver, Sequencer, Suspension},
-        },
-        typed_run::TypedRun,
+        replay::{Replay, probes::Probes, sequencer::Sequencer},
+        run_state::TypedRun,
     },
 };
 
@@ -413,31 +411,18 @@ impl Attempt {
         }
     }
 
-    /// Polls the handler through the sequencer. If the job is suspended, this never resolves: `interrupted` resolves
-    /// instead, and the worker drops this future.
-    pub(super) async fn drive<F: Future>(&self, mut handler: Pin<&mut F>) -> F::Output {
-        let mut driver = Driver::new(
-            &self.sequencer,
-            Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs()),
-        );
-        let driving = poll_fn(|cx| driver.poll(handler.as_mut(), cx));
-        // `as_current` sets a task-local, so that a wait for another job's result can tell which job is waiting.
-        match self.as_current(driving).await {
-            Ok(result) => return result,
-            Err(Suspension::Sleep {
-                steps,
-                drops_other_work,
-            }) => self.fall_asleep(steps, drops_other_work),
-            // This worker's code may lack a patch that the job has used. `depart` builds the error that returns the job
-            // to its queue, so that the run does not keep waiting in its slot (CP-22).
-            Err(Suspension::Depart(departure)) => self.abort(Box::pin(self.depart(departure)).await),
-        }
-        pending().await
+    /// Builds a request about a step of this job.
+    pub(crate) fn step_call(&self, name: &Name, action: StepAction) -> StepCall {
+        StepCall::new(self.queue.clone(), self.id, name.clone(), action)
+    }
+
+    pub(crate) fn replay(&self) -> MutexGuard<'_, Replay> {
+        self.replay.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Asks the worker to drop the handler, and to let the job sleep until one of `steps` has a result.
     /// `drops_other_work` is true if the handler still has work in progress outside of steps.
-    fn fall_asleep(&self, mut steps: Vec<Name>, drops_other_work: bool) {
+    pub(crate) fn fall_asleep(&self, mut steps: Vec<Name>, drops_other_work: bool) {
         let last = steps.pop().expect("the job waits for something");
         if drops_other_work {
             tracing::warn!(

@@ -19,7 +19,12 @@ use futures_util::future::{Either, select};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::{Attempt, FailureCause, JobFailure, outcomes::Observers, run::RunOutcome};
+use super::{
+    attempt::Attempt,
+    error::{FailureCause, JobFailure},
+    outcomes::Observers,
+    report::RunOutcome,
+};
 use crate::{Claimed, Job, JobHandle, LocalName, Payload, engine::full::FullEngine, locks::lease::Lease};
 
 /// The claim token in a dead job's handle. A token identifies one claim of a job, and a real one is never 0.

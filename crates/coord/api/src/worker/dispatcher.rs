@@ -12,6 +12,15 @@
 //! Another crash then cannot use up the last attempts of other jobs. A *prefetched* job is claimed before a slot is
 //! free for it, so that short jobs share commits.
 
+mod alarms;
+mod claim_loop;
+mod claim_planner;
+mod lost_claims;
+mod maintenance;
+mod slots;
+mod stalls;
+mod standby;
+
 use std::{pin::pin, sync::Arc};
 
 use esker_db_api::sleep;
@@ -24,67 +33,38 @@ use futures_util::{
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use self::{lost_claims::LostClaims, maintenance::Maintenance, slots::Slots};
 use super::{
-    Attempt, JobError, WorkOptions, WorkReport, check_prefetch, claim_loop,
+    attempt::{Attempt, facts::waited, result_waits::ResultWaits},
     deaths::Deaths,
+    error::JobError,
     executors::Executors,
     isolation::{DispatcherGroup, Permits},
-    lost_claims::LostClaims,
-    maintenance,
-    maintenance::Maintenance,
+    options::{WorkOptions, check_prefetch},
     outcomes::Observers,
     presence::Presence,
-    result_waits::ResultWaits,
-    run::{RunContext, RunOutcome, run},
+    report::{RunOutcome, WorkReport},
+    run::{RunContext, run},
     served_queue::ServedQueue,
-    slots::{Slot, Slots},
+    start::{Assignment, Placement, StartGate},
 };
 use crate::{
-    BoxFuture, Error, JobHandle, LocalName, Queue, Result,
-    engine::full::FullEngine,
-    locks::lease::FirstRenewals,
-    queues::claim_end::Crash,
-    wakes::{change_signal::ChangeReceiver, wait::LAST_CALLS_TIMEOUT},
+    BoxFuture, Error, JobHandle, LocalName, Queue, Result, engine::full::FullEngine,
+    wakes::wait::LAST_CALLS_TIMEOUT,
 };
-
-/// The place in which a dispatcher's handlers run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Placement {
-    /// Inside the dispatcher's own future.
-    #[default]
-    Inline,
-    /// In a tokio task for each job.
-    Tasks,
-    /// In the process that has started this one as its child. The worker ends when that process does.
-    ParentProcess,
-    /// In supervised processes that run several jobs at a time.
-    SharedProcesses,
-    /// In supervised processes that run one job at a time.
-    SingleJobProcesses,
-}
-
-impl Placement {
-    /// Returns what dies if a handler kills its process: the whole worker, or only one supervised process.
-    pub(super) fn crash_extent(self) -> Crash {
-        match self {
-            Self::Inline | Self::Tasks | Self::ParentProcess => Crash::Worker,
-            Self::SharedProcesses | Self::SingleJobProcesses => Crash::Process,
-        }
-    }
-}
 
 /// The way in which a dispatcher runs its handlers. By default, they run inside its own future.
 #[derive(Default)]
 pub struct Execution {
-    pub(super) placement: Placement,
+    placement: Placement,
     /// The slots, which the claim loop fills, and the executors that provide them.
-    pub(super) slots: Slots,
+    slots: Slots,
     /// The state that all dispatchers of the same worker share.
-    pub(super) group: Arc<DispatcherGroup>,
+    group: Arc<DispatcherGroup>,
     /// Cancelling this ends the grace period early.
-    pub(super) grace_expired: CancellationToken,
+    grace_expired: CancellationToken,
     /// The metrics and error hooks that get each job's outcome.
-    pub(super) observers: Observers,
+    observers: Observers,
 }
 
 impl Execution {
@@ -92,6 +72,15 @@ impl Execution {
     #[must_use]
     pub fn observed_by(self, observers: Observers) -> Self {
         Self { observers, ..self }
+    }
+
+    /// Runs each handler as a tokio task. Cancelling `grace_expired` ends the grace period early.
+    pub(super) fn in_tasks(grace_expired: CancellationToken) -> Self {
+        Self {
+            placement: Placement::Tasks,
+            grace_expired,
+            ..Self::default()
+        }
     }
 
     /// Runs handlers in other processes, which the caller adds to the [`executors`](Self::executors).
@@ -110,61 +99,39 @@ impl Execution {
 }
 
 /// A job on its way from the claim loop to its handler.
-pub(super) struct ClaimedJob {
+struct ClaimedJob {
     /// The job with its claim.
-    pub(super) handle: JobHandle,
+    handle: JobHandle,
     /// For a job on its last attempt: a permit that keeps suspects from running in this process until the job ends.
-    pub(super) last_attempt: Option<Permits>,
-    pub(super) assignment: Assignment,
-}
-
-/// The queue and slot of a claimed job, and the signals that its dispatcher sends to it. The receivers were subscribed
-/// before the claim, so they miss no change after it.
-pub(super) struct Assignment {
-    pub(super) queue: Arc<ServedQueue>,
-    pub(super) slot: Slot,
-    /// The timers for the first renewal of the claim, shared by the jobs that were claimed together.
-    pub(super) first_renewals: Arc<FirstRenewals>,
-    /// Changes when the job may have been cancelled, so that its claim is checked at once.
-    pub(super) taken: ChangeReceiver,
-    /// Changes when the queue's settings do, which may make a prefetch outdated. `None` if the queue allows none.
-    pub(super) configured: Option<ChangeReceiver>,
-    /// Set for a suspect, which waits for this token. It is cancelled when the dispatcher's other jobs have ended
-    /// (CJ-21).
-    pub(super) alone: Option<CancellationToken>,
+    last_attempt: Option<Permits>,
+    assignment: Assignment,
 }
 
 /// The state that a dispatcher's claim loop, handlers and maintenance share.
-pub(super) struct Dispatcher {
-    pub(super) engine: Arc<dyn FullEngine>,
-    pub(super) queues: Vec<Arc<ServedQueue>>,
-    pub(super) options: WorkOptions,
+struct Dispatcher {
+    engine: Arc<dyn FullEngine>,
+    queues: Vec<Arc<ServedQueue>>,
+    options: WorkOptions,
     /// The worker's name, which its claims carry.
-    pub(super) worker: LocalName,
+    worker: LocalName,
     /// True if suspects run alone. That is needless if handlers cannot kill the worker's process (CJ-21).
-    pub(super) isolates: bool,
+    isolates: bool,
     /// Cancelled at the stop: nothing more is claimed.
-    pub(super) stopping: CancellationToken,
+    stopping: CancellationToken,
     /// Cancelled after the grace period: handlers are dropped.
-    pub(super) grace_expired: CancellationToken,
+    grace_expired: CancellationToken,
     /// The state of the periodic background work, such as the statistics that are not stored yet.
-    pub(super) maintenance: Maintenance,
+    maintenance: Maintenance,
     /// The claims whose replies were lost, and whose jobs must be released.
-    pub(super) lost_claims: LostClaims,
-    /// The handlers that wait for other jobs' results, tracked to warn of a deadlock.
-    pub(super) result_waits: Arc<ResultWaits>,
+    lost_claims: LostClaims,
     /// The jobs that the store has marked as dead while claiming, for example because they had expired. No handler
     /// runs for them, so they wait here to be reported to the observers.
-    pub(super) deaths: Deaths,
+    deaths: Deaths,
     /// The metrics and error hooks that get each job's outcome.
     observers: Observers,
     /// This worker's entry in the registry of live workers.
     presence: Presence,
-    pub(super) placement: Placement,
-    /// The processes that run the handlers. Their capacities add up to the number of slots.
-    pub(super) executors: Arc<Executors>,
-    /// The state that all dispatchers of the same worker share.
-    pub(super) group: Arc<DispatcherGroup>,
+    gate: StartGate,
 }
 
 /// Works on queues of one store until the stop. Each queue comes with its [prefetch](WorkOptions::prefetch).
@@ -178,7 +145,7 @@ pub async fn dispatch(
     let dispatcher = Dispatcher::new(queues, options, &execution, &stop)?;
     // If the handlers run in this process, it is the only executor. It stays registered until this function returns.
     let _this_process = matches!(execution.placement, Placement::Inline | Placement::Tasks)
-        .then(|| dispatcher.executors.add(dispatcher.options.concurrency));
+        .then(|| dispatcher.gate.executors.add(dispatcher.options.concurrency));
 
     let (sender, claimed) = mpsc::unbounded_channel();
     let mut tally = JobTally::default();
@@ -254,14 +221,16 @@ impl Dispatcher {
         let worker = LocalName::new(&options.worker)?;
         Ok(Self {
             lost_claims: LostClaims::new(engine.clone(), worker.clone()),
-            result_waits: ResultWaits::new(names.clone()),
+            gate: StartGate {
+                placement: execution.placement,
+                executors: execution.executors(),
+                group: Arc::clone(&execution.group),
+                result_waits: ResultWaits::new(names.clone()),
+            },
             deaths: Deaths::new(engine.clone(), worker.clone(), execution.observers.clone()),
             observers: execution.observers.clone(),
             presence: Presence::new(engine.clone(), &options.worker, names, options.concurrency),
             worker,
-            placement: execution.placement,
-            executors: execution.executors(),
-            group: Arc::clone(&execution.group),
             stopping: stop.child_token(),
             grace_expired: execution.grace_expired.clone(),
             maintenance: Maintenance::default(),
@@ -302,11 +271,11 @@ impl Dispatcher {
     /// Logs the grace period, once for all dispatchers of a worker (CJ-36).
     fn log_stop(&self) {
         // A program may have many inline workers, one for each queue, so the idle ones log nothing.
-        if self.placement == Placement::Inline && self.group.is_idle() {
+        if self.gate.placement == Placement::Inline && self.gate.group.is_idle() {
             return;
         }
 
-        self.group.stop_logged.call_once(|| {
+        self.gate.group.stop_logged.call_once(|| {
             tracing::info!(
                 grace = ?self.options.grace,
                 "stopping; running jobs have the grace period to finish, so do not kill the worker sooner"
@@ -367,12 +336,12 @@ impl Dispatcher {
             observers: &self.observers,
             stopping: &self.stopping,
             grace_expired: &self.grace_expired,
-            dispatched: Some((self, &job.assignment)),
+            dispatched: Some((&self.gate, &job.assignment)),
         };
         let id = job.handle.job().id;
         let queue = job.handle.queue();
         // The seconds for which the job was ready before it was claimed.
-        let waited_s = maintenance::waited(job.handle.job());
+        let waited_s = waited(job.handle.job());
 
         let outcome = run(job.handle, handler, context).await.unwrap_or_else(|error| {
             tracing::error!(

@@ -5,6 +5,15 @@
 
 use crate::{BoxFuture, Name, NextTime, Result, admin::details::Activity};
 
+/// An entry of the registry is stale if its last renewal is further from the store's time than this, in either direction.
+pub const WORKER_TTL_S: i64 = 90;
+
+/// The most items of each kind (done jobs, dead jobs, journal entries) that one call of an engine deletes.
+pub const MAX_PRUNED: usize = 1000;
+
+/// The seconds from one complete application of the retention to the next.
+const PRUNE_INTERVAL_S: i64 = 60;
+
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for a worker's registration and maintenance.
 pub trait WorkerEngine: Send + Sync {
     /// Adds a worker to the registry or renews its entry, and deletes the entries that are stale (CI-12). `description`
@@ -23,4 +32,11 @@ pub trait WorkerEngine: Send + Sync {
     /// Deletes a limited number of the done jobs, dead jobs and journal entries that are past each queue's retention
     /// (CQ-17). Returns, for each queue, when to call this again. It writes nothing if there is nothing to delete.
     fn prune_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<NextTime>>>;
+}
+
+/// Returns when to prune again. `pruned` is the largest number of items of one kind that the last call has deleted. If
+/// that call has reached its limit, more may be left, so the next one is due at once.
+pub fn next_pruning(pruned: usize, now: i64) -> NextTime {
+    let pause = if pruned < MAX_PRUNED { PRUNE_INTERVAL_S } else { 0 };
+    NextTime::new(now.saturating_add(pause), now)
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    Error, Name, error::with_sources, queues::options::ceil_seconds, workflows::step_attempts::SavedError,
+    Error, Name, error::with_sources, queues::options::ceil_seconds, workflows::step_error::SavedError,
 };
 
 /// An error from a handler. It says why the job was not done, and what happens to the job next.

@@ -17,7 +17,7 @@ use std::{
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::slots::SlotMessage;
+use super::slot::SlotMessage;
 
 /// Identifies an executor within its dispatcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -7,21 +7,16 @@
 //! it had ended before the result could be stored. An `Attempt` is one run of a job's handler. It collects its timings
 //! and its failure in its field `facts`, for the report.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
+#[cfg(feature = "metrics")]
+mod measured;
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    attempt::{Attempt, facts::FailureObserver},
+    error::JobFailure,
+    report::RunOutcome,
 };
-
-use esker_db_api::internal::Instant;
-
-use super::{Attempt, JobFailure, maintenance, run::RunOutcome};
-
-/// Receives the failures that the store has recorded. It replaces the default logging, so it must log them itself, as
-/// well as pass them to the app's error hooks.
-pub trait FailureObserver: Send + Sync {
-    /// Is called once for each failure.
-    fn on_stored(&self, job: &Attempt, failure: JobFailure);
-}
 
 /// Keeps the metrics of a worker that has no recorder of the crate `metrics`.
 pub trait JobMetrics: Send + Sync {
@@ -67,7 +62,7 @@ impl Observers {
             duration: job.facts.duration.get().copied(),
         };
         #[cfg(feature = "metrics")]
-        super::measured::record(&measurement);
+        measured::record(&measurement);
         if let Some(metrics) = &self.metrics {
             metrics.record(&measurement);
         }
@@ -79,45 +74,6 @@ impl Observers {
                 None => log_failure(job, failure),
             }
         }
-    }
-}
-
-/// What a job collects for its report.
-#[derive(Default)]
-pub(super) struct OutcomeFacts {
-    /// Set once the store has the failure.
-    pub(super) failure: OnceLock<JobFailure>,
-    /// The time from the job's due time to the start of its handler.
-    wait: OnceLock<Duration>,
-    /// The time for which the handler has run.
-    duration: OnceLock<Duration>,
-}
-
-/// Measures a handler. Dropping the timer records the handler's duration in the job's `facts`.
-pub(super) struct HandlerTimer<'a> {
-    job: &'a Attempt,
-    begun: Instant,
-}
-
-impl<'a> HandlerTimer<'a> {
-    /// Starts the timer, and records how long the job has waited: in its queue until the claim, and in this worker
-    /// since the claim was requested.
-    pub(super) fn start(job: &'a Attempt) -> Self {
-        // `waited` is in seconds of the store's clock. `asked` is when this process requested the claim.
-        let until_claim = Duration::from_secs(maintenance::waited(job).try_into().unwrap_or(0));
-        let wait = until_claim.saturating_add(job.handle.asked.elapsed());
-        job.facts.wait.get_or_init(|| wait);
-
-        Self {
-            job,
-            begun: Instant::now(),
-        }
-    }
-}
-
-impl Drop for HandlerTimer<'_> {
-    fn drop(&mut self) {
-        self.job.facts.duration.get_or_init(|| self.begun.elapsed());
     }
 }
 

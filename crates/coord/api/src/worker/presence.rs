@@ -15,9 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BoxFuture, Name, Result, Store, engine::full::FullEngine};
 
-/// An entry is stale if its last renewal is further from the store's time than this, in either direction.
-pub const WORKER_TTL_S: i64 = 90;
-
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long a stopping worker waits for the removal of its entry.

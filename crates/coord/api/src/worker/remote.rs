@@ -17,7 +17,11 @@ use std::{
     task::{Context, Waker},
 };
 
-use super::{Attempt, JobError, error::FailureAction, executors::ExecutorSlot, outcomes::FailureObserver};
+use super::{
+    attempt::{Attempt, facts::FailureObserver},
+    error::{FailureAction, JobError},
+    executors::ExecutorSlot,
+};
 use crate::workflows::{
     calls::step_name,
     replay::{catch_up::OnChange, sequencer::Call},

@@ -11,7 +11,10 @@ use std::sync::{PoisonError, atomic::Ordering::Relaxed};
 use serde::Serialize;
 use serde_json::value::to_raw_value;
 
-use super::{Attempt, JobError, attempt::EncodedResult};
+use super::{
+    attempt::{Attempt, EncodedResult},
+    error::JobError,
+};
 use crate::{
     Name, StepAction,
     workflows::{calls::lasting, replay_notes::RESULT_STEP, steps::encode},

@@ -9,6 +9,8 @@
 //! *dispatcher* is the worker's loop that claims jobs, and a *slot* is the worker's capacity for one running job. To
 //! *release* a job is to give it back to its queue without counting the attempt.
 
+mod verdict;
+
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
@@ -21,11 +23,14 @@ use futures_util::{FutureExt as _, future::select, select_biased};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
+use self::verdict::Verdict;
 use super::{
-    Attempt, JobError, WorkOptions,
-    dispatcher::{Assignment, Dispatcher, Placement},
-    outcomes::{HandlerTimer, Observers},
-    verdict::Verdict,
+    attempt::{Attempt, facts::HandlerTimer},
+    error::JobError,
+    options::WorkOptions,
+    outcomes::Observers,
+    report::RunOutcome,
+    start::{Assignment, Placement, StartGate},
 };
 use crate::{Error, JobHandle, Result, locks::lease::Lease};
 
@@ -42,38 +47,21 @@ pub(super) struct RunContext<'w> {
     /// Cancelled when the grace period of a stopping worker is over. Handlers are then dropped, and failed calls to the
     /// store are not repeated.
     pub(super) grace_expired: &'w CancellationToken,
-    /// The dispatcher that has claimed the job, and the job's slot and queue in it. `None` if the job was claimed
+    /// The gate of the dispatcher that has claimed the job, and the job's slot and queue. `None` if the job was claimed
     /// directly, as in a test.
-    pub(super) dispatched: Option<(&'w Dispatcher, &'w Assignment)>,
+    pub(super) dispatched: Option<(&'w StartGate, &'w Assignment)>,
 }
 
 impl<'w> RunContext<'w> {
-    pub(super) fn assignment(self) -> Option<&'w Assignment> {
+    fn assignment(self) -> Option<&'w Assignment> {
         self.dispatched.map(|(_, assignment)| assignment)
     }
 
     /// Returns where the handler runs, such as in this future (`Inline`) or in a tokio task of its own (`Tasks`).
-    pub(super) fn placement(self) -> Placement {
+    fn placement(self) -> Placement {
         self.dispatched
-            .map_or(Placement::Inline, |(dispatcher, _)| dispatcher.placement)
+            .map_or(Placement::Inline, |(gate, _)| gate.placement)
     }
-}
-
-/// The result of a claimed job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RunOutcome {
-    /// The job was done.
-    Acked,
-    /// The job is pending again.
-    Retried { panicked: bool },
-    /// The job is dead.
-    Failed { panicked: bool },
-    /// The job was given back without counting the attempt.
-    Released,
-    /// Like `Released`, but the job continues at a later time.
-    Snoozed,
-    /// The claim had ended before the result could be stored.
-    Lost,
 }
 
 /// Runs the handler, renews the claim meanwhile, and stores the result. An error means that the result could
@@ -221,9 +209,8 @@ async fn call_handler(
     // The permits, such as the slot, are held until the handler ends. `wait_for_start` returns `None` if the job must
     // be released instead, for example because the worker is stopping.
     let _permits = match context.dispatched {
-        Some((dispatcher, assignment)) => Some(
-            dispatcher
-                .wait_for_start(job, assignment)
+        Some((gate, assignment)) => Some(
+            gate.wait_for_start(job, assignment)
                 .await
                 .ok_or_else(JobError::release)?,
         ),

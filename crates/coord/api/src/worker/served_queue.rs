@@ -5,7 +5,7 @@
 //!
 //! The store sends a queue's workers a *wake*, a hint without details, when a claimed job was taken from its worker, as
 //! by a cancellation, or when the queue's settings have changed. The dispatcher cannot tell which has happened. So for
-//! each wake, `maintenance.rs` fires `taken`, increments `unread_changes`, and reads the settings again.
+//! each wake, the maintenance fires `taken`, increments `unread_changes`, and reads the settings again.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,

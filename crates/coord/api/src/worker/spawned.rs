@@ -13,7 +13,10 @@ use std::{
 
 use tracing::Instrument as _;
 
-use super::{Attempt, JobError, attempt::HandlerTask};
+use super::{
+    attempt::{Attempt, HandlerTask},
+    error::JobError,
+};
 use crate::BoxFuture;
 
 impl Attempt {

@@ -11,17 +11,80 @@
 //!   other job starts while it runs.
 //! - If only one of a worker's processes has died, the job gets a process of its own.
 
-use std::{future::pending, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures_util::{FutureExt as _, select_biased};
 use tokio::sync::SemaphorePermit;
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    Attempt,
-    dispatcher::{Assignment, Dispatcher, Placement},
-    executors::SlotGuard,
+    attempt::{Attempt, result_waits::ResultWaits},
+    executors::{Executors, SlotGuard},
+    isolation::DispatcherGroup,
+    served_queue::ServedQueue,
+    slot::Slot,
 };
-use crate::{Result, queues::claim_end::Crash};
+use crate::{
+    Result, locks::lease::FirstRenewals, queues::claim_end::Crash, wakes::change_signal::ChangeReceiver,
+};
+
+/// The place in which a dispatcher's handlers run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Placement {
+    /// Inside the dispatcher's own future.
+    #[default]
+    Inline,
+    /// In a tokio task for each job.
+    Tasks,
+    /// In the process that has started this one as its child. The worker ends when that process does.
+    ParentProcess,
+    /// In supervised processes that run several jobs at a time.
+    SharedProcesses,
+    /// In supervised processes that run one job at a time.
+    SingleJobProcesses,
+}
+
+impl Placement {
+    /// Returns what dies if a handler kills its process: the whole worker, or only one supervised process.
+    pub(super) fn crash_extent(self) -> Crash {
+        match self {
+            Self::Inline | Self::Tasks | Self::ParentProcess => Crash::Worker,
+            Self::SharedProcesses | Self::SingleJobProcesses => Crash::Process,
+        }
+    }
+}
+
+/// The queue and slot of a claimed job, and the signals that its dispatcher sends to it. The receivers were subscribed
+/// before the claim, so they miss no change after it.
+pub(super) struct Assignment {
+    pub(super) queue: Arc<ServedQueue>,
+    pub(super) slot: Slot,
+    /// The timers for the first renewal of the claim, shared by the jobs that were claimed together.
+    pub(super) first_renewals: Arc<FirstRenewals>,
+    /// Changes when the job may have been cancelled, so that its claim is checked at once.
+    pub(super) taken: ChangeReceiver,
+    /// Changes when the queue's settings do, which may make a prefetch outdated. `None` if the queue allows none.
+    pub(super) configured: Option<ChangeReceiver>,
+    /// Set for a suspect, which waits for this token. It is cancelled when the dispatcher's other jobs have ended
+    /// (CJ-21).
+    pub(super) alone: Option<CancellationToken>,
+}
+
+/// Lets the claimed jobs of one dispatcher start.
+pub(super) struct StartGate {
+    pub(super) placement: Placement,
+    /// The processes that run the handlers. Their capacities add up to the number of slots.
+    pub(super) executors: Arc<Executors>,
+    /// The state that all dispatchers of the same worker share.
+    pub(super) group: Arc<DispatcherGroup>,
+    /// The handlers that wait for other jobs' results, tracked to warn of a deadlock.
+    pub(super) result_waits: Arc<ResultWaits>,
+}
 
 /// The capacity that a job takes while its handler runs.
 #[derive(Default)]
@@ -35,7 +98,7 @@ pub(super) struct StartPermits<'d> {
     group: Option<SemaphorePermit<'d>>,
 }
 
-impl Dispatcher {
+impl StartGate {
     /// Waits until a job may start. Returns `None` if it must be released instead, because the worker
     /// stops, a request to the store has failed, or the job was cancelled or its queue's settings have changed while it
     /// waited. `assignment` has the signals that the dispatcher sends to this job.
@@ -44,7 +107,7 @@ impl Dispatcher {
         job: &Attempt,
         assignment: &Assignment,
     ) -> Option<StartPermits<'_>> {
-        let stopping = &self.stopping;
+        let stopping = &job.stopping;
         let is_suspect = assignment.alone.is_some();
         let mut permits = StartPermits::default();
 
@@ -123,7 +186,7 @@ impl Dispatcher {
             return Ok(false);
         }
 
-        let read = || self.engine.job_details(job.queue.clone(), job.id);
+        let read = || job.handle.engine.job_details(job.queue.clone(), job.id);
         let details = Box::pin(job.retrying(read)).await?;
         let has_crashed = details.is_some_and(|details| details.facts.crash.is_some());
         Ok(has_crashed && job.queue_settings().await?.isolate)

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::{
     consumers::BatchContext,
     context::{JobContext, Next},
-    workflow::{StepError, StepOptions, WorkflowContext},
+    workflow::{StepOptions, WorkflowContext},
 };
 use self::{
     consumers::ConsumerSetup,
@@ -39,11 +39,13 @@ use self::{
     signals::StopSignals,
 };
 use super::{
-    Attempt, JobError, WorkOptions, WorkReport,
+    attempt::Attempt,
     consumer::ConsumerStop,
-    dispatcher::{Execution, Placement, dispatch},
+    dispatcher::{Execution, dispatch},
+    error::JobError,
+    options::WorkOptions,
     outcomes::Observers,
-    run::RunOutcome,
+    report::{RunOutcome, WorkReport},
 };
 use crate::{
     BoxFuture, Error, JobFailure, NewJob, Outbox, Queue, QueueOptions, Result, Store, Task,
@@ -537,12 +539,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
             .into_iter()
             .map(|queue| (queue, self.options.prefetch))
             .collect();
-        let execution = Execution {
-            placement: Placement::Tasks,
-            grace_expired,
-            observers: failures.observers(),
-            ..Execution::default()
-        };
+        let execution = Execution::in_tasks(grace_expired).observed_by(failures.observers());
         let route = self.router();
         let handler = move |job: &Attempt| job.shared().run_as_task(route(job));
         Box::pin(dispatch(queues, self.options.clone(), execution, handler, stop))

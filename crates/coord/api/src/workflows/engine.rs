@@ -3,7 +3,7 @@
 //! A workflow is a job that saves *steps*: named values from which a later run continues. A step may have child jobs.
 //! To *redrive* a dead job is to make it pending again.
 
-use crate::{BoxFuture, Child, Name, Result, Step, workflows::repair::StepReset};
+use crate::{BoxFuture, Child, Name, Result, Step, workflows::step_reset::StepReset};
 
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for workflows.
 pub trait WorkflowEngine: Send + Sync {

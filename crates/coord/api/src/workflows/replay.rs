@@ -20,13 +20,14 @@
 mod call_waker;
 pub(crate) mod catch_up;
 pub(crate) mod probes;
+pub(crate) mod rank;
 pub(crate) mod sequencer;
 pub(crate) mod unreached;
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
-use super::{signals::numbered_name, step_attempts::AttemptNote};
-use crate::{Name, Step, worker::JobError};
+use super::{step_attempts::AttemptNote, steps::numbered_name};
+use crate::{Name, Step, worker::error::JobError};
 
 /// The saved steps as one run knows them, and the step names that its calls have used.
 #[derive(Default)]

@@ -26,20 +26,23 @@
 //! `begin_alone` describes those notes.
 
 use std::{
-    collections::BTreeMap,
     mem::take,
-    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{MutexGuard, PoisonError, atomic::Ordering::Relaxed},
 };
 
 use serde_json::value::RawValue;
 
-use super::step_attempts::{
-    AttemptNote, ErrorRecord, FailedAttempt, MAX_NAME_BYTES, attempt_name, backoff_name,
+use super::{
+    run_state::{Failures, FinalFailure, WorkflowRun},
+    step_attempts::{AttemptNote, ErrorRecord, FailedAttempt, MAX_NAME_BYTES, attempt_name, backoff_name},
 };
 use crate::{
     backoff,
     queues::claim_end::Crash,
-    worker::{Attempt, JobError, error::FailureAction},
+    worker::{
+        attempt::Attempt,
+        error::{FailureAction, JobError},
+    },
 };
 
 type Json = Box<RawValue>;
@@ -80,31 +83,6 @@ pub enum StepOutcome {
         /// True if the step must not be retried.
         is_permanent: bool,
     },
-}
-
-/// The state of one run of a workflow.
-#[derive(Default)]
-pub struct WorkflowRun(Mutex<Failures>);
-
-/// The steps that have run out of attempts, as one run has met them.
-#[derive(Default)]
-struct Failures {
-    /// The final errors that the handler has received in this run, by the names of their steps.
-    received: BTreeMap<String, FinalFailure>,
-    /// The saved failures that the handler did not get, because a redrive has given their steps new attempts. Each
-    /// comes with the order of that redrive.
-    redriven: Vec<(FinalFailure, i64)>,
-}
-
-/// A step that has run out of attempts.
-struct FinalFailure {
-    /// The stored name of the step's last attempt.
-    last_attempt: String,
-    /// The number of the step's call among the calls of the handler.
-    call: u64,
-    /// The number of the handler's latest call at the moment when this run reached the failure. It is higher than
-    /// `call` if the handler has begun other steps meanwhile.
-    latest_call: u64,
 }
 
 impl FinalFailure {

@@ -70,17 +70,3 @@ impl Queue {
         ))
     }
 }
-
-/// The names of the steps that hold repeated signals: `name`, `name#2`, `name#3` and so on.
-pub fn numbered(name: &str) -> impl Iterator<Item = String> {
-    (1..u64::MAX).map(move |number| numbered_name(name, number))
-}
-
-/// Returns the name of the step that holds the signal with this number. The numbers start at 1.
-pub(crate) fn numbered_name(name: &str, number: u64) -> String {
-    if number == 1 {
-        name.to_owned()
-    } else {
-        format!("{name}#{number}")
-    }
-}

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::replay_notes::replay_warning;
-use crate::{Name, Step, Timer};
+use crate::{Step, Timer};
 
 /// The longest name of a workflow's step. It leaves space for the suffixes.
 pub(crate) const MAX_NAME_BYTES: usize = 160;
@@ -324,13 +324,4 @@ impl StepHistory {
         }
         history
     }
-}
-
-/// The source of a [`StepError`](crate::StepError). It names the step, because a wrapper such as `anyhow::Error` hides the
-/// type of the error itself, but not that of its source.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}", .record.message)]
-pub(crate) struct SavedError {
-    pub(crate) step: Name,
-    pub(crate) record: ErrorRecord,
 }

@@ -19,14 +19,12 @@
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{
-    Budget, ChangedTo, Claim, Error, Name, Outcome, Payload, Queue, Result, engine::full::FullEngine,
-};
+use crate::{ChangedTo, Claim, Error, Name, Outcome, Payload, Result};
 
 /// The most bytes of a step's value, as JSON.
 pub const MAX_STEP_BYTES: usize = 1 << 20;
 
-/// A step of a job, from [`Queue::steps`].
+/// A step of a job, from [`Queue::steps`](crate::Queue::steps).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Step {
@@ -62,6 +60,20 @@ pub struct Step {
 /// repeats that operation, the names of the later timeouts have a number appended.
 pub(crate) fn timeout_of(name: &str) -> String {
     format!("{name} (timeout)")
+}
+
+/// The names of the steps that hold repeated signals: `name`, `name#2`, `name#3` and so on.
+pub fn numbered(name: &str) -> impl Iterator<Item = String> {
+    (1..u64::MAX).map(move |number| numbered_name(name, number))
+}
+
+/// Returns the name of the step that holds the signal with this number. The numbers start at 1.
+pub(crate) fn numbered_name(name: &str, number: u64) -> String {
+    if number == 1 {
+        name.to_owned()
+    } else {
+        format!("{name}#{number}")
+    }
 }
 
 /// The purpose of a step that waits only for its deadline.
@@ -425,62 +437,4 @@ pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload> {
         });
     }
     Ok(value)
-}
-
-impl Queue {
-    /// Returns the steps of a live or dead job, the oldest first. Those of one second are ordered by name.
-    pub async fn steps(&self, job: i64) -> Result<Vec<Step>> {
-        let mut steps = read_all(&*self.engine, &self.name, job)
-            .await?
-            .unwrap_or_default();
-        steps.sort_by_key(|step| step.created_at);
-        Ok(steps)
-    }
-
-    /// Returns the children that a job has spawned under a name, in that order (CP-12).
-    pub async fn children(&self, job: i64, name: &str) -> Result<Vec<Child>> {
-        read_children(&*self.engine, &self.name, job, Name::new(name)?).await
-    }
-}
-
-/// The steps of a job, ordered by name, or `None` if it is gone. That is one read, unless their values are large.
-pub(crate) async fn read_all(engine: &dyn FullEngine, queue: &Name, job: i64) -> Result<Option<Vec<Step>>> {
-    let mut steps: Vec<Step> = Vec::new();
-    loop {
-        let after = steps.last().map(|step| step.name.clone()).unwrap_or_default();
-        let Some(page) = engine.existing_steps(queue.clone(), job, after).await? else {
-            return Ok(None);
-        };
-
-        // A page below the byte limit is the last one.
-        let bytes: usize = page
-            .iter()
-            .flat_map(|step| &step.value)
-            .map(|value| value.as_bytes().len())
-            .sum();
-        steps.extend(page);
-        if bytes < Budget::BYTES {
-            return Ok(Some(steps));
-        }
-    }
-}
-
-/// Reads all children that a job has spawned under a name, page by page.
-pub(crate) async fn read_children(
-    engine: &dyn FullEngine,
-    queue: &Name,
-    job: i64,
-    name: Name,
-) -> Result<Vec<Child>> {
-    let mut children: Vec<Child> = Vec::new();
-    loop {
-        let after = children.last().map_or(0, |child| child.id);
-        let page = engine
-            .children(queue.clone(), job, name.clone(), after, 10_000)
-            .await?;
-        if page.is_empty() {
-            return Ok(children);
-        }
-        children.extend(page);
-    }
 }

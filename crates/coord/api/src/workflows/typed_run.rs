@@ -15,7 +15,6 @@
 //! step as the workflow's own handler.
 
 use std::{
-    collections::BTreeMap,
     future::{pending, poll_fn},
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
@@ -30,22 +29,19 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
-    replay::sequencer::Rank,
-    retries::{StepAttempt, StepOutcome, StepPolicy, WorkflowRun},
-    step_attempts::{ErrorRecord, SavedError},
+    replay::rank::Rank,
+    retries::{StepAttempt, StepOutcome, StepPolicy},
+    run_state::{TypedRun, WorkflowRun},
+    step_attempts::ErrorRecord,
+    step_error::{SavedError, StepError},
 };
-use crate::{Attempt, JobError, Name, Payload, StepError, worker::error::FailureAction};
-
-/// Wraps `WorkflowRun`, which handles only JSON, for a handler with typed values.
-#[derive(Default)]
-pub(crate) struct TypedRun {
-    /// Retries the steps, and saves their values and errors.
-    steps: WorkflowRun,
-    /// The stored name of each step's latest attempt, by the step's name. It has only the attempts begun in this run.
-    stored_names: Mutex<BTreeMap<String, String>>,
-    /// An error that ends the run. The handler must not see it, because a replay would not.
-    interruption: Mutex<Option<JobError>>,
-}
+use crate::{
+    Name, Payload,
+    worker::{
+        attempt::Attempt,
+        error::{FailureAction, JobError},
+    },
+};
 
 impl TypedRun {
     /// Starts a run, and links the job to it. The link is weak, so middleware that runs before or after the handler

@@ -11,7 +11,10 @@ use tokio::{runtime::Handle, sync::watch};
 
 use crate::{
     Attempt, BoxFuture, ConsumerFailure, JobFailure,
-    worker::outcomes::{FailureObserver, Observers, log_failure},
+    worker::{
+        attempt::facts::FailureObserver,
+        outcomes::{Observers, log_failure},
+    },
 };
 
 /// The time for which a stopping worker waits for its error hooks.

@@ -1,4 +1,4 @@
-//! Workflows in Rust: the typed interface to the steps of [`crate::workflows::typed_run`].
+//! Workflows in Rust: the typed interface to the steps of `workflows/typed_run.rs`.
 //!
 //! A *workflow* is a job whose handler saves the result of each *step* in the store. When the job runs again, the
 //! handler starts from the top and gets the saved results: this is a *replay*. A job that has failed permanently is
@@ -13,11 +13,7 @@ use super::JobContext;
 use crate::{
     JobError,
     queues::options::ceil_seconds,
-    workflows::{
-        retries::StepPolicy,
-        step_attempts::{ErrorRecord, SavedError},
-        typed_run::TypedRun,
-    },
+    workflows::{retries::StepPolicy, run_state::TypedRun, step_error::StepError},
 };
 
 /// The running job, as the handler of a [workflow](crate::Worker::workflow) gets it.
@@ -142,30 +138,5 @@ impl StepOptions {
     pub fn fail_on_crash(mut self) -> Self {
         self.0.fails_on_crash = true;
         self
-    }
-}
-
-/// The final error of a [step](WorkflowContext::step). Its source has the message of the last attempt.
-///
-/// `?` turns it into a [`JobError`] that makes the job dead, also as the source of another error.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the step {:?} has failed", .0.step.as_str())]
-pub struct StepError(#[source] pub(crate) SavedError);
-
-impl StepError {
-    /// Returns the name of the step.
-    pub fn step(&self) -> &str {
-        self.0.step.as_str()
-    }
-
-    /// Returns the error of the last attempt, with its causes.
-    pub fn message(&self) -> &str {
-        &self.0.record.message
-    }
-
-    /// Returns `true` if the step has [crashed](StepOptions::fail_on_crash), so that its work may or may
-    /// not have happened.
-    pub fn is_outcome_unknown(&self) -> bool {
-        self.0.record.class == ErrorRecord::OUTCOME_UNKNOWN
     }
 }

@@ -18,24 +18,32 @@
 //! 3. The workflow is *strict* (`OnChange::Fail`), and the job fails.
 //! 4. The run saves a warning, and continues.
 
-use std::{future::pending, mem::replace, sync::atomic::Ordering::Relaxed};
+use std::{future::pending, mem::replace, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use super::{lasting, other_use, step_name};
 use crate::{
     Name, Payload, Step, StepAction, StepReply,
-    worker::{Attempt, JobError},
+    worker::{attempt::Attempt, decline::refusal, error::JobError},
     workflows::{
         replay::{
             catch_up::OnChange,
-            probes::Probe,
-            sequencer::{Call, Rank},
+            probes::{Departure, Probe},
+            rank::Rank,
+            sequencer::Call,
             unreached::MissedStep,
         },
-        replay_notes::CHANGE_NOTE,
+        replay_notes::{CHANGE_NOTE, missing_patch_note},
         step_attempts::AttemptNote,
         steps::encode,
     },
 };
+
+/// The seconds after which a job that needs newer code is offered to the workers again.
+const HANDOVER_DELAY_S: i64 = 5;
+
+/// The seconds from its first handover after which such a job is dead, because the deploy seems to have been rolled
+/// back.
+const HANDOVER_TIMEOUT_S: i64 = 3600;
 
 impl Attempt {
     /// Turns on the detection of changed code for this run. Only a workflow supports it, because other handlers do not
@@ -175,8 +183,47 @@ impl Attempt {
         Ok(())
     }
 
+    /// Returns the error that ends a run early, instead of letting it wait for an unreached patch (CP-22).
+    ///
+    /// If a saved patch is unreached, either this code lacks it, or a slow concurrent future has yet to reach it. Only
+    /// waiting can tell, and waiting runs could fill the worker. So only one run, the *probe*, waits. If the probe has
+    /// not reached the patch, the other runs hand their jobs over. Until that is known, their jobs are postponed
+    /// (snoozed) by a second.
+    pub(crate) async fn depart(&self, departure: Departure) -> JobError {
+        match departure {
+            Departure::HandOver(patch) => self.hand_over(&patch).await,
+            Departure::AfterProbe => JobError::snooze_for(Duration::from_secs(1)),
+        }
+    }
+
+    /// Returns the error that leaves the job to a worker whose code has the patch (CP-20).
+    async fn hand_over(&self, patch: &str) -> JobError {
+        // If this run is the probe, the worker's later runs learn that the code does not reach the step.
+        self.sequencer.catch_up(|state| state.probe.note_miss());
+
+        let warning =
+            format!("a worker whose code lacks the patch {patch:?} has left the job to a newer one");
+
+        // The warning is saved only once, so `since` is the time of the job's first handover.
+        match self.warn(&missing_patch_note(patch), &warning).await {
+            Ok(since) if self.claimed_at.unwrap_or(since) - since < HANDOVER_TIMEOUT_S => {
+                let reason = format!("this worker's code lacks the patch {patch:?}");
+
+                // A refusal postpones the job like a snooze, and also shows operators why it waits, and until when.
+                refusal(self, &reason, since + HANDOVER_TIMEOUT_S, HANDOVER_DELAY_S).unwrap_or_else(|| {
+                    JobError::snooze_for(Duration::from_secs(HANDOVER_DELAY_S.unsigned_abs()))
+                })
+            }
+            Ok(_) => JobError::fail(format!(
+                "the job has used the patch {patch:?}, which this worker's code lacks; \
+                 deploy code that has or retires that patch, and redrive the job"
+            )),
+            Err(error) => error,
+        }
+    }
+
     /// Logs a warning, and saves it unless the job has that note. Returns the time of the note.
-    pub(super) async fn warn(&self, note: &str, warning: &str) -> Result<i64, JobError> {
+    async fn warn(&self, note: &str, warning: &str) -> Result<i64, JobError> {
         tracing::warn!(queue = %self.queue, job = self.id, "{warning}");
 
         let note = step_name(note)?;

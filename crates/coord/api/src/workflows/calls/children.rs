@@ -28,8 +28,8 @@ use super::{finish, held, lasting, other_use, step_name};
 use crate::{
     Child, Effects, Joined, Name, NewJob, Queue, Step, StepAction, StepReply, Transaction,
     queues::extras::FullJob,
-    worker::{Attempt, JobError},
-    workflows::{replay::sequencer::Rank, steps::read_children},
+    worker::{attempt::Attempt, error::JobError},
+    workflows::{reading::read_children, replay::rank::Rank},
 };
 
 impl Attempt {

@@ -18,29 +18,17 @@
 //! *sequencer* lets these calls continue one at a time, the lowest `Rank` first, so that each replay takes the same
 //! course. `finish` runs the body of a call, and holds back its error until no other step is running.
 
-use std::time::Duration;
-
 use super::{finish, lasting, other_use, step_name};
 use crate::{
     Name, Step,
-    worker::{Attempt, JobError, decline::refusal},
+    worker::{attempt::Attempt, error::JobError},
     workflows::{
-        replay::{
-            probes::Departure,
-            sequencer::{Call, Rank},
-        },
-        replay_notes::{decode_patch, missing_patch_note, patch_note},
+        replay::{rank::Rank, sequencer::Call},
+        replay_notes::{decode_patch, patch_note},
         step_attempts::{AttemptNote, MAX_NAME_BYTES},
         steps::encode,
     },
 };
-
-/// The seconds after which a job that needs newer code is offered to the workers again.
-const HANDOVER_DELAY_S: i64 = 5;
-
-/// The seconds from its first handover after which such a job is dead, because the deploy seems to have been rolled
-/// back.
-const HANDOVER_TIMEOUT_S: i64 = 3600;
 
 impl Attempt {
     /// Returns `false` if the job had passed this point before the call was added to the code, and `true`
@@ -151,45 +139,6 @@ impl Attempt {
     fn next_saved_order(&self) -> Option<i64> {
         // `catch_up` only gives access to the progress of the replay.
         self.sequencer.catch_up(|state| state.unreached.first_order())
-    }
-
-    /// Returns the error that ends a run early, instead of letting it wait for an unreached patch (CP-22).
-    ///
-    /// If a saved patch is unreached, either this code lacks it, or a slow concurrent future has yet to reach it. Only
-    /// waiting can tell, and waiting runs could fill the worker. So only one run, the *probe*, waits. If the probe has
-    /// not reached the patch, the other runs hand their jobs over. Until that is known, their jobs are postponed
-    /// (snoozed) by a second.
-    pub(crate) async fn depart(&self, departure: Departure) -> JobError {
-        match departure {
-            Departure::HandOver(patch) => self.hand_over(&patch).await,
-            Departure::AfterProbe => JobError::snooze_for(Duration::from_secs(1)),
-        }
-    }
-
-    /// Returns the error that leaves the job to a worker whose code has the patch (CP-20).
-    pub(super) async fn hand_over(&self, patch: &str) -> JobError {
-        // If this run is the probe, the worker's later runs learn that the code does not reach the step.
-        self.sequencer.catch_up(|state| state.probe.note_miss());
-
-        let warning =
-            format!("a worker whose code lacks the patch {patch:?} has left the job to a newer one");
-
-        // The warning is saved only once, so `since` is the time of the job's first handover.
-        match self.warn(&missing_patch_note(patch), &warning).await {
-            Ok(since) if self.claimed_at.unwrap_or(since) - since < HANDOVER_TIMEOUT_S => {
-                let reason = format!("this worker's code lacks the patch {patch:?}");
-
-                // A refusal postpones the job like a snooze, and also shows operators why it waits, and until when.
-                refusal(self, &reason, since + HANDOVER_TIMEOUT_S, HANDOVER_DELAY_S).unwrap_or_else(|| {
-                    JobError::snooze_for(Duration::from_secs(HANDOVER_DELAY_S.unsigned_abs()))
-                })
-            }
-            Ok(_) => JobError::fail(format!(
-                "the job has used the patch {patch:?}, which this worker's code lacks; \
-                 deploy code that has or retires that patch, and redrive the job"
-            )),
-            Err(error) => error,
-        }
     }
 }
 

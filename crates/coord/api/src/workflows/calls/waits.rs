@@ -29,9 +29,9 @@ use super::{Reserved, finish, other_use, step_name};
 use crate::{
     Name, Payload, Step, StepAction, StepReply, Timer,
     queues::options::ceil_seconds,
-    worker::{Attempt, JobError},
+    worker::{attempt::Attempt, error::JobError},
     workflows::{
-        replay::sequencer::{Call, Rank},
+        replay::{rank::Rank, sequencer::Call},
         steps::timeout_of,
     },
 };

@@ -62,7 +62,10 @@ mod tests {
     use super::*;
     use crate::{
         Name,
-        workflows::replay::sequencer::{Driver, Rank, Sequencer},
+        workflows::replay::{
+            rank::Rank,
+            sequencer::{Driver, Sequencer},
+        },
     };
 
     #[test]

@@ -26,7 +26,7 @@ use esker_db_api::internal::Instant;
 
 use super::{
     probes::{Departure, Probe},
-    sequencer::Rank,
+    rank::Rank,
     unreached::{MissedStep, Unreached},
 };
 

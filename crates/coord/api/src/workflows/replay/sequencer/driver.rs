@@ -19,10 +19,10 @@ use esker_db_api::{internal::Instant, sleep};
 use futures_util::{FutureExt as _, task::AtomicWaker};
 use tokio::sync::Semaphore;
 
-use super::{CallEntry, CallState, Calls, Rank, Sequencer};
+use super::{CallEntry, CallState, Calls, Sequencer};
 use crate::{
     BoxFuture, Name,
-    workflows::replay::{catch_up::ReplayProgress, probes::Departure},
+    workflows::replay::{catch_up::ReplayProgress, probes::Departure, rank::Rank},
 };
 
 /// How long the driver delays a sleep, or a permit that would skip an expected answer, while there is other work.

@@ -28,19 +28,14 @@ use futures_util::{
 };
 use tokio::sync::Notify;
 
-use super::{alarms, dispatcher::Dispatcher, run::RunOutcome};
+use super::{Dispatcher, alarms};
 use crate::{
-    Job, Name, NextTime, Result, admin::details::Activity, engine::full::FullEngine, wakes::channels,
+    Name, NextTime, Result, admin::details::Activity, engine::full::FullEngine, wakes::channels,
+    worker::report::RunOutcome,
 };
 
 /// The most queues whose retention one call of an engine applies.
 const QUEUES_PER_PRUNING: usize = 25;
-
-/// The most items of each kind (done jobs, dead jobs, journal entries) that one call of an engine deletes.
-pub const MAX_PRUNED: usize = 1000;
-
-/// The seconds from one complete application of the retention to the next.
-const PRUNE_INTERVAL_S: i64 = 60;
 
 /// How often even a queue without a retention is pruned, to delete its expired idempotency keys (CJ-33).
 const KEY_SWEEP_INTERVAL: Duration = Duration::from_mins(5);
@@ -56,13 +51,6 @@ const ACTIVITY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The time for which a worker that stops waits for its last write of activity.
 const LAST_WRITE: Duration = Duration::from_secs(1);
-
-/// Returns when to prune again. `pruned` is the largest number of items of one kind that the last call has deleted. If
-/// that call has reached its limit, more may be left, so the next one is due at once.
-pub fn next_pruning(pruned: usize, now: i64) -> NextTime {
-    let pause = if pruned < MAX_PRUNED { PRUNE_INTERVAL_S } else { 0 };
-    NextTime::new(now.saturating_add(pause), now)
-}
 
 /// The maintenance that is due. Each `Notify` wakes the loop that does that work.
 #[derive(Default)]
@@ -80,7 +68,7 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    /// Adds one run of a job to its queue's activity. `waited_s` is the result of [`waited`].
+    /// Adds one run of a job to its queue's activity. `waited_s` is the time for which the job was ready before its claim.
     pub(super) fn count(&self, queue: Name, outcome: RunOutcome, waited_s: i64) {
         let has_failed = matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. });
         let added = Activity::new((outcome == RunOutcome::Acked).into(), has_failed.into(), waited_s);
@@ -319,11 +307,4 @@ async fn store_activity(
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// The seconds for which a job was ready before it was claimed.
-pub(super) fn waited(job: &Job) -> i64 {
-    job.claimed_at.map_or(0, |claimed| {
-        claimed.saturating_sub(job.run_at.max(job.created_at))
-    })
 }

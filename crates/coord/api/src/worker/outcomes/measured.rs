@@ -2,7 +2,7 @@
 
 use metrics::{counter, histogram};
 
-use super::outcomes::Measurement;
+use super::Measurement;
 
 /// Counts one outcome of a job, and records how long the job has waited and how long its handler has run.
 pub(super) fn record(measurement: &Measurement<'_>) {

@@ -14,100 +14,27 @@
 use std::{
     future::poll_fn,
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use esker_db_api::{internal::Instant, sleep};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use super::executors::Executors;
-use crate::{Claim, Error, JobHandle, Name, Result};
+use crate::{
+    Claim, Error, Name,
+    worker::{
+        executors::Executors,
+        slot::{PendingAck, Slot, SlotMessage},
+    },
+};
 
 /// Up to this number of jobs, a claim costs little more than its commit.
 const SMALL_CLAIM: usize = 16;
 
 /// The longest time for which finished jobs wait for others to share their commit.
 const MAX_GATHERING: Duration = Duration::from_millis(5);
-
-/// What jobs and executors tell the claim loop.
-pub(super) enum SlotMessage {
-    /// A job has finished, and asks the claim loop to acknowledge it.
-    Ack(PendingAck),
-    /// A slot is free, because its job has ended without the claim loop's acknowledgement.
-    Ended,
-    /// The number of jobs that the executors can run has changed.
-    CapacityChanged,
-}
-
-/// An acknowledgement that waits for the next claim. If it is dropped, its job acknowledges itself.
-pub(super) struct PendingAck {
-    queue: Name,
-    /// The queue's index among the dispatcher's queues.
-    position: usize,
-    /// The job's priority.
-    priority: i64,
-    claim: Claim,
-    /// The start of the job's `ClaimBatch`, which identifies that batch.
-    began: Instant,
-    /// The time from `began` until the job finished.
-    duration: Duration,
-    /// Tells the job whether its claim was still valid.
-    reply: oneshot::Sender<Result<bool>>,
-}
-
-/// The slot of a claimed job. Dropping it frees the slot.
-pub(super) struct Slot {
-    /// The index of the job's queue among the dispatcher's queues.
-    position: usize,
-    /// The start of its [`ClaimBatch`].
-    began: Instant,
-    messages: mpsc::UnboundedSender<SlotMessage>,
-    /// True once the acknowledgement was sent to the claim loop. A retry writes to the store directly instead.
-    is_ack_sent: AtomicBool,
-    /// True once the claim loop has acknowledged the job, and so has freed the slot.
-    is_freed: AtomicBool,
-}
-
-impl Slot {
-    /// Acknowledges the job, if possible in the commit that claims the next one. Returns whether the job's
-    /// `Claim` was still valid.
-    pub(super) async fn ack(&self, handle: &JobHandle) -> Result<bool> {
-        if !self.is_ack_sent.swap(true, Relaxed) {
-            let (reply, answer) = oneshot::channel();
-            let ack = PendingAck {
-                queue: handle.queue(),
-                position: self.position,
-                priority: handle.job().priority,
-                claim: handle.claim.clone(),
-                began: self.began,
-                duration: self.began.elapsed(),
-                reply,
-            };
-
-            drop(self.messages.send(SlotMessage::Ack(ack)));
-            if let Ok(answer) = answer.await {
-                self.is_freed.store(answer.is_ok(), Relaxed);
-                return answer;
-            }
-        }
-
-        // The claim loop has declined the acknowledgement or has stopped, or this call is a retry.
-        handle.ack().await
-    }
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        if !*self.is_freed.get_mut() {
-            let _stopped = self.messages.send(SlotMessage::Ended);
-        }
-    }
-}
 
 /// The jobs of one claim.
 struct ClaimBatch {
@@ -170,13 +97,7 @@ impl Slots {
         self.held += 1;
         self.latest.unfinished += 1;
 
-        Slot {
-            position,
-            began: self.latest.began,
-            messages: self.sender.clone(),
-            is_ack_sent: AtomicBool::new(false),
-            is_freed: AtomicBool::new(false),
-        }
+        Slot::new(position, self.latest.began, self.sender.clone())
     }
 
     /// Waits briefly for the other jobs of the latest batch to finish, so that one exchange acknowledges them all.

@@ -21,16 +21,16 @@ use std::{any::Any, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
 use esker_db_api::{Backoff, panic_message, sleep};
 use futures_util::future::select;
 
-use super::{
-    Attempt, JobError,
-    attempt::Interruption,
-    dispatcher::Placement,
-    error::FailureAction,
-    run::{RunContext, RunOutcome},
-};
+use super::RunContext;
 use crate::{
-    FailureCause, JobFailure, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff,
+    Name, Outcome, Result, StepAction, StepCall, StepReply, backoff,
     queues::{claim_end::ClaimEnd, last_error},
+    worker::{
+        attempt::{Attempt, Interruption},
+        error::{FailureAction, FailureCause, JobError, JobFailure},
+        report::RunOutcome,
+        start::Placement,
+    },
     workflows::retries::note_end_of_run,
 };
 

@@ -57,11 +57,9 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    ClaimedJob, Dispatcher,
     alarms::{self, Alarm, Alarms},
     claim_planner::{ClaimPlanner, QueueQuota, Readiness},
-    dispatcher::{Assignment, ClaimedJob, Dispatcher},
-    isolation,
-    isolation::Permits,
     lost_claims::UnansweredClaim,
     maintenance,
     slots::Slots,
@@ -74,6 +72,10 @@ use crate::{
         queue::new_token,
     },
     wakes::channels,
+    worker::{
+        isolation::{self, Permits},
+        start::Assignment,
+    },
 };
 
 /// If the next job is further away than this, the worker checks whether the clock was set back.

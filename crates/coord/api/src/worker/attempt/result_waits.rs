@@ -1,0 +1,102 @@
+//! Records which handlers wait for the results of other jobs, so that their dispatcher can warn of a stall (CJ-44).
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use tokio::sync::Notify;
+
+use super::Attempt;
+use crate::Name;
+
+tokio::task_local! {
+    /// The job whose handler is being polled.
+    static CURRENT_JOB: Arc<Attempt>;
+}
+
+/// The open waits of a dispatcher's handlers for jobs in its own queues.
+pub(crate) struct ResultWaits {
+    /// The queues that the dispatcher serves.
+    queues: Vec<Name>,
+    open: Mutex<OpenWaits>,
+    /// Signals a new wait.
+    pub(crate) has_begun: Notify,
+}
+
+#[derive(Default)]
+struct OpenWaits {
+    /// Numbers the waits, because one handler may have several at a time.
+    last_number: u64,
+    /// The queue and the id of each awaited job, by the waiting job and the number of the wait.
+    awaited: BTreeMap<(i64, u64), (Name, i64)>,
+}
+
+/// A handler's wait for the result of another job. Dropping it ends the wait.
+pub struct ResultWait {
+    waits: Arc<ResultWaits>,
+    /// The wait's key in `OpenWaits::awaited`.
+    key: (i64, u64),
+}
+
+impl ResultWait {
+    /// Notes that a handler waits. Returns `None` if the awaited job does not compete for its slot.
+    pub fn begin(waiting: &Attempt, queue: &str, id: i64) -> Option<Self> {
+        let waits = waiting.result_waits.get()?;
+        let queue = waits.queues.iter().find(|served| served.as_str() == queue)?;
+
+        let mut open = waits.lock();
+        open.last_number += 1;
+        let key = (waiting.id, open.last_number);
+        open.awaited.insert(key, (queue.clone(), id));
+        waits.has_begun.notify_one();
+
+        Some(Self {
+            waits: Arc::clone(waits),
+            key,
+        })
+    }
+
+    /// Like [`begin`](Self::begin), for the handler that calls this, if any.
+    pub(crate) fn begin_here(queue: &Name, id: i64) -> Option<Self> {
+        CURRENT_JOB
+            .try_with(|job| Self::begin(job, queue.as_str(), id))
+            .ok()?
+    }
+}
+
+impl Drop for ResultWait {
+    fn drop(&mut self) {
+        self.waits.lock().awaited.remove(&self.key);
+    }
+}
+
+impl Attempt {
+    /// Sets `CURRENT_JOB` while `handler` is polled, so that `ResultWait::begin_here` finds the waiting job.
+    pub(crate) fn as_current<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
+        CURRENT_JOB.scope(self.shared(), handler)
+    }
+}
+
+impl ResultWaits {
+    pub(crate) fn new(queues: Vec<Name>) -> Arc<Self> {
+        Arc::new(Self {
+            queues,
+            open: Mutex::default(),
+            has_begun: Notify::new(),
+        })
+    }
+
+    /// The newest wait of each waiting job.
+    pub(crate) fn by_job(&self) -> BTreeMap<i64, (Name, i64)> {
+        let open = self.lock();
+        open.awaited
+            .iter()
+            .map(|((job, _), awaited)| (*job, awaited.clone()))
+            .collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, OpenWaits> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,34 @@
+//! Polls a handler, so that its concurrent steps continue in a repeatable order and its job sleeps while it only waits.
+
+use std::{
+    future::{pending, poll_fn},
+    pin::Pin,
+    time::Duration,
+};
+
+use super::replay::sequencer::{Driver, Suspension};
+use crate::worker::attempt::Attempt;
+
+impl Attempt {
+    /// Polls the handler through the sequencer. If the job is suspended, this never resolves: `interrupted` resolves
+    /// instead, and the worker drops this future.
+    pub(crate) async fn drive<F: Future>(&self, mut handler: Pin<&mut F>) -> F::Output {
+        let mut driver = Driver::new(
+            &self.sequencer,
+            Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs()),
+        );
+        let driving = poll_fn(|cx| driver.poll(handler.as_mut(), cx));
+        // `as_current` sets a task-local, so that a wait for another job's result can tell which job is waiting.
+        match self.as_current(driving).await {
+            Ok(result) => return result,
+            Err(Suspension::Sleep {
+                steps,
+                drops_other_work,
+            }) => self.fall_asleep(steps, drops_other_work),
+            // This worker's code may lack a patch that the job has used. `depart` builds the error that returns the job
+            // to its queue, so that the run does not keep waiting in its slot (CP-22).
+            Err(Suspension::Depart(departure)) => self.abort(Box::pin(self.depart(departure)).await),
+        }
+        pending().await
+    }
+}
