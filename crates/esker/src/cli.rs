@@ -186,7 +186,6 @@ impl Cli {
             &command.log_levels(&config),
             matches!(config.log.format, LogFormat::Json),
         )?;
-        config.warn_of_deprecated_keys();
         store::warn_of_another(&config);
 
         let running = async {

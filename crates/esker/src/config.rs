@@ -10,7 +10,6 @@
 
 mod checks;
 mod conflicts;
-mod deprecated;
 mod fields;
 mod file;
 mod foreign;
@@ -376,6 +375,8 @@ impl Problems {
         let is_misplaced = matches!(origin, Origin::File(..)) && near.as_deref() == Some(bare);
         let hint = if is_misplaced {
             format!("; `{bare}` belongs to no section, so move it above the first `[section]` of the file")
+        } else if bare.contains("cache") {
+            "; remove it, because `memory_mib` sizes all caches".to_owned()
         } else {
             did_you_mean(near)
         };

@@ -11,8 +11,8 @@ use std::{io, path::Path, time::Duration};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use esker_events_api::{
-    Accepted, Change, Error, EventStore, LogTail, PageLimits, Position, Query, Tailed, admission::position,
-    internal::Pager,
+    Accepted, Change, Error, EventStore, LogTail, PageLimits, Pager, Position, Query, Tailed,
+    admission::position,
 };
 use esker_nostr::{Canonical, Filter};
 

@@ -8,9 +8,7 @@ use esker_events_api::Check;
 use esker_external::internal::{HttpClient, RetryPolicy};
 use esker_relay::{
     Builder,
-    internal::{
-        Administration, Bucket, ByLink, FileCheck, Folder, MediaOptions, Problem, Storage, with_media,
-    },
+    internal::{Administration, Bucket, ByLink, FileCheck, Folder, MediaOptions, Problem, Storage},
 };
 
 use crate::{
@@ -92,7 +90,7 @@ pub(crate) fn add(builder: Builder, config: &Config, main: &Config) -> Result<Bu
             LinkAccess::All => ByLink::All,
         },
     };
-    Ok(with_media(builder, options, storage))
+    Ok(builder.media(options, storage))
 }
 
 /// Checks the uploaded files. Returns their number, and the problems.

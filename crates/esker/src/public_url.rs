@@ -2,8 +2,14 @@
 
 use std::{
     fmt,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
 };
+
+use url::{Host, ParseError, Url};
+
+const BAD_SCHEME: &str = "it must start with `wss://` or `ws://`";
+const BAD_HOST: &str = "its host must be an IP address, or a name of ASCII letters, digits, dots and hyphens";
+const BAD_PORT: &str = "its port must be a number from 1 to 65535";
 
 /// Top-level domains that are reserved, or customary in private networks.
 const PRIVATE_DOMAINS: &[&str] = &[
@@ -37,45 +43,41 @@ pub(crate) struct PublicUrl {
 impl PublicUrl {
     /// Parses a URL. A bare host name, or one with `https://`, means `wss://`. The error does not quote the text.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        let (scheme, rest) = text.trim().split_once("://").unwrap_or(("wss", text.trim()));
-        let (is_encrypted, usual_port) = match scheme.to_ascii_lowercase().as_str() {
-            "wss" | "https" => (true, 443),
-            "ws" | "http" => (false, 80),
-            _ => return Err("it must start with `wss://` or `ws://`"),
-        };
-
-        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        let (host, port) = match authority.rsplit_once(':') {
-            Some((host, port)) if !authority.ends_with(']') => (host, port.parse().ok()),
-            _ => (authority, Some(usual_port)),
-        };
-
+        let text = text.trim();
         let is_made_of = |text: &str, others: &str| {
             text.chars()
                 .all(|letter| letter.is_ascii_alphanumeric() || others.contains(letter))
         };
-        let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-            Some(address) => address.parse::<Ipv6Addr>().is_ok(),
-            None => host
-                .split('.')
-                .all(|label| !label.is_empty() && is_made_of(label, "-_")),
-        };
-        if !is_host {
-            return Err(
-                "its host must be an IP address, or a name of ASCII letters, digits, dots and hyphens",
-            );
-        }
-        if !is_made_of(path, "/-._~%") {
-            return Err("its path may have only ASCII letters, digits and `/-._~%`");
+        if !is_made_of(text, "/-._~%:[]") {
+            return Err("it may have only ASCII letters, digits and `/-._~%:[]`");
         }
 
+        let scheme = if text.contains("://") { "" } else { "wss://" };
+        let url = Url::parse(&format!("{scheme}{text}")).map_err(|error| match error {
+            ParseError::InvalidPort => BAD_PORT,
+            ParseError::RelativeUrlWithoutBase => BAD_SCHEME,
+            _ => BAD_HOST,
+        })?;
+        let is_encrypted = match url.scheme() {
+            "wss" | "https" => true,
+            "ws" | "http" => false,
+            _ => return Err(BAD_SCHEME),
+        };
+
+        let is_valid = |host: &Host<&str>| match host {
+            Host::Domain(name) => name
+                .split('.')
+                .all(|label| !label.is_empty() && is_made_of(label, "-_")),
+            Host::Ipv4(_) | Host::Ipv6(_) => true,
+        };
+        let port = url
+            .port_or_known_default()
+            .filter(|port| *port > 0 && !text.ends_with(':'));
         Ok(Self {
             is_encrypted,
-            host: host.to_ascii_lowercase(),
-            port: port
-                .filter(|port| *port > 0)
-                .ok_or("its port must be a number from 1 to 65535")?,
-            path: path.trim_end_matches('/').to_owned(),
+            host: url.host().filter(is_valid).ok_or(BAD_HOST)?.to_string(),
+            port: port.ok_or(BAD_PORT)?,
+            path: url.path().trim_end_matches('/').to_owned(),
         })
     }
 
@@ -168,6 +170,7 @@ mod tests {
             "wss://",
             "ftp://a",
             "a;b",
+            "a%3Bb",
             "a{b}",
             "a b",
             "a\nb",

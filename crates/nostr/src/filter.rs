@@ -18,10 +18,6 @@ use crate::{
 mod long_tags;
 mod parse;
 
-#[doc(hidden)]
-#[deprecated(note = "only the 52 ASCII letters name indexed tags, so no filter reaches this limit")]
-pub const MAX_TAG_CONDITIONS: usize = 64;
-
 /// A sorted list without duplicates, which uses binary search for lookups. Clones share the same storage.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct SortedList<T>(Arc<[T]>);

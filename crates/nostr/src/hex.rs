@@ -14,12 +14,6 @@ pub fn decode_all(text: &str) -> Option<Vec<u8>> {
     is_hex.then(|| const_hex::decode(text).ok()).flatten()
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `decode_all`")]
-pub fn decode_to_vec(text: &[u8]) -> Option<Vec<u8>> {
-    decode_all(str::from_utf8(text).ok()?)
-}
-
 /// Encodes each byte as two lowercase digits.
 pub fn encode(bytes: &[u8]) -> String {
     const_hex::encode(bytes)

@@ -39,7 +39,7 @@ async fn measure(count: usize) -> Result<()> {
         },
         ..Config::default()
     };
-    let server = Server::bind(config, store)?;
+    let server = Server::builder().config(config).build(store)?;
     let address = server.local_addr();
     let counters = server.counters();
     tokio::spawn(server.run(std::future::pending()));

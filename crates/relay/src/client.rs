@@ -7,11 +7,10 @@ mod reply_cache;
 
 use std::{
     net::{IpAddr, Ipv6Addr},
-    panic::RefUnwindSafe,
     sync::OnceLock,
 };
 
-use esker_events_api::internal::ReasonPrefix;
+use esker_events_api::ReasonPrefix;
 use esker_live::{Frame, Outbound};
 use esker_nostr::{PublicKey, RelayMessage, SortedList, hex};
 use parking_lot::{Mutex, RwLock};
@@ -37,9 +36,6 @@ pub struct Client {
     /// with a time to live (`ttl`) are cached.
     pub(crate) plugin_replies: Mutex<ReplyCache>,
 }
-
-// No panic leaves the keys or the replies half changed.
-impl RefUnwindSafe for Client {}
 
 /// Returns the network that counts as one sender. In IPv6 it is a /64, since each customer has at least one.
 pub(crate) fn subscriber_network(address: IpAddr) -> IpAddr {

@@ -1,6 +1,6 @@
 //! The relay's counters. Most only grow; those named `…_open` show the current number.
 
-use std::{collections::BTreeMap, panic::RefUnwindSafe, sync::atomic::AtomicI64};
+use std::{collections::BTreeMap, sync::atomic::AtomicI64};
 
 use esker_db_api::Counter;
 use parking_lot::Mutex;
@@ -209,9 +209,6 @@ pub(crate) struct ByKind(Mutex<BTreeMap<u16, u64>>);
 
 /// The most kinds that are counted separately. Clients could otherwise make the list as long as they like.
 const KINDS_MAX: usize = 200;
-
-// No panic leaves the counts half changed.
-impl RefUnwindSafe for ByKind {}
 
 impl ByKind {
     pub(crate) fn increment(&self, kind: u16) {

@@ -27,7 +27,6 @@ mod commands;
 mod community;
 mod config;
 mod counters;
-mod deprecated;
 mod error;
 mod features;
 mod file_counts;
@@ -61,10 +60,8 @@ mod warning;
 /// The version of axum that [`Builder::routes`] takes.
 pub use axum;
 pub use client::Client;
-pub use config::{Config, Reloaded};
+pub use config::Config;
 pub use counters::{Counters, Refusal};
-#[expect(deprecated, reason = "older programs import these")]
-pub use deprecated::{Pruning, SETTINGS_STREAM, sign_in_path};
 pub use error::Error;
 pub use esker_db_api::{BoxFuture, Counter};
 pub use esker_events::{Turn, TurnError};
@@ -73,20 +70,24 @@ pub use handlers::{Handled, Handler, HandlerError, Incoming};
 pub use hooks::Hook;
 pub use identity::Signer;
 pub use limits::Limits;
-pub use mirrors::{Mirror, Mirrored};
+pub use mirrors::Mirror;
 pub use net::{
     listen::{listen, listen_beside},
     proxies::Proxies,
 };
 pub use node::Node;
 pub use policy::Policy;
-pub use server::{Builder, Reloader, Server, serve};
+pub use server::{Builder, Reloader, Server};
 pub use services::{Service, ServiceError};
 pub use settings::{Configured, Creators, Demands, Group, Info, Keep, Retention, Rules};
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    #[cfg(feature = "media")]
+    pub use crate::media::{Bucket, ByLink, FileCheck, FileMirror, Folder, MediaOptions, Storage};
+    #[cfg(feature = "serve-tls")]
+    pub use crate::tls::{Authority, CertificateSource, Identity, Ports};
     pub use crate::{
         commands::{
             Administration, CommandError, Listed, ListedCode, ListedRoom, Moved, Relay, accept_access,
@@ -99,7 +100,6 @@ pub mod internal {
         identity::{RELAY_KEY, new_secret},
         kinds::{ROOM_RECORD, without_records},
         node::{Carried, ChangeError, Holder, Item, LaterGrants, Problem, SETTINGS_STREAM},
-        server::{with_connector, with_probe, with_store_check_interval},
         services::{
             leader::leader_address,
             retention::{Pruned, Pruning},
@@ -110,15 +110,5 @@ pub mod internal {
         },
         text::duration,
         url::Url,
-    };
-    #[cfg(feature = "media")]
-    pub use crate::{
-        media::{Bucket, ByLink, FileCheck, FileMirror, Folder, MediaOptions, Storage},
-        server::with_media,
-    };
-    #[cfg(feature = "serve-tls")]
-    pub use crate::{
-        server::with_tls,
-        tls::{Authority, CertificateSource, Identity, Ports},
     };
 }

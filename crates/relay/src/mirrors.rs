@@ -40,26 +40,15 @@ const RULES_REMEDY: &str = "to copy the declined events, admit their authors wit
 const MEMBERS_ONLY: &str =
     "only members may read this relay; to send its events anyway, set `for_member = true` for the mirror";
 
-/// Another relay that is kept in sync with this one.
-#[derive(Debug, Clone)]
-pub struct Mirrored {
-    /// The other relay's URL.
-    pub url: String,
-    /// The direction in which events are transferred.
-    pub direction: Direction,
-    /// Selects the events to mirror. Events of private kinds are sent only if the filter names their kinds.
-    pub filter: Filter,
-    /// Accepts or refuses events received from the other relay.
-    pub plugin_down: Option<Arc<Plugin>>,
-    /// Accepts or refuses events to be sent to the other relay.
-    pub plugin_up: Option<Arc<Plugin>>,
-}
-
-/// A [`Mirrored`] relay with the options that [`Builder::mirror`](crate::Builder::mirror) takes.
+/// Another relay that is kept in sync with this one, for [`Builder::mirror`](crate::Builder::mirror).
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Mirror {
-    mirrored: Mirrored,
+    url: String,
+    direction: Direction,
+    filter: Filter,
+    plugin_down: Option<Arc<Plugin>>,
+    plugin_up: Option<Arc<Plugin>>,
     identity: MirrorIdentity,
     /// True if the other relay counts as a member, and so gets events that only members may read.
     is_member: bool,
@@ -78,13 +67,35 @@ enum MirrorIdentity {
 }
 
 impl Mirror {
-    /// A mirror that authenticates with the relay's own key when the other relay sends a challenge (NIP-42).
-    pub fn new(mirrored: Mirrored) -> Self {
+    /// Mirrors the events that match the filter. Events of private kinds are sent only if the filter names their kinds.
+    ///
+    /// The mirror authenticates with the relay's own key when the other relay sends a challenge (NIP-42).
+    pub fn new(url: impl Into<String>, direction: Direction, filter: Filter) -> Self {
         Self {
-            mirrored,
+            url: url.into(),
+            direction,
+            filter,
+            plugin_down: None,
+            plugin_up: None,
             identity: MirrorIdentity::Relay,
             is_member: false,
             includes_private: false,
+        }
+    }
+
+    /// Lets a plugin accept or refuse the events from the other relay.
+    pub fn plugin_down(self, plugin: Arc<Plugin>) -> Self {
+        Self {
+            plugin_down: Some(plugin),
+            ..self
+        }
+    }
+
+    /// Lets a plugin accept or refuse the events for the other relay.
+    pub fn plugin_up(self, plugin: Arc<Plugin>) -> Self {
+        Self {
+            plugin_up: Some(plugin),
+            ..self
         }
     }
 
@@ -123,7 +134,7 @@ impl Mirror {
 
     /// Returns `true` if the mirror should upload events, but the other relay may not read them.
     fn is_closed(&self, settings: &Settings) -> bool {
-        self.mirrored.direction != Direction::Down && !self.is_member && settings.limits_readers()
+        self.direction != Direction::Down && !self.is_member && settings.limits_readers()
     }
 }
 
@@ -170,7 +181,7 @@ pub(crate) fn services(
             node,
             MirrorTask {
                 screens: (
-                    download_screen(node, policies, &mirror.mirrored),
+                    download_screen(node, policies, &mirror),
                     upload_screen(node, &mirror),
                 ),
                 mirror,
@@ -222,7 +233,7 @@ struct MirrorTask {
 
 /// Creates the service of one mirror, with the text and health that the console shows for it.
 fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
-    let Mirrored { url, direction, .. } = &task.mirror.mirrored;
+    let Mirror { url, direction, .. } = &task.mirror;
     let handle = MirrorHandle {
         url: redact::url(url),
         status: task.status.subscribe(),
@@ -290,12 +301,12 @@ impl MirrorTask {
 
     /// Runs the mirror, and restarts it whenever a setting that it was built from changes.
     async fn run(self, node: Arc<Node>) -> Result<(), ServiceError> {
-        let Mirrored {
+        let Mirror {
             url,
             direction,
             filter,
             ..
-        } = &self.mirror.mirrored;
+        } = &self.mirror;
         let keys = match &self.mirror.identity {
             MirrorIdentity::Relay => Some(node.signer().await?.keys().clone()),
             MirrorIdentity::Own(keys) => Some(keys.clone()),
@@ -362,12 +373,12 @@ impl MirrorTask {
 }
 
 /// Applies the relay's policies to downloaded events, so that a mirror cannot bypass its limits and bans.
-fn download_screen(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Screen {
-    let source = Source::Stream(mirrored.url.clone());
+fn download_screen(node: &Arc<Node>, policies: &Arc<Policies>, mirror: &Mirror) -> Screen {
+    let source = Source::Stream(mirror.url.clone());
     let shared = Arc::new((
         Arc::clone(node),
         Arc::clone(policies),
-        mirrored.plugin_down.clone(),
+        mirror.plugin_down.clone(),
         source,
     ));
 
@@ -394,7 +405,7 @@ fn upload_screen(node: &Arc<Node>, mirror: &Mirror) -> Screen {
     let mirror = mirror.clone();
 
     Arc::new(move |event: Arc<Event>| {
-        let plugin = mirror.mirrored.plugin_up.clone();
+        let plugin = mirror.plugin_up.clone();
         let is_closed = mirror.is_closed(&node.settings());
         Box::pin(async move {
             if is_closed {

@@ -305,15 +305,6 @@ impl Node {
         rules.info.other_urls.clone_from(&settings.rules.info.other_urls);
         rules
     }
-
-    /// Changes the configuration at once, without reading contact lists. A group that depends on other contact lists
-    /// than before gets those members later.
-    pub(crate) fn reconfigure_now(&self, edit: impl FnOnce(&mut Rules)) {
-        self.swap(|settings| {
-            settings.configure(Self::edited(settings, edit));
-            true
-        });
-    }
 }
 
 /// Inserts events that the relay has signed. None of them may be refused.

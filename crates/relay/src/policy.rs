@@ -46,7 +46,7 @@ use crate::{client::Client, counters::Refusal, node::Node, reason::PrefixedReaso
 /// A rule that accepts or refuses incoming events.
 ///
 /// The relay runs its policies in order until one refuses the event. The built-in policies run first,
-/// followed by those in [`crate::Config::policies`] and [`crate::Builder::write_policy`].
+/// followed by those from [`crate::Builder::write_policy`].
 pub trait Policy: fmt::Debug + Send + Sync {
     /// Returns the stage at which the policy runs. It must always return the same value.
     fn stage(&self) -> Stage;
@@ -64,6 +64,25 @@ pub trait Policy: fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn exempts_signers(&self) -> bool {
         false
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl<P: Policy + ?Sized> Policy for Arc<P> {
+    fn stage(&self) -> Stage {
+        P::stage(self)
+    }
+
+    fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
+        P::check(self, offered)
+    }
+
+    fn reads_store(&self) -> bool {
+        P::reads_store(self)
+    }
+
+    fn exempts_signers(&self) -> bool {
+        P::exempts_signers(self)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, error::Error, fmt::Display, iter::successors};
 
 use esker_events::TurnError;
-use esker_events_api::{Error as StoreError, Outcome, internal::ReasonPrefix};
+use esker_events_api::{Error as StoreError, Outcome, ReasonPrefix};
 use esker_nostr::PublicKey;
 
 use crate::text::shorten;

@@ -12,7 +12,6 @@ mod builder;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use esker_db_api::BoxFuture;
-use esker_events_api::EventStore;
 use esker_live::Budget;
 use futures_util::future::join_all;
 use tokio::{
@@ -21,11 +20,8 @@ use tokio::{
 };
 use tracing::{Instrument as _, Span};
 
-#[cfg(feature = "media")]
-pub use self::builder::with_media;
-pub use self::builder::{Builder, with_connector, with_probe};
+pub use self::builder::Builder;
 use crate::{
-    config::{Config, Reloaded},
     counters::Counters,
     error::Error,
     http::{self, Hosts, Site},
@@ -51,7 +47,7 @@ pub struct Server {
     sites: Vec<Arc<Site>>,
     listener: TcpListener,
     address: SocketAddr,
-    /// The listeners for TLS, if `with_tls` has added them.
+    /// The listeners for TLS, if `accept_tls` has added them.
     #[cfg(feature = "serve-tls")]
     tls: Option<crate::tls::Ports>,
     /// The memory that all connections may hold.
@@ -65,22 +61,6 @@ pub struct Server {
 pub struct Reloader(Arc<Node>);
 
 impl Reloader {
-    /// Applies the new configuration at once.
-    ///
-    /// A group of authors can take its members from follow lists, with `follows_of` and `steps`. It keeps these members
-    /// unless one of the two has changed. In that case, the relay finds the new members later.
-    pub fn reload(&self, reloaded: Reloaded) {
-        self.0.reconfigure_now(|rules| {
-            // This destructuring assignment overwrites four fields of `rules`.
-            Reloaded {
-                info: rules.info,
-                lists: rules.lists,
-                groups: rules.groups,
-                operators: rules.operators,
-            } = reloaded;
-        });
-    }
-
     /// Changes any of the [`Rules`]. The relay finds the members of their groups first, and then switches to the new
     /// rules in one step (RELAY-30). After an error, the old ones stay.
     pub async fn update(&self, edit: impl FnOnce(&mut Rules) + Send) -> Result<(), Error> {
@@ -88,41 +68,10 @@ impl Reloader {
     }
 }
 
-/// Listens and serves until `shutdown` completes. This combines [`Server::bind`] and [`Server::run`].
-pub async fn serve(
-    config: Config,
-    store: Arc<dyn EventStore>,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), Error> {
-    Server::bind(config, store)?.run(shutdown).await;
-    Ok(())
-}
-
 impl Server {
-    /// Returns a builder, which also takes read policies, services, routes, and the options that [`Config`] lacks.
+    /// Returns a builder, which takes the options, policies, mirrors, services and routes of a relay.
     pub fn builder() -> Builder {
         Builder::default()
-    }
-
-    /// Binds the listening socket and starts the relay's threads. Must be called from a tokio runtime.
-    pub fn bind(config: Config, store: Arc<dyn EventStore>) -> Result<Self, Error> {
-        Self::builder().config(config).build(store)
-    }
-
-    /// Starts the relay's threads on a socket that is already listening, such as one from
-    /// [`listen`](crate::listen()). Must be called from a tokio runtime.
-    pub fn on(
-        listener: std::net::TcpListener,
-        config: Config,
-        store: Arc<dyn EventStore>,
-    ) -> Result<Self, Error> {
-        Self::builder().config(config).listener(listener).build(store)
-    }
-
-    /// Adds another relay with its own store, as a virtual host: it serves the requests for the host name in its
-    /// URL (RELAY-33). It shares the first relay's port, connection limits and memory budget.
-    pub fn add(&mut self, config: Config, store: Arc<dyn EventStore>) -> Result<Reloader, Error> {
-        Self::builder().config(config).add_to(self, store)
     }
 
     /// Returns the address that the server is listening on.
@@ -152,6 +101,19 @@ impl Server {
     /// The relay's counters.
     pub fn counters(&self) -> Arc<Counters> {
         Arc::clone(&self.node().counters)
+    }
+
+    /// Accepts connections over TLS too.
+    #[cfg(feature = "serve-tls")]
+    #[doc(hidden)]
+    pub fn accept_tls(&mut self, ports: crate::tls::Ports) {
+        self.tls = Some(ports);
+    }
+
+    /// Changes how often the server checks that it can reach its stores, so that tests need not wait a minute (RELAY-211).
+    #[doc(hidden)]
+    pub fn set_store_check_interval(&mut self, interval: Duration) {
+        self.store_check_interval = interval;
     }
 
     /// Serves until `shutdown` completes, then drains. The relay stops accepting connections, answers the events
@@ -258,17 +220,6 @@ impl Server {
     }
 }
 
-/// Lets a server accept connections over TLS too.
-#[cfg(feature = "serve-tls")]
-pub fn with_tls(server: &mut Server, ports: crate::tls::Ports) {
-    server.tls = Some(ports);
-}
-
-/// Changes how often a server checks that it can reach its stores, so that tests need not wait a minute (RELAY-211).
-pub fn with_store_check_interval(server: &mut Server, interval: Duration) {
-    server.store_check_interval = interval;
-}
-
 /// Returns when a relay has loaded its key and its settings. It retries until then.
 async fn load(site: &Site) {
     let load = async || {
@@ -302,6 +253,7 @@ mod tests {
     use esker_events_memory::MemoryStore;
 
     use super::*;
+    use crate::Config;
 
     #[tokio::test]
     async fn relay_211_a_server_checks_its_store_every_five_seconds() {
@@ -309,7 +261,10 @@ mod tests {
             listen: ([127, 0, 0, 1], 0).into(),
             ..Config::default()
         };
-        let server = Server::bind(config, Arc::new(MemoryStore::open(Options::default()))).unwrap();
+        let server = Server::builder()
+            .config(config)
+            .build(Arc::new(MemoryStore::open(Options::default())))
+            .unwrap();
         assert_eq!(server.store_check_interval, Duration::from_secs(5));
     }
 }

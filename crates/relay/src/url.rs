@@ -2,47 +2,30 @@
 
 use std::{fmt, net::IpAddr};
 
-use esker_events_api::vanish::normalise;
-use hyper::http::uri::Authority;
+use esker_events_api::relay_url;
 
 use crate::reason::PrefixedReason;
 
 /// A `ws`, `wss`, `http` or `https` URL in normal form: lower case where case does not matter, and without a default
 /// port, a query or a trailing slash.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Url {
-    is_websocket: bool,
-    is_encrypted: bool,
-    authority: String,
-    path: String,
-}
+pub struct Url(url::Url);
 
 impl Url {
     /// Parses a URL with one of the four schemes.
     pub fn parse(text: &str) -> Option<Self> {
-        let normal = normalise(text);
-        let (scheme, rest) = normal.split_once("://")?;
-        let (is_websocket, is_encrypted) = match scheme {
-            "ws" => (true, false),
-            "wss" => (true, true),
-            "http" => (false, false),
-            "https" => (false, true),
-            _ => return None,
-        };
-
-        let rest = rest.split('?').next()?;
-        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        (!authority.is_empty() && !normal.contains(char::is_whitespace)).then(|| Self {
-            is_websocket,
-            is_encrypted,
-            authority: authority.to_owned(),
-            path: path.to_owned(),
-        })
+        let mut url =
+            relay_url::parse(text).filter(|url| matches!(url.scheme(), "ws" | "wss" | "http" | "https"))?;
+        let path = url.path().trim_end_matches('/').to_owned();
+        url.set_path(&path);
+        url.set_query(None);
+        url.set_fragment(None);
+        Some(Self(url))
     }
 
     /// Parses a `ws` or `wss` URL.
     pub fn websocket(text: &str) -> Option<Self> {
-        Self::parse(text).filter(|url| url.is_websocket)
+        Self::parse(text).filter(|url| matches!(url.0.scheme(), "ws" | "wss"))
     }
 
     /// The root of the server that a `Host` header names.
@@ -57,31 +40,26 @@ impl Url {
 
     /// The host, without the port.
     pub(crate) fn host(&self) -> String {
-        let parsed = self.authority.parse::<Authority>();
-        parsed.map_or_else(|_| self.authority.clone(), |parsed| parsed.host().to_owned())
-    }
-
-    fn port(&self) -> Option<u16> {
-        self.authority.parse::<Authority>().ok()?.port_u16()
+        self.0.host_str().unwrap_or_default().to_owned()
     }
 
     /// The path, which is empty for `/`.
     pub fn path(&self) -> &str {
-        &self.path
+        self.0.path().trim_end_matches('/')
     }
 
     /// True if its path is that of the console, where clients could not connect.
     pub fn is_console(&self) -> bool {
-        self.path == "/admin" || self.path.starts_with("/admin/")
+        self.path() == "/admin" || self.path().starts_with("/admin/")
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
-        self.is_encrypted
+        matches!(self.0.scheme(), "wss" | "https")
     }
 
     /// True if both name the same host and port. The scheme does not matter, since a proxy may add the encryption.
     pub(crate) fn has_server_of(&self, other: &Self) -> bool {
-        self.authority == other.authority
+        self.0.authority() == other.0.authority()
     }
 
     /// True if it means the machine of whoever uses it.
@@ -93,19 +71,19 @@ impl Url {
 
     /// The URL at which clients connect.
     pub(crate) fn for_clients(&self) -> String {
-        let scheme = if self.is_encrypted { "wss" } else { "ws" };
-        format!("{scheme}://{}{}", self.authority, self.path)
+        let scheme = if self.is_encrypted() { "wss" } else { "ws" };
+        format!("{scheme}://{}{}", self.0.authority(), self.path())
     }
 
     /// The same URL with and without encryption, which a proxy may add.
     pub(crate) fn with_both_schemes(&self) -> [String; 2] {
-        ["wss", "ws"].map(|scheme| format!("{scheme}://{}{}", self.authority, self.path))
+        ["wss", "ws"].map(|scheme| format!("{scheme}://{}{}", self.0.authority(), self.path()))
     }
 
     /// The URL of the relay's pages, which are at the root of its server.
     pub fn pages(&self) -> impl fmt::Display {
-        let scheme = if self.is_encrypted { "https" } else { "http" };
-        format!("{scheme}://{}", self.authority)
+        let scheme = if self.is_encrypted() { "https" } else { "http" };
+        format!("{scheme}://{}", self.0.authority())
     }
 }
 
@@ -154,7 +132,7 @@ impl OwnUrls {
             is_local && url.is_loopback()
                 || self
                     .all()
-                    .any(|own| own.has_server_of(&url) && own.path == url.path)
+                    .any(|own| own.has_server_of(&url) && own.path() == url.path())
         };
 
         match Url::websocket(named).is_some_and(is_own) {
@@ -180,13 +158,13 @@ impl OwnUrls {
             return wrong();
         };
 
-        let is_local = |host: Url| host.is_loopback() && url.is_loopback() && host.port() == url.port();
+        let is_local = |host: Url| host.is_loopback() && url.is_loopback() && host.0.port() == url.0.port();
         let is_own = local_host.and_then(Url::of_host).is_some_and(is_local)
             || self.all().any(|own| own.has_server_of(&url));
         // A relay without a configured URL blames its configuration, unless a local client has named a loopback
         // URL, which needs no configuration.
         match is_own {
-            true if url.path == path.trim_end_matches('/') => Ok(()),
+            true if url.path() == path.trim_end_matches('/') => Ok(()),
             false if self.is_empty() && !(url.is_loopback() && local_host.is_some()) => Err(UNKNOWN.into()),
             _ => wrong(),
         }
@@ -277,6 +255,9 @@ mod tests {
             "wss://relay.example.org/nostr",
             "wss://localhost.example",
             "wss://10.0.0.1",
+            "wss://other.example@relay.example/nostr",
+            "wss://relay.example\\nostr",
+            "wss://localhost\\@other.example",
         ] {
             let error = urls.check_relay(other, true).unwrap_err().to_string();
             assert!(error.starts_with("invalid: "), "{other}: {error}");

@@ -5,10 +5,6 @@ use std::time::Duration;
 /// How long a test polls before it fails. No test that passes depends on it.
 pub const MAX_WAIT: Duration = Duration::from_mins(1);
 
-/// The former name of [`MAX_WAIT`].
-#[deprecated(note = "renamed to `MAX_WAIT`")]
-pub const PATIENCE: Duration = MAX_WAIT;
-
 /// Polls while a condition holds, and panics after [`MAX_WAIT`]. The condition may await. An optional
 /// second expression runs between two polls, such as `yield_now().await`.
 #[macro_export]

@@ -39,12 +39,6 @@ pub fn report(word: &str, n: i64) {
     writeln!(io::stdout().lock(), "{word} {n}").unwrap();
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `report`")]
-pub fn tell(word: &str, n: i64) {
-    report(word, n);
-}
-
 /// In a child of [`Process::start_together`], waits until all children have started.
 pub fn line_up() {
     report(READY, 0);
@@ -113,12 +107,6 @@ impl Process {
     pub fn reports<'w>(&mut self, word: &'w str) -> impl Iterator<Item = i64> + use<'w> {
         let lines = self.output.take().expect("it is called once").lines();
         lines.filter_map(move |line| line.unwrap().strip_prefix(word)?.trim().parse().ok())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `reports`")]
-    pub fn told<'w>(&mut self, word: &'w str) -> impl Iterator<Item = i64> + use<'w> {
-        self.reports(word)
     }
 
     /// Kills the process with SIGKILL, and waits for its end.

@@ -107,7 +107,6 @@ impl ScriptedRelay {
     }
 
     /// The number of the first message that a function selects, as [`Script::faults`] counts them.
-    #[doc(hidden)]
     pub fn number_of(&self, is_selected: impl Fn(&Value) -> bool) -> Option<usize> {
         Some(self.state().heard.iter().position(is_selected)? + 1)
     }

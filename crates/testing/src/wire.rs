@@ -44,7 +44,6 @@ struct WireState {
 /// What happens in the middle of a long request.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum UploadFault {
     /// It continues after this time.
     Pause(Duration),
@@ -102,7 +101,6 @@ impl Wire {
 
     /// Lets the open connections act as those of a stopped process. Nothing is read, so a large answer blocks the
     /// server. They stay open until the wire is cut.
-    #[doc(hidden)]
     pub fn freeze(&self) {
         for connection in self.state.connections.lock().unwrap().iter().flatten() {
             connection.frozen.store(true, Ordering::SeqCst);
@@ -111,7 +109,6 @@ impl Wire {
 
     /// Lets the open connections act as those of a dead host: the server's packets are not even acknowledged.
     #[cfg(target_os = "linux")]
-    #[doc(hidden)]
     pub fn drop_packets(&self) {
         /// The instruction `BPF_RET`. Its value is the number of bytes to keep.
         const RETURN: u16 = 6;
@@ -126,13 +123,11 @@ impl Wire {
     }
 
     /// Interrupts each request once it has reached this many bytes.
-    #[doc(hidden)]
     pub fn interrupt_uploads(&self, bytes: usize, fault: UploadFault) {
         *self.state.upload_fault.lock().unwrap() = Some((bytes, fault));
     }
 
     /// Returns what clients have sent in each round trip since the last call. A round trip ends with the server's first answer.
-    #[doc(hidden)]
     pub fn take_round_trips(&self) -> Vec<String> {
         let sent = self.state.round_trips.lock().unwrap().replace(Vec::new());
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();

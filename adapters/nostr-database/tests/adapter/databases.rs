@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use esker_events::{EventStore, Keys, Settings};
+use esker_events::{EventStore, Keys, Preset};
 use esker_nostr_database::EskerDatabase;
 use esker_testing::postgres;
 use nostr_lmdb::NostrLMDB;
@@ -37,11 +37,8 @@ impl Databases {
             None => folder.path().join("notes.db").to_str().unwrap().to_owned(),
         };
         // The search index of a store on a server would be in the working directory.
-        let settings = Settings {
-            search: postgres.is_none(),
-            ..Settings::client()
-        };
-        let events = esker_events::open_with(&url, settings).await.unwrap();
+        let preset = Preset::client().search(postgres.is_none());
+        let events = preset.open(&url).await.unwrap();
         let options = MemoryDatabaseOptions {
             events: true,
             max_events: None,

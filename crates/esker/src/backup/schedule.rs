@@ -34,7 +34,7 @@ use esker_db_sqlite::{
 };
 use esker_relay::{
     Builder, Node, Service,
-    internal::{Finding, Level, with_probe},
+    internal::{Finding, Level},
 };
 use esker_support::{
     files::{create_private_folder, flush_name},
@@ -138,13 +138,13 @@ impl BackupSchedule {
         });
 
         let builder = builder.service(repairs::service(Arc::clone(&backups)));
-        // Of the relays that share a store, only the leader makes backups. `with_probe` adds a check to the health
+        // Of the relays that share a store, only the leader makes backups. `probe` adds a check to the health
         // report.
         let reported = Arc::clone(&backups);
         let service = Service::on_leader("backups", move |node| {
             Arc::clone(&backups).run(node, database.clone())
         });
-        with_probe(builder.service(service), move || reported.check())
+        builder.service(service).probe(move || reported.check())
     }
 }
 

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use crate::backup::schedule::{BackupSchedule, CHECK};
 use esker_db_sqlite::Database;
-use esker_relay::{
-    Builder,
-    internal::{Level, with_probe},
-};
+use esker_relay::{Builder, internal::Level};
 
 use crate::{config::Config, store::backup_folder};
 
@@ -42,5 +39,5 @@ pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>
     };
 
     // A probe is a function that supplies one finding of the health report.
-    with_probe(builder, move || finding.clone())
+    builder.probe(move || finding.clone())
 }

@@ -21,10 +21,7 @@ mod tls;
 
 use std::{hint::black_box, io, sync::Arc, thread, time::Duration};
 
-use esker_relay::{
-    Builder, Limits, Proxies, Server,
-    internal::{with_connector, with_probe},
-};
+use esker_relay::{Builder, Limits, Proxies, Server};
 use futures_util::future::select_all;
 use serde_json::json;
 
@@ -201,8 +198,6 @@ fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, s
     let fixed = esker_relay::Config {
         limits,
         private_kinds: config.events.private_kinds.clone(),
-        policies: policies::configured(config),
-        read_plugin: policies::plugin(config, config.policy.read_plugin.as_deref()),
         coordination: store.coordination().ok().cloned(),
         proxies: proxies(main),
         ..esker_relay::Config::default()
@@ -211,14 +206,15 @@ fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, s
     // The list of values that the console shows. At the start, the first and the latest configuration are the same.
     configured.configured = effective::values(config, config);
 
-    let mut builder = backup::setup::add(builder, config, store.database());
+    let mut builder = backup::setup::add(policies::add(builder, config), config, store.database());
     // A probe is a check in the relay's health report.
     if let Ok(location) = store::configured(config) {
         let space = FreeSpace::of(config, &location);
-        builder = with_probe(builder, move || space.check());
+        builder = builder.probe(move || space.check());
     }
 
-    with_connector(builder, outbound::of_relay(config, main))
+    builder
+        .connector(outbound::of_relay(config, main))
         .config(fixed)
         .rules(|rules| *rules = configured)
         .indexes(config.indexes())

@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 
 use super::{
     Config, Problems,
-    sections::Permission,
     values::{Setting, Values},
 };
 use crate::{
@@ -167,16 +166,6 @@ impl Config {
     /// group that exists.
     fn check_groups(&self, problems: &mut Problems) {
         let names: Vec<&str> = self.groups.iter().map(|group| group.name.as_str()).collect();
-        for (group, table) in self.groups.iter().zip(self.values.tables("group")) {
-            let Setting { value, origin } = table.setting("name");
-            let namesakes = names.iter().filter(|name| **name == group.name).count();
-            if group.write == Permission::Only && namesakes > 1 {
-                problems.0.push(format!(
-                    "{origin}: another `[[group]]` is named {value} too; one with `write = \"only\"` needs its own name"
-                ));
-            }
-        }
-
         for (rule, table) in self.retention.iter().zip(self.values.tables("retention")) {
             let Setting { value, origin } = table.setting("group");
             if let Some(name) = rule.group.as_deref()

@@ -507,17 +507,12 @@ fn relay_50_values_that_contradict_each_other_are_refused() {
 }
 
 #[test]
-fn relay_220_a_group_that_may_only_write_needs_its_own_name() {
-    for (write, other_name, is_refused) in [("only", "a", true), ("only", "b", false), ("allow", "a", false)]
-    {
-        let own = format!("[[group]]\nname = 'a'\nwrite = '{write}'\n");
-        let other = format!("[[group]]\nname = '{other_name}'\n");
-        for text in [format!("{own}{other}"), format!("{other}{own}")] {
-            let mut problems = Problems::default();
-            read(&text).0.check_conflicts(&mut problems);
-            assert_eq!(problems.0.concat().contains("its own name"), is_refused, "{text}");
-        }
-    }
+fn relay_220_groups_of_one_name_keep_their_own_permissions() {
+    let config = read("[[group]]\nname = 'a'\nwrite = 'only'\n[[group]]\nname = 'a'\nwrite = 'allow'\n").0;
+    config.check_together().unwrap();
+    let groups = crate::commands::serve::policies::groups(&config);
+    let permissions = [&groups[0], &groups[1]].map(|group| (group.writes, group.write_only));
+    assert_eq!(permissions, [(None, true), (Some(true), false)]);
 }
 
 #[test]

@@ -163,7 +163,11 @@ impl Values {
             let Some(key) = KEYS.iter().find(|key| key.variable() == name) else {
                 // Unknown variables are not errors: container platforms set some for a service named `esker`, such as
                 // `ESKER_SERVICE_HOST`.
-                if let Some(near) = nearest(&name, KEYS.iter().map(Key::variable)) {
+                if name.contains("_CACHE_") {
+                    eprintln!(
+                        "warning: {name} does not match any configuration key; ESKER_MEMORY_MIB sizes all caches"
+                    );
+                } else if let Some(near) = nearest(&name, KEYS.iter().map(Key::variable)) {
                     eprintln!("warning: {name} does not match any configuration key; did you mean {near}?");
                 }
                 continue;

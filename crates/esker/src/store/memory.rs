@@ -61,23 +61,7 @@ impl MemoryBudget {
             shares.writer_cache = BATCH_CACHE.min(shares.writer_cache + shares.events);
             shares.events = 0;
         }
-        shares.with_chosen_page_caches(config, readers as u64)
-    }
-
-    /// Overrides the page caches with the deprecated configuration keys `sqlite.writer_cache_kib` and
-    /// `sqlite.reader_cache_kib`, if they are set. Any extra memory is taken from the cache of events, down to zero.
-    fn with_chosen_page_caches(self, config: &Config, readers: u64) -> Self {
-        let chosen = |kib: Option<u64>, share| kib.map_or(share, |kib| kib << 10);
-        let writer_cache = chosen(config.sqlite.writer_cache_kib, self.writer_cache);
-        let reader_cache = chosen(config.sqlite.reader_cache_kib, self.reader_cache);
-        let more = (writer_cache + readers * reader_cache)
-            .saturating_sub(self.writer_cache + readers * self.reader_cache);
-        Self {
-            writer_cache,
-            reader_cache,
-            events: self.events.saturating_sub(more),
-            ..self
-        }
+        shares
     }
 
     /// Divides `caches` bytes. Each other part has an upper bound, and the cache of events gets the rest.
@@ -128,18 +112,6 @@ mod tests {
             ..Sources::default()
         };
         MemoryBudget::of(&Config::load(&sources).unwrap(), 2, Purpose::Serving)
-    }
-
-    #[test]
-    fn rel_02_the_deprecated_keys_size_the_page_caches() {
-        let chosen = set(&["sqlite.reader_cache_kib=30000", "sqlite.writer_cache_kib=20000"]);
-        assert_eq!(
-            (chosen.reader_cache, chosen.writer_cache),
-            (30_000 << 10, 20_000 << 10)
-        );
-        assert_eq!(sum(&chosen, 2), sum(&set(&[]), 2));
-        let huge = set(&["sqlite.reader_cache_kib=16000000"]);
-        assert_eq!((huge.reader_cache, huge.events), (16_000_000 << 10, 0));
     }
 
     #[test]

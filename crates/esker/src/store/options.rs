@@ -27,7 +27,7 @@ const PAGE_BYTES: u64 = 4096;
 /// The options that every engine of the event store takes.
 pub(crate) fn events(config: &Config, purpose: Purpose) -> Options {
     let mut options = Options {
-        relay_url: Some(config.info().all_urls()).filter(|urls| !urls.is_empty()),
+        relay_urls: config.info().all_urls(),
         query_budget: if purpose == Purpose::Serving {
             Duration::from_secs(config.events.query_secs)
         } else {

@@ -150,24 +150,24 @@ fn relay_226_the_text_and_the_json_have_the_same_differences_and_the_kept_behavi
 }
 
 #[test]
-fn rel_02_a_deprecated_key_works_and_warns() {
+fn a_setting_for_a_cache_is_pointed_to_the_memory_budget() {
     let folder = Folder::new();
     folder.write("esker.toml", "[sqlite]\nreader_cache_kib = 300\n");
-    let mut command = folder.esker(["queue", "enqueue", "mails", "ada"]);
+    let mut command = folder.esker(["config"]);
     let done = command
         .env("ESKER_SQLITE_WRITER_CACHE_KIB", "400")
         .output()
         .unwrap();
     let log = String::from_utf8(done.stderr).unwrap();
-    assert!(done.status.success(), "{log}");
-    for warning in [
-        "esker.toml:2: `sqlite.reader_cache_kib` is deprecated",
-        "ESKER_SQLITE_WRITER_CACHE_KIB: `sqlite.writer_cache_kib` is deprecated",
+    assert_eq!(done.status.code(), Some(2), "{log}");
+    for text in [
+        "esker.toml:2: unknown key `sqlite.reader_cache_kib`; remove it, because `memory_mib` sizes all caches",
+        "ESKER_SQLITE_WRITER_CACHE_KIB does not match any configuration key; ESKER_MEMORY_MIB sizes all caches",
     ] {
-        assert!(log.contains(warning), "{log}");
+        assert!(log.contains(text), "{log}");
     }
 
-    // The output of `config` lists the keys with their defaults, which is no use of them.
+    // The output of `config` lists no key that would be refused.
     let unset = Folder::new();
     unset.write("esker.toml", unset.ok(&["config"]));
     assert_eq!(unset.run(&["config"]).stderr, "");

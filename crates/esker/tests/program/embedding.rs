@@ -1,6 +1,6 @@
 //! `esker-events` as an app uses it, with all engines and features.
 
-use esker_events::{Error, Event, Filter, Keys, Outcome, Settings, api::Clock, open, open_with};
+use esker_events::{Error, Event, Filter, Keys, Outcome, Preset, api::Clock, open};
 use esker_testing::{postgres::Database, random::Random};
 use serde_json::Value;
 
@@ -30,10 +30,10 @@ async fn store_w13_a_forged_event_is_refused_alone_and_with_its_group() {
 #[tokio::test]
 async fn store_d06_both_presets_search_and_hide_expired_events_and_only_a_relay_has_a_url() {
     const URL: &str = "wss://relay.example";
-    for (mut settings, left) in [(Settings::client(), 1), (Settings::relay(URL), 0)] {
+    for (preset, left) in [(Preset::client(), 1), (Preset::relay(URL), 0)] {
         let clock = Clock::manual(100);
-        settings.options.clock = clock.clone();
-        let events = open_with("memory:", settings).await.unwrap();
+        let preset = preset.options(|options| options.clock = clock.clone());
+        let events = preset.open("memory:").await.unwrap();
         let count = async |filter: &str| {
             events
                 .count([Filter::parse(filter.as_bytes()).unwrap()])
@@ -58,20 +58,17 @@ async fn store_d06_both_presets_search_and_hide_expired_events_and_only_a_relay_
 #[ignore = "needs PostgreSQL"]
 async fn live_16_a_live_query_follows_every_engine_whoever_changes_it() {
     let (database, folder) = (Database::new(), Folder::new());
-    let settings = Settings {
-        search: false,
-        ..Settings::client()
-    };
+    let preset = Preset::client().search(false);
     for store in [
         "memory:",
         folder.path("app.db").to_str().unwrap(),
         &database.url(),
     ] {
-        let own = open_with(store, settings.clone()).await.unwrap();
+        let own = preset.clone().open(store).await.unwrap();
         // Its changes arrive through the change log, as those of another process do.
         let other = match store {
             "memory:" => own.clone(),
-            _ => open_with(store, settings.clone()).await.unwrap(),
+            _ => preset.clone().open(store).await.unwrap(),
         };
         let filters = [
             Filter::default().kinds([1]).limit(3),

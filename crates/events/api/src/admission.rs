@@ -8,10 +8,9 @@
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
-#[doc(no_inline)]
-pub use crate::Facts;
 use crate::{
-    Address, Options, Outcome, Position, Reason, Rejection, deletion, deletion::Targets, replacement, vanish,
+    Address, Facts, Options, Outcome, Position, Reason, Rejection, deletion, deletion::Targets, replacement,
+    vanish,
 };
 
 /// The decision about an incoming event.
@@ -114,7 +113,7 @@ pub fn decide<F: Facts>(
     }
 
     // True if the event is a request to vanish that applies to this relay.
-    let vanished = vanish::honours(event, options.relay_url.as_deref());
+    let vanished = vanish::honours(event, &options.relay_urls);
     Ok(Decision::Keep(Effects {
         replaced,
         deleted: Targets::of(event),

@@ -38,9 +38,7 @@ pub use self::{
     assignment::{Assignment, Moved, assign_stored},
     half::{Half, created_at, indexed_time},
 };
-use crate::{
-    Address, BoxFuture, Detail, Error, EventStore, Outline, Page, Query, Reconcile, Targets, internal::Pager,
-};
+use crate::{Address, BoxFuture, Detail, Error, EventStore, Outline, Page, Pager, Query, Reconcile, Targets};
 
 /// The pseudo tag name under which the tag index lists the events with an audience. Its values are the texts of `Name`.
 /// No real tag can have this name.
@@ -74,9 +72,7 @@ pub trait Audiences: Send + Sync {
     fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Compacts the public half of the indexes and the sums of ids, after many events have moved into rooms.
-    fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    fn tidy(&self) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Returns `true` if the store assigns audiences.
     fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>>;
@@ -87,9 +83,7 @@ pub trait Audiences: Send + Sync {
 
     /// Returns those of the ids whose events were [public](is_public) when they were last deleted. The store knows that
     /// only as long as its change log has the removal.
-    fn removed_in_public(&self, _ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
+    fn removed_in_public(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>>;
 
     /// Like [`EventStore::page`], with the events in their stored form.
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>>;

@@ -88,14 +88,6 @@ impl Progress {
     }
 }
 
-impl Query {
-    #[doc(hidden)]
-    #[deprecated(note = "use `Progress::of(query)?.is_open(index)`")]
-    pub fn is_open(&self, index: usize) -> bool {
-        Progress::of(self).is_ok_and(|progress| progress.is_open(index))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use esker_nostr::Filter;

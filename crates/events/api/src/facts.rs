@@ -258,9 +258,9 @@ impl Facts for BatchFacts<'_> {
     }
 
     fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Infallible> {
-        let relay_url = self.options.relay_url.as_deref();
+        let relay_urls = &self.options.relay_urls;
         let unreadable = self.newest_unreadable(author, |request| request.target.is_none());
-        Ok(unreadable.max(self.newest(author, |request, _| vanish::honours(request, relay_url))))
+        Ok(unreadable.max(self.newest(author, |request, _| vanish::honours(request, relay_urls))))
     }
 
     fn deleted_at(

@@ -9,7 +9,7 @@
 mod split_reader;
 mod view;
 
-use std::{iter::zip, time::Instant};
+use std::{iter::zip, sync::Arc, time::Instant};
 
 use esker_nostr::{Canonical, Event, Filter};
 
@@ -39,6 +39,17 @@ pub trait Guard: Send + Sync {
     #[doc(hidden)]
     fn sees_public(&self) -> bool {
         false
+    }
+}
+
+impl Page {
+    /// Implements [`EventStore::guarded_page`] by filtering a store's pages. Filters with a search match nothing.
+    pub async fn guarded(
+        store: &(impl EventStore + ?Sized),
+        query: Query,
+        guard: Arc<dyn Guard>,
+    ) -> Result<Self, Error> {
+        read(store, query, &*guard, true).await
     }
 }
 

@@ -8,8 +8,8 @@
 //! # Code map
 //!
 //! - Writing: `admission.rs` decides whether an event is stored and what it removes, from the input in
-//!   `facts.rs`. `deletion.rs`, `replacement.rs` and `vanish.rs` have the rules. `turn.rs` is an engine's
-//!   part of a write turn.
+//!   `facts.rs`. `deletion.rs`, `replacement.rs` and `vanish.rs` have the rules, and `relay_url.rs` compares URLs.
+//!   `turn.rs` is an engine's part of a write turn.
 //! - Reading: `query.rs` and `cursor.rs` have paged queries, `pager.rs` their loop, `selection.rs` the stored events of a
 //!   subscription, and `outline.rs` index-only results. `guard.rs` wraps a store and hides events.
 //! - `audience.rs`: the rooms of events, and the two halves of the indexes.
@@ -23,7 +23,6 @@
 
 pub mod address;
 pub mod admission;
-#[doc(hidden)]
 pub mod audience;
 pub mod cache;
 pub mod change;
@@ -35,7 +34,6 @@ pub mod facts;
 mod guard;
 pub mod indexes;
 pub mod keys;
-#[doc(hidden)]
 pub mod kinds;
 pub mod log;
 mod observing;
@@ -47,6 +45,7 @@ pub mod quarantine;
 pub mod query;
 pub mod recent;
 pub mod reconciliation;
+pub mod relay_url;
 pub mod replacement;
 pub mod search;
 pub mod selection;
@@ -71,6 +70,8 @@ pub use log::{ChangeLog, Gap, LogPage, LogPosition, States};
 pub use observing::Observing;
 pub use outcome::{Outcome, Refused, Rejection};
 pub use outline::{Detail, Outline};
+pub use pager::{Paged, Pager, count_by_pages};
+pub use prefix::ReasonPrefix;
 pub use quarantine::Quarantine;
 pub use query::{Filters, Page, PageLimits, Position, Query};
 pub use reconciliation::Reconcile;
@@ -80,6 +81,5 @@ pub use tail::{LogTail, Tailed};
 
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::pager::{Paged, Pager, count_by_pages};
-    pub use crate::prefix::ReasonPrefix;
+    pub use crate::{Pager, ReasonPrefix};
 }

@@ -234,44 +234,28 @@ pub trait ChangeLog: Send + Sync {
 
     /// Resolves when the change at this offset is durable (STORE-L08). Queries and observers (callbacks for commits)
     /// see a change before that, so wait for this before you save an offset that they have reported.
-    fn flushed(&self, _offset: i64) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    fn flushed(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Tells the store of a position that a reader has saved elsewhere, such as in a search index. If the log ends
     /// before that position, the store has lost commits, and makes its offsets jump (STORE-L05).
-    #[doc(hidden)]
-    fn resume_after(&self, _seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    fn resume_after(&self, seen: LogPosition) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Returns the position at the fork if a reader at this position has seen lost commits, and otherwise `None`. From
     /// the fork, the reader gets every later change (STORE-L05).
-    fn fork(&self, _position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
-        Box::pin(async { Ok(None) })
-    }
+    fn fork(&self, position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>>;
 
     /// The state that a reader has saved under this name (STORE-L06).
-    fn state_of(&self, _name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
-        Box::pin(async { Ok(None) })
-    }
+    fn state_of(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>>;
 
-    /// Saves the state of a reader that needs more than a position to resume. `None` removes it (STORE-L06). The default
-    /// saves nothing, so such a reader starts over.
-    fn save_state(&self, _name: String, _state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    /// Saves the state of a reader that needs more than a position to resume. `None` removes it (STORE-L06).
+    fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Returns the next saved states whose names begin with the prefix and sort after `after`, in the database's order
     /// of names. The result is empty only at the end (STORE-L06).
-    #[doc(hidden)]
-    fn states_after(&self, _prefix: String, _after: String) -> BoxFuture<'_, Result<States, Error>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
+    fn states_after(&self, prefix: String, after: String) -> BoxFuture<'_, Result<States, Error>>;
 }
 
 /// Saved states with their names.
-#[doc(hidden)]
 pub type States = Vec<(String, Vec<u8>)>;
 
 #[cfg(test)]

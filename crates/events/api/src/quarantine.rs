@@ -48,10 +48,7 @@ pub trait Quarantine: Send + Sync {
 
     /// Returns the events in the store that expire by `until` and that [`hold`](Self::hold) would take, the earliest
     /// first (STORE-Q05). A relay that doubts its clock moves them into a case, instead of letting them be deleted.
-    fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
-        let _ = (until, limit);
-        Box::pin(async { Ok(Vec::new()) })
-    }
+    fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>>;
 
     /// Reads the events of a case after a [cursor](Held::cursor), or from the start with 0. The result is empty at
     /// the end. Only the event and byte limits apply.
@@ -66,40 +63,24 @@ pub trait Quarantine: Send + Sync {
 
     /// Returns the damaged events that this handle's reads and checks have skipped, and that are still in the store: the offset and
     /// the first bytes of each (STORE-K12).
-    fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
+    fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>>;
 
     /// Moves the damaged events among these offsets to a table of their own, and returns how many it moved. A damaged
     /// request to delete or vanish keeps blocking the events that it named. Run a check with repairs afterwards, to
     /// remove the index rows of the moved events (STORE-K13).
-    fn set_aside(&self, offsets: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>> {
-        let _ = offsets;
-        Box::pin(async { Ok(0) })
-    }
+    fn set_aside(&self, offsets: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>>;
 
     /// Returns the offsets of the requests to vanish that the store has honoured, and that therefore block their
     /// authors' events. The store has recorded them, so the result does not depend on the relay's present URL.
-    #[doc(hidden)]
-    fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
+    fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>>;
 
     /// Lets the request to vanish at this offset block its author's events, whichever relay it names. It deletes nothing.
-    #[doc(hidden)]
     fn honour_request(
         &self,
         offset: i64,
         author: PublicKey,
         created_at: i64,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        let _ = (offset, author, created_at);
-        Box::pin(async {
-            Err(Error::Engine(
-                "this store cannot take over a request to vanish".into(),
-            ))
-        })
-    }
+    ) -> BoxFuture<'_, Result<(), Error>>;
 }
 
 /// Where released events go.

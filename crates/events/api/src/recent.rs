@@ -91,7 +91,6 @@ impl Recent {
 
     /// Returns whether to [offer](Self::offer) an event that a scan has read together with its neighbours. A full cache
     /// wants such an event only at its second reading, so that one long scan does not evict everything else.
-    #[doc(hidden)]
     pub fn wants_scanned(&self, key: Key) -> bool {
         self.0.wants_scanned(cache_key(key.id_order))
     }

@@ -1,7 +1,6 @@
 //! The meaning of a search (NIP-50, STORE-S01 to S07): one grammar, one way to divide a text into words, and one table of the
 //! kinds that can be searched. An index and the live subscriptions share them.
 
-mod deprecated;
 mod expression;
 mod grammar;
 mod kinds;
@@ -10,12 +9,8 @@ mod pattern;
 mod text;
 mod words;
 
-#[expect(deprecated, reason = "it was released")]
-pub use deprecated::Search;
-#[doc(hidden)]
 pub use expression::Expression;
 pub use matcher::{Candidate, Matcher};
-#[doc(hidden)]
 pub use pattern::{Pattern, Word};
 pub use text::{name, text};
 pub use words::{Words, list as words};

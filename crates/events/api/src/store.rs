@@ -14,8 +14,9 @@ use esker_nostr::{
 };
 
 use crate::{
-    ChangeLog, Check, Clock, Detail, Filters, Guard, Observer, Outcome, Outline, Page, Position, Quarantine,
-    Query, Reconcile, Refused, Reporter, internal::Pager, search::TooManyWords, turn::Begun,
+    ChangeLog, Check, Clock, Detail, Filters, Guard, Indexes, Observer, Outcome, Outline, Page, Pager,
+    Position, Quarantine, Query, Reconcile, Refused, Reporter, audience::Audiences, search::TooManyWords,
+    turn::Begun,
 };
 
 /// A boxed future, so that the trait is object safe and needs no runtime.
@@ -24,9 +25,8 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// Options common to all engines.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The relay URL that vanish requests may name (STORE-D06). Without one, only `ALL_RELAYS` is honoured.
-    /// If the relay has several URLs, separate them with spaces (STORE-D09).
-    pub relay_url: Option<String>,
+    /// The relay's URLs, which requests to vanish may name (STORE-D06, D09). Without any, only `ALL_RELAYS` is honoured.
+    pub relay_urls: Vec<String>,
     /// Hides expired events before the sweep removes them (STORE-W05).
     pub hide_expired: bool,
     /// Allows a kind 5 event to also delete and block events of kinds 5 and 62 (STORE-D05).
@@ -51,7 +51,7 @@ impl Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            relay_url: None,
+            relay_urls: Vec::new(),
             hide_expired: false,
             revocable_deletions: false,
             clock: Clock::system(),
@@ -114,8 +114,8 @@ impl Error {
 /// are calls that remove many events. These may work in slices, with other writes in between, and then stop after
 /// the current slice.
 ///
-/// Every method that a later release adds has a default. If you wrap a store, put `#[deny(clippy::missing_trait_methods)]` on
-/// your `impl`, so that you notice a method that must be forwarded.
+/// A wrapper must forward every required method. The provided methods are built on those, and an engine overrides
+/// them only to be faster.
 pub trait EventStore: Send + Sync + 'static {
     /// Inserts events in one transaction. An event that is refused or cannot be written does not undo the others
     /// (STORE-W08). Outcomes are in input order. The caller must have verified the signatures. Calls take effect
@@ -138,15 +138,11 @@ pub trait EventStore: Send + Sync + 'static {
 
     /// Returns `true` only if this exact event, including its signature, is durably stored, and inserting it
     /// now would give [`Outcome::Duplicate`] (STORE-W15). It never waits, so `false` proves nothing.
-    fn is_known_duplicate(&self, _event: &Event) -> bool {
-        false
-    }
+    fn is_known_duplicate(&self, event: &Event) -> bool;
 
     /// Begins a write turn, once all other writes have ended (STORE-T01). That is a transaction in which the caller
     /// reads, decides and writes while other writers wait. Apps use `Events::begin`.
-    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
-        Box::pin(async { Err(Error::Engine("this store has no write turns".into())) })
-    }
+    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>>;
 
     /// Returns whether each id is stored, in input order. Relays call this before verifying a signature.
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>>;
@@ -155,10 +151,8 @@ pub trait EventStore: Send + Sync + 'static {
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>>;
 
     /// Like [`page`](Self::page), without the events that a guard hides. They do not count against any limit (STORE-F18).
-    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
-        // `true` includes the events that belong to no room.
-        Box::pin(async move { crate::guard::read(self, query, &*guard, true).await })
-    }
+    /// A store without search can call [`Page::guarded`].
+    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>>;
 
     /// Reads the whole result of a query into memory: canonical JSON, newest first.
     fn query(&self, filters: Filters) -> BoxFuture<'_, Result<Vec<Bytes>, Error>> {
@@ -187,9 +181,7 @@ pub trait EventStore: Send + Sync + 'static {
     }
 
     /// The number of queries that the store runs concurrently. Further queries wait in arrival order.
-    fn readers(&self) -> usize {
-        std::thread::available_parallelism().map_or(2, std::num::NonZero::get)
-    }
+    fn readers(&self) -> usize;
 
     /// Returns the positions of up to `max + 1` events that the query would return, newest first (STORE-N01).
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>>;
@@ -204,12 +196,6 @@ pub trait EventStore: Send + Sync + 'static {
     /// removes nothing (STORE-F10, see [`Query::may_delete`]). A removed event can be stored again.
     fn delete(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>>;
 
-    /// Removes one event and returns whether it was stored.
-    #[deprecated(note = "use `delete` with a filter of ids")]
-    fn delete_id(&self, id: EventId) -> BoxFuture<'_, Result<bool, Error>> {
-        Box::pin(async move { Ok(self.delete([Filter::default().ids([id])].into()).await? > 0) })
-    }
-
     /// Removes expired events and returns how many were removed (STORE-W05). Also drops removals older than
     /// [`Options::removals_kept`] from the change log.
     fn delete_expired(&self) -> BoxFuture<'_, Result<u64, Error>>;
@@ -217,9 +203,7 @@ pub trait EventStore: Send + Sync + 'static {
     /// Resolves once the events removed by earlier vanish requests are completely gone (STORE-D07). An engine may
     /// delete their rows in the background. Call this to wait for the last
     /// [`Change::Removed`](crate::Change::Removed), or for exact [`stats`](Self::stats).
-    fn finish_removals(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    fn finish_removals(&self) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Returns the authors who have a stored event other than a gift wrap but no kind 10002 event, in key order
     /// (STORE-K03). Hidden events are included.
@@ -232,25 +216,19 @@ pub trait EventStore: Send + Sync + 'static {
 
     /// Fails if events cannot currently be stored, for example because the disk is full. It is cheap, and normally
     /// writes nothing.
-    fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Verifies the store's indexes and other derived data against its events, and reports any inconsistencies
     /// (STORE-K06). It works in slices, so other writes continue. Events accepted after the check began are
     /// skipped.
-    fn check<'c>(&'c self, _check: Check, _report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    fn check<'c>(&'c self, check: Check, report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>>;
 
     /// Reclaims the disk space of removed events, while reads and writes continue (STORE-K07). `report` receives
     /// the number of completed steps and the total. Returns the size on disk before and after, in bytes.
     fn compact<'c>(
         &'c self,
-        _report: &'c mut (dyn FnMut(u64, u64) + Send),
-    ) -> BoxFuture<'c, Result<(u64, u64), Error>> {
-        Box::pin(async { Ok((0, 0)) })
-    }
+        report: &'c mut (dyn FnMut(u64, u64) + Send),
+    ) -> BoxFuture<'c, Result<(u64, u64), Error>>;
 
     /// Calls `observer` with the changes of each commit, in commit order, one call at a time. It blocks the writer,
     /// so it must be fast. Commits by other processes on the same store are reported too, in the same order
@@ -259,31 +237,22 @@ pub trait EventStore: Send + Sync + 'static {
 
     /// Removes an observer that was passed to [`observe`](Self::observe) (STORE-L04). An observer must not call this.
     /// [`Observing`](crate::Observing) calls it on drop.
-    fn unobserve(&self, _observer: &Observer) {}
+    fn unobserve(&self, observer: &Observer);
 
     /// Adds the optional indexes that the store lacks. New events are indexed from now on, and older ones by
-    /// [`build_indexes`](Self::build_indexes). Results never depend on them, so by default nothing happens (STORE-I01).
-    fn set_indexes(&self, _wanted: crate::Indexes) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    /// [`build_indexes`](Self::build_indexes). Results never depend on them (STORE-I01).
+    fn set_indexes(&self, wanted: Indexes) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Completes the optional indexes, in steps that let other writes run in between. Any process can continue the work.
-    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Returns the quarantine, which keeps removed events so that they can be restored (STORE-Q01). All of Esker's
     /// engines have one.
-    fn quarantine(&self) -> Option<&dyn Quarantine> {
-        None
-    }
+    fn quarantine(&self) -> Option<&dyn Quarantine>;
 
-    /// Returns the part of the store that knows the room (NIP-29 group) of each event (STORE-A01). A wrapper must
-    /// forward this method. Otherwise a reply that only inherits its parent's room is treated as public.
-    #[doc(hidden)]
-    fn audiences(&self) -> Option<&dyn crate::audience::Audiences> {
-        None
-    }
+    /// Returns the part of the store that knows the room (NIP-29 group) of each event (STORE-A01). With `None`,
+    /// a reply that only inherits its parent's room is treated as public.
+    fn audiences(&self) -> Option<&dyn Audiences>;
 
     /// Returns the change log, which records every accepted and removed event so that readers can resume where they
     /// left off (STORE-L01).
@@ -291,19 +260,15 @@ pub trait EventStore: Send + Sync + 'static {
 
     /// Returns `true` if the store supports filters with a `search` (NIP-50). Otherwise such filters match nothing
     /// (STORE-S05).
-    fn has_search(&self) -> bool {
-        false
-    }
+    fn has_search(&self) -> bool;
 
     /// Closes the store once all earlier calls have completed, been reported and returned their results. Later
     /// calls return [`Error::Closed`].
     fn close(&self) -> BoxFuture<'_, ()>;
 
     /// Resolves once the store is closed and its observers have received the last commit. Live queries end
-    /// then (LIVE-20). The default never resolves.
-    fn closed(&self) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::pending())
-    }
+    /// then (LIVE-20).
+    fn closed(&self) -> BoxFuture<'static, ()>;
 }
 
 /// Statistics for a store.

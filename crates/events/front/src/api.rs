@@ -5,15 +5,11 @@ pub use esker_events_api::{
     Accepted, BoxFuture, Change, ChangeLog, Check, CheckReport, Clock, Cursor, Detail, Error, EventStore,
     Filters, Finding, Gap, Guard, Guarded, KindStats, LogPage, LogPosition, Observer, Observing, Options,
     Outcome, Outline, Page, PageLimits, Part, Position, Quarantine, Query, Reason, Reconcile, Refused,
-    Rejection, Removal, Reporter, Stats, log::NoPosition, quarantine, search::TooManyWords, turn,
+    Rejection, Removal, Reporter, States, Stats, log::NoPosition, quarantine, search::TooManyWords, turn,
 };
-// The rules that engines share. Older programs may import them from here.
-#[doc(hidden)]
-pub use esker_events_api::{
-    Address, BatchFacts, Decision, Effects, Facts, FactsRequest, Progress, Selection, Targets, address,
-    admission, change, check, cursor, decide, deletion, facts, keys, log, outcome, query, recent,
-    reconciliation, replacement, search, selection, store, sums, vanish,
-};
+// A wrapper needs the name to forward `EventStore::audiences`. The trait's methods are internal.
+#[doc(no_inline)]
+pub use esker_events_api::audience::Audiences;
 #[doc(inline)]
 pub use esker_nostr::{Canonical, DistinctAuthors};
 

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use esker_events_api::{Clock, Error as StoreError, EventStore, Filters, Indexes, Outcome, Refused};
-use esker_live::{LiveQuery, Subscriber, internal::LiveStore};
+use esker_live::{LiveQuery, LiveStore, Subscriber};
 use esker_nostr::{Event, EventError, EventId, Filter};
 
 use crate::verify::verify_all;
@@ -243,6 +243,6 @@ impl Events {
     /// Waits for all earlier calls to complete, then closes the store. Later calls fail, and live queries and
     /// subscribers end.
     pub async fn close(&self) {
-        self.live.close().await;
+        self.store.close().await;
     }
 }

@@ -15,19 +15,9 @@ pub use crate::write_turn::open_postgres as open_postgres_with_coordination;
 /// Opens the events of a database such as `postgres://user@host/database`. `create` allows to create a schema that is
 /// missing. Call this on a tokio runtime, which the store uses from then on. The URL takes the options of libpq and `schema`,
 /// `pool_size` and `listener`.
+#[cfg(feature = "postgres")]
 pub async fn open_postgres(
     url: &str,
-    options: Options,
-    create: bool,
-) -> Result<Arc<dyn EventStore>, StoreError> {
-    open_postgres_with_replicas(url, &[], options, create).await
-}
-
-/// As [`open_postgres`], with the URLs of read replicas (STORE-K11).
-#[cfg(feature = "postgres")]
-pub async fn open_postgres_with_replicas(
-    url: &str,
-    replicas: &[&str],
     options: Options,
     create: bool,
 ) -> Result<Arc<dyn EventStore>, StoreError> {
@@ -37,22 +27,13 @@ pub async fn open_postgres_with_replicas(
         create,
         ..DatabaseOptions::default()
     };
-    let store = PostgresStore::open(url, options, database).await?;
-    for url in replicas {
-        store.add_replica(*url);
-    }
-    Ok(Arc::new(store))
+    Ok(Arc::new(PostgresStore::open(url, options, database).await?))
 }
 
 /// Fails, because this build leaves PostgreSQL out.
 #[cfg(not(feature = "postgres"))]
 #[expect(clippy::unused_async, reason = "the signature is the same in every build")]
-pub async fn open_postgres_with_replicas(
-    _: &str,
-    _: &[&str],
-    _: Options,
-    _: bool,
-) -> Result<Arc<dyn EventStore>, StoreError> {
+pub async fn open_postgres(_: &str, _: Options, _: bool) -> Result<Arc<dyn EventStore>, StoreError> {
     Err(StoreError::Engine(
         "this build has no PostgreSQL support: enable the feature `postgres`".into(),
     ))

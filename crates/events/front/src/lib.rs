@@ -110,7 +110,6 @@
 )]
 
 pub mod api;
-mod deprecated;
 mod events;
 #[doc(hidden)]
 pub mod internal;
@@ -125,10 +124,6 @@ mod verify;
 mod write_turn;
 
 pub use bytes::Bytes;
-#[expect(deprecated, reason = "older programs import these")]
-pub use deprecated::{
-    SEARCH_MEMORY, check_search, open_postgres, postgres_name, rebuild_search, with_search,
-};
 pub use esker_events_api::{EventStore, Indexes, Options, Outcome, Refused, Rejection};
 #[cfg(feature = "sync")]
 pub use esker_events_sync::{
@@ -142,8 +137,8 @@ pub use esker_nostr::{
 pub use events::{Error, Events};
 #[cfg(feature = "sync")]
 pub use mirror::Mirror;
-pub use open::{open, open_path, open_with, search_folder};
-pub use preset::{Preset, Settings};
+pub use open::{open, open_path, search_folder};
+pub use preset::Preset;
 #[cfg(feature = "coord")]
 pub use {
     esker_coord as coord,

@@ -1,8 +1,4 @@
 //! Opens an event store on the engine that a URL names: SQLite, PostgreSQL or memory.
-//!
-//! A `Preset` holds the settings, optional indexes and resource sizes of a store. The preset of an app (`client`) has
-//! `is_small` set, and gets fewer threads and smaller caches than that of a relay. The parameter `of_url` is the text
-//! of the options in a SQLite URL, such as `adopt=true`. A *budget* is the time limit of a query.
 
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
@@ -12,7 +8,7 @@ use esker_db_api::location::Location;
 use esker_events_api::{Error as StoreError, EventStore};
 
 use crate::{
-    Error, Events, Preset, Settings,
+    Error, Events, Preset,
     internal::{build_indexes, open_postgres, postgres_name, with_search},
 };
 
@@ -21,18 +17,13 @@ use crate::{
 /// `store` is a path, `sqlite:PATH`, `memory:` or `postgres://user@host/database`. A missing file is created. A URL
 /// takes the same options as in `esker-coord`, such as `sqlite:app.db?adopt=true`.
 pub async fn open(store: &str) -> Result<Events, Error> {
-    open_with(store, Settings::client()).await
+    Preset::client().open(store).await
 }
 
 /// Opens the events of an app in a file, which is created if it is missing. Unlike [`open()`], this takes any path, and never
 /// reads it as a URL.
 pub async fn open_path(path: impl AsRef<Path>) -> Result<Events, Error> {
     Preset::client().open_path(path).await
-}
-
-/// Like [`open()`], with other settings.
-pub async fn open_with(store: &str, settings: Settings) -> Result<Events, Error> {
-    Preset::from(settings).open(store).await
 }
 
 impl Preset {
@@ -49,11 +40,12 @@ impl Preset {
     }
 
     async fn open_location(self, location: Location) -> Result<Events, Error> {
-        let options = self.settings.options.clone();
+        self.check()?;
+        let options = self.options.clone();
         let events: Arc<dyn EventStore> = match &location {
             // `true` creates the schema if it is missing.
             Location::Postgres(url) => open_postgres(url, options, true).await?,
-            Location::Sqlite(path, of_url) => open_sqlite(path.clone(), of_url, &self).await?,
+            Location::Sqlite(path, url_options) => open_sqlite(path.clone(), url_options, &self).await?,
             // This is `Location::Memory`. The enum is non-exhaustive.
             _ => Arc::new(esker_events_memory::MemoryStore::open(options)),
         };
@@ -77,8 +69,8 @@ impl Preset {
         events.set_indexes(self.indexes.clone()).await?;
         build_indexes(Arc::clone(&events));
 
-        if self.settings.search {
-            let budget = self.settings.options.query_budget;
+        if self.has_search {
+            let budget = self.options.query_budget;
             events = if self.is_small {
                 with_client_search(events, folder, budget)?
             } else {
@@ -86,7 +78,7 @@ impl Preset {
                 with_search(events, folder, budget, false).await?
             };
         }
-        Ok(Events::new(events, self.indexes, self.settings.options.clock))
+        Ok(Events::new(events, self.indexes, self.options.clock))
     }
 }
 
@@ -116,16 +108,26 @@ fn with_client_search(
     Ok(store)
 }
 
-/// Parses the path or URL of a store, and refuses an unknown scheme.
+/// Parses the path or URL of a store.
 pub(crate) fn locate(store: &str) -> Result<Location, Error> {
+    let location = Location::of(store);
     match (store.strip_prefix("sqlite:"), store.split_once("://")) {
-        // `Location::of` decodes `%` escapes and splits off options, which earlier releases did not. So an existing
-        // file with exactly this name takes precedence.
-        (Some(path), _) if Path::new(path).is_file() => Ok(Location::Sqlite(path.into(), String::new())),
+        // Opening the decoded path would create an empty store beside the file that the caller may mean.
+        (Some(literal), _)
+            if Path::new(literal).is_file()
+                && !matches!(&location, Ok(Location::Sqlite(path, _)) if path == Path::new(literal)) =>
+        {
+            let slashes = if literal.starts_with("//") { "//" } else { "" };
+            let escaped = literal.replace('%', "%25").replace('?', "%3F");
+            Err(Error::Location(format!(
+                "the file `{literal}` exists, but the URL `{store}` does not name it; to open that file, write \
+                 `sqlite:{slashes}{escaped}`, and to open another one, give its plain path"
+            )))
+        }
         (None, Some((scheme, _))) if !matches!(scheme, "postgres" | "postgresql") => {
             Err(Error::Url(scheme.into()))
         }
-        _ => Location::of(store).map_err(Error::Location),
+        _ => location.map_err(Error::Location),
     }
 }
 
@@ -138,21 +140,25 @@ pub fn search_folder(store: impl AsRef<Path>) -> PathBuf {
 
 /// Creates or migrates the schema of a SQLite file, and opens its store.
 #[cfg(feature = "sqlite")]
-async fn open_sqlite(path: PathBuf, of_url: &str, preset: &Preset) -> Result<Arc<dyn EventStore>, Error> {
-    let url = of_url.to_owned();
+async fn open_sqlite(
+    path: PathBuf,
+    url_options: &str,
+    preset: &Preset,
+) -> Result<Arc<dyn EventStore>, Error> {
+    let url = url_options.to_owned();
     let open = move |options, settings| {
         esker_db_sqlite::internal::ensure_migrated(&path, &url, &[esker_events_sqlite::SCHEMA])
             .map_err(|error| StoreError::Engine(Box::new(error)))?;
         esker_events_sqlite::SqliteStore::open(&path, options, settings)
     };
-    Ok(Arc::new(on_sqlite(of_url, preset, open).await?))
+    Ok(Arc::new(on_sqlite(url_options, preset, open).await?))
 }
 
 /// Combines the preset with the URL's options, which take precedence, and passes the result to `open` on a blocking
 /// thread.
 #[cfg(feature = "sqlite")]
 pub(crate) async fn on_sqlite<T: Send + 'static>(
-    of_url: &str,
+    url_options: &str,
     preset: &Preset,
     open: impl FnOnce(crate::Options, esker_events_sqlite::Settings) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Error> {
@@ -163,8 +169,11 @@ pub(crate) async fn on_sqlite<T: Send + 'static>(
     } else {
         Settings::default()
     };
-    let read_budget = settings.database.set_from_url(of_url).map_err(Error::Location)?;
-    let mut options = preset.settings.options.clone();
+    let read_budget = settings
+        .database
+        .set_from_url(url_options)
+        .map_err(Error::Location)?;
+    let mut options = preset.options.clone();
     options.query_budget = read_budget.unwrap_or(options.query_budget);
 
     // Opening may take a while, for example when an older file is brought up to date.

@@ -1,45 +1,8 @@
 //! The choices with which a store is opened (STORE-I02).
 
-use esker_events_api::{Indexes, Options};
+use esker_events_api::{Error, Indexes, Options};
 
-/// The settings of a store.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// The rules of the store.
-    pub options: Options,
-    /// Answers filters with a `search`. It needs the feature `search`.
-    pub search: bool,
-}
-
-impl Settings {
-    /// The settings of an app: expired events are not shown, the cache is small, and searches are answered if the build can do that.
-    pub fn client() -> Self {
-        Self {
-            options: Options {
-                hide_expired: true,
-                cached_bytes: 4 << 20,
-                ..Options::default()
-            },
-            search: crate::HAS_SEARCH,
-        }
-    }
-
-    /// The settings of a relay with this public URL: those of an app with a larger cache, and requests to vanish may name the URL (NIP-62).
-    pub fn relay(url: impl Into<String>) -> Self {
-        let mut settings = Self::client();
-        settings.options.cached_bytes = Options::default().cached_bytes;
-        settings.options.relay_url = Some(url.into());
-        settings
-    }
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self::client()
-    }
-}
-
-/// The settings, the optional indexes and the resources of a store. Any preset can open any store.
+/// The options, the optional indexes and the resources of a store. Any preset can open any store.
 ///
 /// ```
 /// use esker_events::{Filter, Preset};
@@ -54,7 +17,8 @@ impl Default for Settings {
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Preset {
-    pub(crate) settings: Settings,
+    pub(crate) options: Options,
+    pub(crate) has_search: bool,
     /// The optional indexes that opening adds to the store, if it lacks them.
     pub(crate) indexes: Indexes,
     /// True for an app, which gets fewer threads and smaller caches than a relay.
@@ -62,14 +26,45 @@ pub struct Preset {
 }
 
 impl Preset {
-    /// For an app: one thread for reads, small caches, and no optional index.
+    /// For an app: one thread for reads, small caches, and no optional index. Expired events are hidden.
     pub fn client() -> Self {
-        Settings::client().into()
+        Self {
+            options: Options {
+                hide_expired: true,
+                cached_bytes: 4 << 20,
+                ..Options::default()
+            },
+            has_search: crate::HAS_SEARCH,
+            indexes: Indexes::default().author_tags(false),
+            is_small: true,
+        }
     }
 
     /// For a relay with this public URL: a thread for reads on each core, large caches, and an index of each tag with its author.
+    /// Expired events are hidden, and requests to vanish may name the URL (NIP-62).
     pub fn relay(url: impl Into<String>) -> Self {
-        Settings::relay(url).into()
+        Self {
+            options: Options {
+                hide_expired: true,
+                relay_urls: vec![url.into()],
+                ..Options::default()
+            },
+            has_search: crate::HAS_SEARCH,
+            indexes: Indexes::default().author_tags(true),
+            is_small: false,
+        }
+    }
+
+    /// Changes the store's [`Options`], such as its clock, its query budget or the URLs of its relay.
+    pub fn options(mut self, edit: impl FnOnce(&mut Options)) -> Self {
+        edit(&mut self.options);
+        self
+    }
+
+    /// Chooses whether the store answers filters with a `search`. That needs the feature `search`, and is then the default.
+    pub fn search(mut self, is_wanted: bool) -> Self {
+        self.has_search = is_wanted;
+        self
     }
 
     /// Lets filters use the tags with this name, such as `title`. A new index is built in the background.
@@ -87,16 +82,18 @@ impl Preset {
         self.indexes = self.indexes.author_tags(is_wanted);
         self
     }
-}
 
-/// The preset of a relay if the settings have a relay's URL, and otherwise that of an app.
-impl From<Settings> for Preset {
-    fn from(settings: Settings) -> Self {
-        let is_relay = settings.options.relay_url.is_some();
-        Self {
-            settings,
-            indexes: Indexes::default().author_tags(is_relay),
-            is_small: !is_relay,
+    /// Refuses several URLs in one text, because the store would ignore the requests to vanish that name one of them.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        if self
+            .options
+            .relay_urls
+            .iter()
+            .any(|url| url.split_whitespace().count() > 1)
+        {
+            let text = "a relay's URL contains a space; give each URL its own entry in `Options::relay_urls`";
+            return Err(Error::Engine(text.into()));
         }
+        Ok(())
     }
 }

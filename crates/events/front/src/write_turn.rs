@@ -41,12 +41,13 @@ pub async fn open_with_coordination(store: &str) -> Result<(Events, Store), Erro
 impl Preset {
     /// Like [`open_with_coordination`], with this preset.
     pub async fn open_with_coordination(self, store: &str) -> Result<(Events, Store), Error> {
+        self.check()?;
         let location = locate(store)?;
         let (events, coordination) = match &location {
             // No read replicas, and a missing schema is created.
-            Location::Postgres(url) => open_postgres(url, &[], self.settings.options.clone(), true).await?,
+            Location::Postgres(url) => open_postgres(url, &[], self.options.clone(), true).await?,
             #[cfg(feature = "sqlite")]
-            Location::Sqlite(path, of_url) => open_sqlite(path.clone(), of_url, &self).await?,
+            Location::Sqlite(path, url_options) => open_sqlite(path.clone(), url_options, &self).await?,
             // Stores in memory share no database, and are opened separately. A file also gets here if the build has no
             // SQLite, and then fails to open.
             _ => {
@@ -71,13 +72,17 @@ fn failed(error: impl std::error::Error + Send + Sync + 'static) -> StoreError {
     StoreError::Engine(Box::new(error))
 }
 
-/// Opens a SQLite file with the tables of both stores. `of_url` has the options of its URL, such as `adopt=true`.
+/// Opens a SQLite file with the tables of both stores. `url_options` has the options of its URL, such as `adopt=true`.
 #[cfg(feature = "sqlite")]
-async fn open_sqlite(path: std::path::PathBuf, of_url: &str, preset: &Preset) -> Result<StorePair, Error> {
+async fn open_sqlite(
+    path: std::path::PathBuf,
+    url_options: &str,
+    preset: &Preset,
+) -> Result<StorePair, Error> {
     use esker_coord::sqlite::{Database, SCHEMA, Settings as Usual, SqliteEngine};
     use esker_events_sqlite::{SCHEMA as EVENTS, Settings, SqliteStore};
 
-    let url = of_url.to_owned();
+    let url = url_options.to_owned();
     let open = move |options, settings: Settings| {
         esker_db_sqlite::internal::ensure_migrated(&path, &url, &[SCHEMA, EVENTS]).map_err(failed)?;
         let database = Database::open(&path, settings.database.clone(), &[SCHEMA, EVENTS]).map_err(failed)?;
@@ -87,7 +92,7 @@ async fn open_sqlite(path: std::path::PathBuf, of_url: &str, preset: &Preset) ->
         } = Usual::default();
         Ok((events, Store::new(SqliteEngine::on(database, clock, read_budget))))
     };
-    crate::open::on_sqlite(of_url, preset, open).await
+    crate::open::on_sqlite(url_options, preset, open).await
 }
 
 /// Opens both components of a database on one handle. The events use the read replicas at these URLs (STORE-K11).

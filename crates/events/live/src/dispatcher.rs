@@ -25,13 +25,11 @@ use esker_events_api::{
 use esker_nostr::{Canonical, Filter};
 
 use crate::{
-    Budget, Counters, FilterIndex, Observation,
+    Budget, Counters, FilterIndex, Observation, Registration, Sink,
     batch::BatchEnd,
     observer::Delivery,
     queue::{Command, Queue, Target},
 };
-#[doc(no_inline)]
-pub use crate::{Registration, Sink};
 
 /// The options of a dispatcher.
 #[derive(Debug, Clone)]

@@ -49,6 +49,7 @@ pub use frame::Frame;
 pub use index::FilterIndex;
 pub use live_query::{LiveQuery, Update};
 pub use live_results::LiveResults;
+pub use live_store::LiveStore;
 pub use memory::{Account, Budget, Charge};
 pub use observation::{Ended, Observation};
 pub use observer::Observed;
@@ -57,9 +58,3 @@ pub use registration::Registration;
 pub use sink::Sink;
 pub use subscriber::{Lagged, Subscriber};
 pub use subscription::Subscription;
-
-/// Parts that `esker-events` shares with this crate. They may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::live_store::LiveStore;
-}

@@ -43,20 +43,6 @@ impl LiveStore {
         self.feed(filters, Delivery::Changes).map(Subscriber::new)
     }
 
-    /// Closes the store. Its readers end even if it does not implement [`EventStore::closed`].
-    pub async fn close(&self) {
-        self.store.close().await;
-
-        let running = self
-            .dispatcher
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .upgrade();
-        if let Some(attached) = running {
-            attached.dispatcher.queue.stop();
-        }
-    }
-
     fn feed(&self, filters: Filters, delivery: Delivery) -> Result<ChangeFeed, Error> {
         if self.store.closed().now_or_never().is_some() {
             return Err(Error::Closed);

@@ -16,10 +16,8 @@ use std::{
 use esker_events_api::{Change, Filters};
 use tokio::sync::mpsc;
 
-#[doc(no_inline)]
-pub use crate::observer::Observed;
 use crate::{
-    observer::{Delivery, Message, ObservationSender},
+    observer::{Delivery, Message, ObservationSender, Observed},
     queue::{Queue, Target},
     registration::Registration,
 };

@@ -10,7 +10,6 @@ pub trait Sink: Send + Sync {
     fn deliver(&self, offset: Option<i64>, event: &Bytes);
 
     /// Returns `false` for a matching event that this sink must not get.
-    #[doc(hidden)]
     fn wants(&self, _event: &esker_nostr::Event) -> bool {
         true
     }

@@ -206,7 +206,6 @@ impl Subscription {
     }
 
     /// Ends the stored part of a successor whose client has its `EOSE` already.
-    #[doc(hidden)]
     pub fn stored_done_without_eose(&self) {
         let mut state = self.lock();
         if state.phase == Phase::Stored && !state.replaced {

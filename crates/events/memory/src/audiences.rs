@@ -103,4 +103,8 @@ impl Audiences for MemoryStore {
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {
         done(self.read(|rows| self.page_of(rows, query, &reach)).flatten())
     }
+
+    fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
+        done(Ok(()))
+    }
 }

@@ -12,6 +12,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use esker_events_api::{
     Address, BoxFuture, Effects, Error, Options, Outcome, PageLimits, Reason, Targets,
     quarantine::{self, Case, Destination, Held, Quarantine},
@@ -168,10 +169,25 @@ impl Quarantine for MemoryStore {
 
     /// Returns the change log's offsets of the stored requests to vanish that name this relay or all relays.
     fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
-        let is_honoured = |event: &Event| vanish::honours(event, self.options.relay_url.as_deref());
+        let is_honoured = |event: &Event| vanish::honours(event, &self.options.relay_urls);
         done(self.read(|rows| {
             let requests = rows.all().into_iter().filter(|(_, event)| is_honoured(event));
             requests.map(|(offset, _)| offset).collect()
         }))
+    }
+
+    /// Events in memory are never damaged.
+    fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
+        done(Ok(Vec::new()))
+    }
+
+    fn set_aside(&self, _: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>> {
+        done(Ok(0))
+    }
+
+    fn honour_request(&self, _: i64, _: PublicKey, _: i64) -> BoxFuture<'_, Result<(), Error>> {
+        done(Err(Error::Engine(
+            "a store in memory cannot take over a request to vanish".into(),
+        )))
     }
 }

@@ -22,8 +22,8 @@ use std::{
 
 use esker_events_api::{
     Accepted, BatchFacts, BoxFuture, Change, ChangeLog, Check, Cursor, Decision, Error, EventStore,
-    FactsRequest, Filters, KindStats, LogPage, LogPosition, Observer, Options, Outcome, Page, PageLimits,
-    Position, Progress, Quarantine, Query, Reason, Refused, Reporter, Stats,
+    FactsRequest, Filters, Guard, Indexes, KindStats, LogPage, LogPosition, Observer, Options, Outcome, Page,
+    PageLimits, Position, Progress, Quarantine, Query, Reason, Refused, Reporter, Stats,
     admission::{is_expired, position},
     audience::{self, Audiences, Reach},
     quarantine,
@@ -397,6 +397,47 @@ impl EventStore for MemoryStore {
         self.open.close();
         done(())
     }
+
+    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
+        Box::pin(Page::guarded(self, query, guard))
+    }
+
+    fn has_search(&self) -> bool {
+        false
+    }
+
+    fn is_known_duplicate(&self, _: &Event) -> bool {
+        false
+    }
+
+    fn readers(&self) -> usize {
+        std::thread::available_parallelism().map_or(2, std::num::NonZero::get)
+    }
+
+    /// A request to vanish removes its events at once.
+    fn finish_removals(&self) -> BoxFuture<'_, Result<(), Error>> {
+        done(Ok(()))
+    }
+
+    fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
+        done(Ok(()))
+    }
+
+    fn compact<'c>(
+        &'c self,
+        _: &'c mut (dyn FnMut(u64, u64) + Send),
+    ) -> BoxFuture<'c, Result<(u64, u64), Error>> {
+        done(Ok((0, 0)))
+    }
+
+    /// This engine scans all events, and needs no index.
+    fn set_indexes(&self, _: Indexes) -> BoxFuture<'_, Result<(), Error>> {
+        done(Ok(()))
+    }
+
+    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
+        done(Ok(()))
+    }
 }
 
 impl ChangeLog for MemoryStore {
@@ -452,6 +493,19 @@ impl ChangeLog for MemoryStore {
 
     fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
         done(self.read(|rows| rows.save_state(name, state)))
+    }
+
+    fn flushed(&self, _: i64) -> BoxFuture<'_, Result<(), Error>> {
+        done(Ok(()))
+    }
+
+    /// A log in memory has no copies, so it never loses commits.
+    fn resume_after(&self, _: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
+        done(Ok(()))
+    }
+
+    fn fork(&self, _: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
+        done(Ok(None))
     }
 }
 

@@ -120,4 +120,9 @@ impl ChangeLog for PostgresStore {
                 .map_err(error)
         })
     }
+
+    /// PostgreSQL shows a commit only after it has flushed it.
+    fn flushed(&self, _: i64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
 }

@@ -20,11 +20,10 @@ use esker_db_postgres::{
     internal::{check_standbys, patience},
 };
 use esker_events_api::{
-    BoxFuture, ChangeLog, Check, Cursor, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
-    Outcome, Outline, Page, PageLimits, Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter,
-    Stats,
+    BoxFuture, ChangeLog, Check, Cursor, Detail, Error, EventStore, Filters, Guard, Indexes, Observer,
+    Options, Outcome, Outline, Page, PageLimits, Pager, Position, Progress, Quarantine, Query, Reconcile,
+    Refused, Reporter, Stats,
     audience::{self, Audiences, Reach, Reaches},
-    internal::Pager,
     quarantine,
     turn::Begun,
 };
@@ -529,5 +528,27 @@ impl EventStore for PostgresStore {
             let _ = timeout(FINAL_DELIVERY_TIMEOUT, self.writer.catch_up()).await;
             self.database().close().await;
         })
+    }
+
+    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
+        Box::pin(Page::guarded(self, query, guard))
+    }
+
+    fn has_search(&self) -> bool {
+        false
+    }
+
+    /// Only the server knows what is stored, and this call must not wait.
+    fn is_known_duplicate(&self, _: &Event) -> bool {
+        false
+    }
+
+    fn readers(&self) -> usize {
+        std::thread::available_parallelism().map_or(2, std::num::NonZero::get)
+    }
+
+    /// A request to vanish removes its rows in its own commit.
+    fn finish_removals(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
     }
 }

@@ -21,10 +21,9 @@ use std::{
 
 use bytes::Bytes;
 use esker_events_api::{
-    Cursor, Error, EventStore, Filters, Page, PageLimits, Query,
+    Cursor, Error, EventStore, Filters, Page, PageLimits, Pager, Query,
     admission::position,
     audience::Reach,
-    internal::Pager,
     search::{Expression, searches},
 };
 use esker_nostr::{Canonical, EventId, Filter};

@@ -17,10 +17,11 @@ use std::{
 use bytes::Bytes;
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Detail, Error, EventStore, Filters, Guard, Guarded, Indexes, LogPosition,
-    Observer, Outcome, Outline, Page, Position, Quarantine, Query, Reconcile, Refused, Reporter, Stats,
+    Observer, Outcome, Outline, Page, Pager, Position, Quarantine, Query, Reconcile, Refused, Reporter,
+    Stats,
     admission::position,
     audience::{Audiences, Reach},
-    internal::{Pager, count_by_pages},
+    count_by_pages,
     search::searches,
     turn::Begun,
 };
@@ -72,9 +73,7 @@ impl SearchStore {
         }
     }
 
-    /// Adds search to an app's store, and starts indexing in the background (STORE-S09). The store must
-    /// implement [`EventStore::closed`].
-    #[doc(hidden)]
+    /// Adds search to an app's store, and starts indexing in the background (STORE-S09).
     pub fn for_client(
         store: Arc<dyn EventStore>,
         folder: Option<PathBuf>,
@@ -392,11 +391,6 @@ impl EventStore for SearchStore {
 
     fn reconcile(&self, step: Reconcile) -> BoxFuture<'_, Result<Answer, Error>> {
         self.store.reconcile(step)
-    }
-
-    #[expect(deprecated, reason = "a wrapper forwards every method")]
-    fn delete_id(&self, id: EventId) -> BoxFuture<'_, Result<bool, Error>> {
-        self.store.delete_id(id)
     }
 
     fn delete_expired(&self) -> BoxFuture<'_, Result<u64, Error>> {

@@ -29,10 +29,11 @@ use esker_db_sqlite::{
     internal::{Priority, check_free_space},
 };
 use esker_events_api::{
-    BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
-    Outcome, Outline, Page, Position, Quarantine, Query, Reason, Reconcile, Refused, Reporter, Stats,
+    BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Guard, Indexes, Observer,
+    Options, Outcome, Outline, Page, Position, Quarantine, Query, Reason, Reconcile, Refused, Reporter,
+    Stats,
     audience::{self, Audiences, Reaches},
-    internal::count_by_pages,
+    count_by_pages,
     recent::Recent,
     turn::Begun,
 };
@@ -547,5 +548,13 @@ impl EventStore for SqliteStore {
             self.observers.end(&self.database).await;
             self.database.close().await;
         })
+    }
+
+    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
+        Box::pin(Page::guarded(self, query, guard))
+    }
+
+    fn has_search(&self) -> bool {
+        false
     }
 }

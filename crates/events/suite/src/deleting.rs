@@ -307,7 +307,7 @@ pub async fn store_d06_a_request_acts_for_this_relay_or_all(world: World) {
         (&[RELAY], None, false),
     ] {
         let world = world
-            .open_with(|options| options.relay_url = url.map(Into::into))
+            .open_with(|options| options.relay_urls = url.into_iter().map(String::from).collect())
             .await;
         let (old, request) = (note(ALICE, 1, "old"), vanish(ALICE, 10, relays));
         world.put([&old, &request]).await;
@@ -322,17 +322,17 @@ pub async fn store_d06_a_request_acts_for_this_relay_or_all(world: World) {
 }
 
 pub async fn store_d09_a_request_may_name_any_url_of_the_store(world: World) {
-    let urls = format!("{RELAY}  wss://middle.example WS://Other.example:80/");
+    let urls = [RELAY, "wss://middle.example", "WS://Other.example:80/"].map(String::from);
     for (named, acts) in [
         (RELAY, true),
         ("wss://middle.example", true),
         ("ws://other.example", true),
         ("wss://other.example", false),
-        (&*urls, false),
+        (&*urls.join(" "), false),
         ("", false),
     ] {
         let world = world
-            .open_with(|options| options.relay_url = Some(urls.clone()))
+            .open_with(|options| options.relay_urls = urls.to_vec())
             .await;
         let old = note(ALICE, 1, "old");
         world.put([&old, &vanish(ALICE, 10, &[named])]).await;

@@ -383,6 +383,10 @@ pub async fn store_f18_a_search_passes_over_hidden_events(mut world: World) {
     world.put(hidden.iter().chain(&shown)).await;
     crate::guarding::hide_bob(&mut world);
     world.ranks(&[r#"{"search":"heron","limit":2}"#], &shown).await;
+
+    // A second guard, which would show Bob's events, neither brings them back nor loses the search.
+    world.store = crate::audiences::as_member_of_x(&world.store);
+    world.ranks(&[r#"{"search":"heron","limit":2}"#], &shown).await;
 }
 
 pub async fn store_a05_a_search_finds_the_events_of_the_rooms_that_it_reaches(mut world: World) {

@@ -335,7 +335,7 @@ pub async fn findings(store: &dyn EventStore, check: Check) -> Result<Vec<Findin
 fn usual() -> (Options, Clock) {
     let clock = Clock::manual(NOW);
     let options = Options {
-        relay_url: Some(RELAY.into()),
+        relay_urls: vec![RELAY.into()],
         clock: clock.clone(),
         ..Options::default()
     };

@@ -4,8 +4,8 @@ use std::{marker::PhantomData, sync::Arc};
 
 use bytes::Bytes;
 use esker_events_api::{
-    BoxFuture, Change, Error, EventStore, Filters, Observer, Options, Outcome, Page, Position, Query,
-    Refused, Stats, admission::position,
+    BoxFuture, Change, Check, Error, EventStore, Filters, Guard, Indexes, Observer, Options, Outcome, Page,
+    Position, Query, Refused, Reporter, Stats, admission::position, audience::Audiences, turn::Begun,
 };
 use esker_events_memory::MemoryStore;
 use esker_events_suite::{Engine, run_model};
@@ -118,6 +118,65 @@ impl<F: Fault> EventStore for Broken<F> {
     }
     fn close(&self) -> BoxFuture<'_, ()> {
         self.0.close()
+    }
+
+    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
+        Box::pin(Page::guarded(self, query, guard))
+    }
+
+    /// With audiences, guarded reads would bypass `page`.
+    fn audiences(&self) -> Option<&dyn Audiences> {
+        None
+    }
+
+    /// No fault depends on the removal of an observer.
+    fn unobserve(&self, _: &Observer) {}
+
+    fn is_known_duplicate(&self, event: &Event) -> bool {
+        self.0.is_known_duplicate(event)
+    }
+
+    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
+        self.0.begin_turn()
+    }
+
+    fn readers(&self) -> usize {
+        self.0.readers()
+    }
+
+    fn finish_removals(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.0.finish_removals()
+    }
+
+    fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.0.check_writable()
+    }
+
+    fn check<'c>(&'c self, check: Check, report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {
+        self.0.check(check, report)
+    }
+
+    fn compact<'c>(
+        &'c self,
+        report: &'c mut (dyn FnMut(u64, u64) + Send),
+    ) -> BoxFuture<'c, Result<(u64, u64), Error>> {
+        self.0.compact(report)
+    }
+
+    fn set_indexes(&self, wanted: Indexes) -> BoxFuture<'_, Result<(), Error>> {
+        self.0.set_indexes(wanted)
+    }
+
+    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.0.build_indexes()
+    }
+
+    fn has_search(&self) -> bool {
+        self.0.has_search()
+    }
+
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        self.0.closed()
     }
 }
 

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use axum::{body::Body, response::Response};
-use esker_events_api::internal::ReasonPrefix;
+use esker_events_api::ReasonPrefix;
 use hyper::{
     StatusCode,
     header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},

@@ -10,8 +10,7 @@ mod reports;
 use std::sync::Arc;
 
 use esker_events_api::{
-    Address, Change, Error, Guard as _, Guarded, PageLimits, Query, Targets, internal::Pager,
-    quarantine::Held,
+    Address, Change, Error, Guard as _, Guarded, PageLimits, Pager, Query, Targets, quarantine::Held,
 };
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, kind};
 

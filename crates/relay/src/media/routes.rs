@@ -12,7 +12,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use esker_db_api::BoxFuture;
-use esker_events_api::{Outcome, internal::ReasonPrefix};
+use esker_events_api::{Outcome, ReasonPrefix};
 use esker_nostr::{Event, EventFields as _, EventId, PublicKey};
 use hyper::{
     HeaderMap, Method, StatusCode,

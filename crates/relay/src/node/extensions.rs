@@ -290,7 +290,7 @@ impl Node {
         // A request counts only if it is addressed to this relay or to all relays. A key's latest request applies.
         let urls = self.settings().rules.info.all_urls();
         let mut vanished = Vanished::new();
-        for request in requests.filter(|request| vanish::honours(request, Some(&urls))) {
+        for request in requests.filter(|request| vanish::honours(request, &urls)) {
             let until = vanished.entry(request.pubkey()).or_insert(i64::MIN);
             *until = request.created_at().max(*until);
         }

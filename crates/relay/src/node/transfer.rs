@@ -16,7 +16,7 @@ use std::{
 };
 
 use esker_coord_api::internal::{Cell, ObjectKind, Row, Table, Tables, engine};
-use esker_events_api::{Change, LogPage, LogPosition, PageLimits, Query, internal::Pager};
+use esker_events_api::{Change, LogPage, LogPosition, PageLimits, Pager, Query};
 use esker_nostr::{EventFields as _, Filter, hex};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

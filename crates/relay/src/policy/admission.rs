@@ -107,7 +107,7 @@ async fn withdraws(node: &Node, request: &Event) -> Result<bool, Error> {
 
 /// True for a request to vanish that names this relay or all relays.
 fn is_honoured(node: &Node, request: &Event) -> bool {
-    vanish::honours(request, Some(&node.settings().rules.info.all_urls()))
+    vanish::honours(request, &node.settings().rules.info.all_urls())
 }
 
 /// True if a request withdraws a stored event.

@@ -3,7 +3,7 @@
 //! Each sender has a *leaky bucket*. Using an amount raises its level, and the level falls by `max` in each period. An
 //! amount that would raise the level above `max` has to wait. All times are in seconds.
 
-use std::{collections::HashMap, fmt, hash::Hash, net::IpAddr, panic::RefUnwindSafe, sync::Arc};
+use std::{collections::HashMap, fmt, hash::Hash, net::IpAddr, sync::Arc};
 
 use esker_nostr::{EventFields, PublicKey};
 use parking_lot::Mutex;
@@ -101,9 +101,6 @@ pub struct Rate {
     per_minute: u32,
     senders: Mutex<Senders<IpAddr>>,
 }
-
-// No panic leaves the counts half changed.
-impl RefUnwindSafe for Rate {}
 
 impl Rate {
     /// Creates a rate limit per IP address or IPv6 /64 network. Forged events count against it too.

@@ -1,6 +1,6 @@
 //! Read policies: rules of an embedding program, or of a plugin, for what a client may ask (RELAY-31).
 
-use std::future::ready;
+use std::{future::ready, sync::Arc};
 
 use esker_db_api::BoxFuture;
 use esker_nostr::{Filter, PublicKey};
@@ -19,6 +19,12 @@ pub trait ReadPolicy: Send + Sync {
 impl<F: Fn(ReadRequest<'_>) -> ReadVerdict + Send + Sync> ReadPolicy for F {
     fn check<'a>(&'a self, request: ReadRequest<'a>) -> BoxFuture<'a, ReadVerdict> {
         Box::pin(ready(self(request)))
+    }
+}
+
+impl<P: ReadPolicy + ?Sized> ReadPolicy for Arc<P> {
+    fn check<'a>(&'a self, request: ReadRequest<'a>) -> BoxFuture<'a, ReadVerdict> {
+        P::check(self, request)
     }
 }
 

@@ -13,8 +13,8 @@ use crate::{counters::Refusal, reason::PrefixedReason};
 pub(super) struct HonourableVanishRequests {
     /// True if the relay's own URL is configured.
     pub(super) url_is_known: bool,
-    /// All URLs of the relay, separated by spaces. Additional URLs may be configured even if the main one is not.
-    pub(super) urls: String,
+    /// All URLs of the relay. Additional URLs may be configured even if the main one is not.
+    pub(super) urls: Vec<String>,
 }
 
 impl Policy for HonourableVanishRequests {
@@ -24,7 +24,7 @@ impl Policy for HonourableVanishRequests {
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
         let event = offered.event;
-        if event.kind() != kind::VANISH || vanish::honours(event, Some(&self.urls)) {
+        if event.kind() != kind::VANISH || vanish::honours(event, &self.urls) {
             return Answer::ACCEPT;
         }
 

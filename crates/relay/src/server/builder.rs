@@ -46,16 +46,13 @@ use crate::{
     url::{OwnUrls, Url},
 };
 
-type RulesEdit = Box<dyn FnOnce(&mut Rules) + Send>;
-
 /// Builds a [`Server`]. `examples/custom_relay.rs` shows each part.
 #[derive(Default)]
 #[must_use]
 pub struct Builder {
     config: Config,
     listener: Option<net::TcpListener>,
-    /// The edits from `Builder::rules`, which are applied in order when the relay starts.
-    edits: Vec<RulesEdit>,
+    rules: Rules,
     has_private_app_data: bool,
     compresses_thoroughly: bool,
     indexes: Indexes,
@@ -76,33 +73,8 @@ pub struct Builder {
     interceptor: Option<Arc<dyn Interceptor>>,
 }
 
-/// Lets a relay store pictures and files.
-#[cfg(feature = "media")]
-pub fn with_media(
-    mut builder: Builder,
-    options: crate::media::MediaOptions,
-    storage: crate::media::Storage,
-) -> Builder {
-    let media = crate::media::Media::new(options, storage);
-    builder.services.extend(media.services());
-    builder.pages = media.pages();
-    builder.interceptor = Some(Arc::clone(&media) as _);
-    with_probe(builder, move || media.check())
-}
-
-/// Sets the connector of a relay's mirrors and web hooks.
-pub fn with_connector(builder: Builder, connector: Connector) -> Builder {
-    Builder { connector, ..builder }
-}
-
-/// Adds a check to the health report.
-pub fn with_probe(mut builder: Builder, probe: impl Fn() -> Finding + Send + Sync + 'static) -> Builder {
-    builder.probes.push(Arc::new(probe));
-    builder
-}
-
 impl Builder {
-    /// Sets the options that [`Config`] has. The other methods add to these, in whatever order they are called.
+    /// Sets the options that are fixed while the relay runs.
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
@@ -114,9 +86,9 @@ impl Builder {
         self
     }
 
-    /// Changes the [`Rules`], which start out with the values of the [`Config`].
-    pub fn rules(mut self, edit: impl FnOnce(&mut Rules) + Send + 'static) -> Self {
-        self.edits.push(Box::new(edit));
+    /// Changes the [`Rules`] with which the relay starts.
+    pub fn rules(mut self, edit: impl FnOnce(&mut Rules)) -> Self {
+        edit(&mut self.rules);
         self
     }
 
@@ -139,19 +111,19 @@ impl Builder {
         self
     }
 
-    /// Adds a policy for incoming events. It runs after the built-in ones and after [`Config::policies`].
+    /// Adds a policy for incoming events. It runs after the built-in ones and those added earlier.
     pub fn write_policy(mut self, policy: impl Policy + 'static) -> Self {
         self.write_policies.push(Arc::new(policy));
         self
     }
 
-    /// Adds a policy for the filters of clients. It runs after [`Config::read_plugin`].
+    /// Adds a policy for the filters of clients. It runs after those added earlier.
     pub fn read_policy(mut self, policy: impl ReadPolicy + 'static) -> Self {
         self.read_policies.push(Arc::new(policy));
         self
     }
 
-    /// Adds another relay to keep in sync with, after those of [`Config::mirrors`].
+    /// Adds another relay to keep in sync with.
     pub fn mirror(mut self, mirror: Mirror) -> Self {
         self.mirrors.push(mirror);
         self
@@ -187,6 +159,31 @@ impl Builder {
         self
     }
 
+    /// Lets the relay store pictures and files.
+    #[cfg(feature = "media")]
+    #[doc(hidden)]
+    pub fn media(mut self, options: crate::media::MediaOptions, storage: crate::media::Storage) -> Self {
+        let media = crate::media::Media::new(options, storage);
+        self.services.extend(media.services());
+        self.pages = media.pages();
+        self.interceptor = Some(Arc::clone(&media) as _);
+        self.probe(move || media.check())
+    }
+
+    /// Sets the connector of the relay's mirrors and web hooks.
+    #[doc(hidden)]
+    pub fn connector(mut self, connector: Connector) -> Self {
+        self.connector = connector;
+        self
+    }
+
+    /// Adds a check to the health report.
+    #[doc(hidden)]
+    pub fn probe(mut self, probe: impl Fn() -> Finding + Send + Sync + 'static) -> Self {
+        self.probes.push(Arc::new(probe));
+        self
+    }
+
     /// Listens, and starts the relay's threads. Must be called from a tokio runtime.
     pub fn build(mut self, store: Arc<dyn EventStore>) -> Result<Server, Error> {
         let wanted = self.config.listen;
@@ -211,7 +208,8 @@ impl Builder {
         })
     }
 
-    /// Adds the relay to a server as a virtual host, like [`Server::add`].
+    /// Adds the relay to a server as a virtual host: it serves the requests for the host name in its URL (RELAY-33).
+    /// It shares the first relay's port, connection limits and memory budget.
     pub fn add_to(self, server: &mut Server, store: Arc<dyn EventStore>) -> Result<Reloader, Error> {
         let site = self.start(store, &server.memory, server.address)?;
 
@@ -249,27 +247,14 @@ impl Builder {
             return Err(Error::Limit { name, least });
         }
 
-        let mut rules = Rules {
-            info: config.info,
-            operators: config.operators,
-            lists: config.lists,
-            groups: config.groups,
-            demands: config.demands,
-            retention: config.retention,
-            ..Rules::default()
-        };
-        for edit in self.edits {
-            edit(&mut rules);
-        }
+        let rules = self.rules;
         let urls = OwnUrls::new(&rules.info.url, &rules.info.other_urls);
         // Clients could not connect at a path that belongs to the console.
         if Url::parse(&rules.info.url).is_some_and(|url| url.is_console()) {
             return Err(Error::Path { url: rules.info.url });
         }
 
-        let write_policies = [config.policies, self.write_policies].concat();
-        let plugin = config.read_plugin.map(|plugin| plugin as Arc<dyn ReadPolicy>);
-        let read_policies: Vec<_> = plugin.into_iter().chain(self.read_policies).collect();
+        let (write_policies, read_policies) = (self.write_policies, self.read_policies);
         let app_data = kind::APP_DATA.into_iter().filter(|_| self.has_private_app_data);
 
         // The options that cannot change while the relay runs.
@@ -310,9 +295,8 @@ impl Builder {
         // Mirrored events reach no handler. `handlers.policy()` keeps them from bypassing the handlers in this way.
         let own_policies = [vec![handlers.policy()], community::policies(&node)].concat();
         let policies = Arc::new(Policies::new(&node, [write_policies, own_policies].concat()));
-        let mirrors = config.mirrors.into_iter().map(Mirror::new);
-        let mirrors = mirrors.chain(self.mirrors).collect();
-        let (mirror_services, mirror_panel) = mirrors::services(&node, &policies, mirrors, &self.connector);
+        let (mirror_services, mirror_panel) =
+            mirrors::services(&node, &policies, self.mirrors, &self.connector);
         let relay = Relay::start(&handlers, policies, read_policies, Arc::clone(memory))?;
 
         // The background work.

@@ -14,9 +14,9 @@ use std::{
 };
 
 use esker_events_api::{
-    Accepted, Change, Error, EventStore, Guard as _, LogPage, LogPosition, Observing, PageLimits, Query,
+    Accepted, Change, Error, EventStore, Guard as _, LogPage, LogPosition, Observing, PageLimits, Pager,
+    Query,
     audience::{self, Reaches},
-    internal::Pager,
 };
 use esker_nostr::{Canonical, Event, EventFields, Filter, SortedList, kind};
 use tokio::time::sleep;

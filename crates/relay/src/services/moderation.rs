@@ -39,8 +39,7 @@
 use std::{collections::BTreeMap, mem::take, sync::Arc, time::Duration};
 
 use esker_events_api::{
-    Change, Filters, Observing, PageLimits, Quarantine, Query,
-    internal::Pager,
+    Change, Filters, Observing, PageLimits, Pager, Quarantine, Query,
     quarantine::{Case, Destination},
 };
 use esker_nostr::{Canonical, EventFields, EventId, Filter};

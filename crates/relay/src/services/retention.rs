@@ -22,7 +22,7 @@ mod restoration;
 mod size;
 mod timeline;
 
-use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use esker_events_api::{Error, EventStore};
 use tokio::time::{Instant, sleep};
@@ -120,9 +120,8 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
 
 /// Removes old events from a store at once, without a quarantine.
 ///
-/// It is for callers that have a store, but no running relay. `AssertUnwindSafe` keeps this public type `UnwindSafe`,
-/// although `Settings` is not.
-pub struct Pruning(AssertUnwindSafe<Settings>);
+/// It is for callers that have a store, but no running relay.
+pub struct Pruning(Settings);
 
 impl Pruning {
     /// Creates a pruner from the rules and the groups that they name.
@@ -132,7 +131,7 @@ impl Pruning {
             retention,
             ..Rules::default()
         };
-        Self(AssertUnwindSafe(Settings::new(Fixed::default(), rules)))
+        Self(Settings::new(Fixed::default(), rules))
     }
 
     /// Removes the events that are too old, and returns one count for each rule, followed by one for the size

@@ -57,9 +57,8 @@ impl Default for Info {
 
 impl Info {
     /// Returns every URL by which a request to vanish (NIP-62) may name the relay, with `ws://` and with
-    /// `wss://`, separated by spaces (RELAY-224). Set the store's
-    /// [`relay_url`](esker_events_api::Options::relay_url) to this, unless it is empty.
-    pub fn all_urls(&self) -> String {
+    /// `wss://` (RELAY-224). Set the store's [`relay_urls`](esker_events_api::Options::relay_urls) to this.
+    pub fn all_urls(&self) -> Vec<String> {
         let mut all: Vec<String> = Vec::new();
         for url in std::iter::once(&self.url).chain(&self.other_urls) {
             all.extend(Url::parse(url).iter().flat_map(Url::with_both_schemes));
@@ -67,7 +66,7 @@ impl Info {
                 all.push(url.clone());
             }
         }
-        all.join(" ")
+        all
     }
 
     /// True if the relay's own URL is known.

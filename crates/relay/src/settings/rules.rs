@@ -22,9 +22,6 @@ pub struct Rules {
     pub lists: Lists,
     /// Groups of authors. The first matching group applies.
     pub groups: Vec<Group>,
-    /// The names of the groups whose members may publish their own events, but gain no right to read or to
-    /// upload files (RELAY-220). This overrides their [`Group::writes`].
-    pub write_only_groups: Vec<String>,
     /// The requirements on clients.
     pub demands: Demands,
     /// The rules for removing old events.
@@ -127,7 +124,6 @@ impl Default for Rules {
             operators: Vec::new(),
             lists: Lists::default(),
             groups: Vec::new(),
-            write_only_groups: Vec::new(),
             demands: Demands::default(),
             retention: Retention::default(),
             only_allowed_read: false,
@@ -216,8 +212,11 @@ pub struct Group {
     /// The maximum number of hops in the follow graph from these authors to a member.
     pub steps: usize,
     /// Whether members may write. `None` defers to the lists. `Some(true)` makes them allowed authors, who
-    /// also read a closed relay and upload files; for less, see [`Rules::write_only_groups`].
+    /// also read a closed relay and upload files; for less, see [`write_only`](Self::write_only).
     pub writes: Option<bool>,
+    /// Lets members publish their own events, without any right to read or to upload files (RELAY-220). This
+    /// overrides [`writes`](Self::writes).
+    pub write_only: bool,
     /// Overrides the number of events that each member may send per minute.
     pub events_per_minute: Option<u32>,
     /// Overrides the maximum size of a member's events, in bytes.

@@ -39,7 +39,7 @@ impl Settings {
         // The key's first group applies. `writes` is `Some(true)` if that group allows its members, and `Some(false)`
         // if it forbids them to write. It is `None` if the lists decide, as they do for a write-only group.
         let group = self.group_of(&[*key]);
-        let only_writes = group.is_some_and(|group| self.rules.write_only_groups.contains(&group.name));
+        let only_writes = group.is_some_and(|group| group.write_only);
         let writes = group.filter(|_| !only_writes).and_then(|group| group.writes);
         // `stored` has the operators' changes. An operator or a group that allows the key overrides the denied list.
         if self.stored.allows(Target::Author(*key)) == Some(true) || writes == Some(true) {

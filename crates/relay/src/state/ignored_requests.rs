@@ -16,7 +16,7 @@ use super::vanish::stored_after;
 use crate::{node::Node, services::ServiceError};
 
 const REMEDY: &str =
-    "give both stores one database handle, and set the store's `relay_url` to `Info::all_urls`";
+    "give both stores one database handle, and set the store's `relay_urls` to `Info::all_urls`";
 
 /// Stores each ignored request again, and warns of those that still have no effect.
 pub(super) async fn carry_out(node: &Node) -> Result<(), ServiceError> {
@@ -68,9 +68,7 @@ async fn ignored(node: &Node) -> Result<Vec<Arc<Event>>, esker_events_api::Error
     // A request for all relays does not depend on the URLs, so storing it again would change nothing.
     // `honours` tests only whether the request names one of `urls`. An `offset` is a position in the change log.
     requests.retain(|(offset, request)| {
-        !in_force.contains(offset)
-            && !vanish::names_all_relays(request)
-            && vanish::honours(request, Some(&urls))
+        !in_force.contains(offset) && !vanish::names_all_relays(request) && vanish::honours(request, &urls)
     });
     Ok(requests.into_iter().map(|(_, request)| request).collect())
 }

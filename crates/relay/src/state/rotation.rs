@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use esker_coord_api::{Error, Store};
-use esker_events_api::{Query, Refused, internal::Pager};
+use esker_events_api::{Pager, Query, Refused};
 use esker_nostr::{Event, EventFields as _, Filter, Keys, PublicKey};
 
 use crate::{

@@ -10,7 +10,7 @@
 
 use std::{mem::take, sync::Arc};
 
-use esker_events_api::{Accepted, Change, Observing, Query, internal::Pager};
+use esker_events_api::{Accepted, Change, Observing, Pager, Query};
 use esker_nostr::EventFields as _;
 use esker_nostr::{Event, Filter, kind};
 use parking_lot::Mutex;

@@ -10,7 +10,7 @@
 
 use std::collections::HashSet;
 
-use esker_events_api::{Error, Query, internal::Pager};
+use esker_events_api::{Error, Pager, Query};
 use esker_nostr::{Canonical, Event, EventFields as _, Filter, TagCondition, kind};
 
 use super::vanish::stored_after;

@@ -7,16 +7,14 @@ use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_events_api::{Clock, EventStore};
 use esker_nostr::{Event, EventFields, Keys};
-use esker_relay::{
-    Config,
-    internal::sign_in_path,
-    policy::{List, Lists},
-};
+use esker_relay::{Config, internal::sign_in_path};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 
-use crate::support::{NOW, Raw, TestRelay, config, hex, id, memory, note, patiently, until};
+use crate::support::{
+    NOW, Raw, TestRelay, add_operator, config, configured, hex, id, memory, note, patiently, until,
+};
 
 pub(crate) const OPERATOR: u64 = 100;
 
@@ -29,11 +27,10 @@ pub(crate) fn coordination() -> Store {
 /// A relay with one operator, on a store that others may share.
 pub(crate) fn node(coordination: &Store, events: &Arc<dyn EventStore>) -> TestRelay {
     let config = Config {
-        operators: vec![Keys::from_seed(OPERATOR).public()],
         coordination: Some(coordination.clone()),
         ..config()
     };
-    TestRelay::with_config(config, Arc::clone(events))
+    TestRelay::on(configured(config).rules(add_operator), Arc::clone(events))
 }
 
 pub(crate) fn alone() -> TestRelay {
@@ -220,18 +217,8 @@ async fn relay_10_only_operators_are_heard() {
 #[tokio::test]
 async fn relay_10_operators_decide_beside_the_lists_of_the_configuration() {
     let [alice, bob] = [1, 2].map(|seed| Keys::from_seed(seed).public());
-    let config = Config {
-        operators: vec![Keys::from_seed(OPERATOR).public()],
-        lists: Lists {
-            authors: List {
-                allowed: [alice].into_iter().collect(),
-                ..List::default()
-            },
-            ..Lists::default()
-        },
-        ..config()
-    };
-    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    let relay =
+        TestRelay::with_rules(move |rules| rules.lists.authors.allowed = [alice].into_iter().collect());
     let mut client = relay.connect().await;
     assert!(client.publish(&note(1, 1, "")).await.0);
     assert!(!client.publish(&note(2, 1, "")).await.0);

@@ -1,12 +1,9 @@
 //! Authentication (NIP-42), and the events that need it: private ones (RELAY-06) and protected ones (RELAY-07).
 
-use std::sync::Arc;
-
 use esker_nostr::{Event, Keys};
-use esker_relay::{Config, Demands};
 use serde_json::{Value, json};
 
-use crate::support::{Client, NOW, TestRelay, config, id, key, memory, note, sign, text, value};
+use crate::support::{Client, NOW, TestRelay, builder, id, key, note, sign, text, value};
 
 fn keys(seed: u64) -> Keys {
     Keys::from_seed(seed)
@@ -241,15 +238,10 @@ async fn relay_07_protected_events_are_taken_from_their_author_alone() {
 #[tokio::test]
 async fn relay_26_a_relay_can_demand_a_key_to_read_and_to_write() {
     for (auth_to_read, auth_to_write) in [(true, false), (false, true)] {
-        let config = Config {
-            demands: Demands {
-                auth_to_read,
-                auth_to_write,
-                ..Demands::default()
-            },
-            ..config()
-        };
-        let relay = TestRelay::with_config(config, Arc::new(memory()));
+        let relay = TestRelay::in_memory(builder().rules(|rules| {
+            rules.demands.auth_to_read = auth_to_read;
+            rules.demands.auth_to_write = auth_to_write;
+        }));
         let (mut client, own) = connect(&relay).await;
         let event = note(1, 0, "");
         for (question, is_refused) in [

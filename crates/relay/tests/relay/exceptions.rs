@@ -244,9 +244,9 @@ async fn relay_99_only_a_members_key_lifts_the_rate_and_the_budget_of_strangers(
 async fn relay_220_a_group_that_may_only_write_keeps_to_the_rate_of_strangers() {
     let relay = closed(|rules| {
         rules.stranger_events_per_minute = 1;
-        rules.write_only_groups = vec!["guests".into()];
         rules.groups.push(Group {
             name: "guests".into(),
+            write_only: true,
             authors: public_keys(&[STRANGER]),
             ..Group::default()
         });

@@ -9,8 +9,8 @@ use std::{
 };
 
 use esker_events_api::{
-    BoxFuture, ChangeLog, Error, EventStore, Filters, Observer, Outcome, Page, Position, Quarantine, Query,
-    Refused, Stats,
+    BoxFuture, ChangeLog, Check, Error, EventStore, Filters, Guard, Indexes, Observer, Outcome, Page,
+    Position, Quarantine, Query, Refused, Reporter, Stats, audience::Audiences, turn::Begun,
 };
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Event, EventId, PublicKey};
@@ -202,5 +202,57 @@ impl EventStore for Gated {
     }
     fn close(&self) -> BoxFuture<'_, ()> {
         self.inner.close()
+    }
+
+    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
+        Box::pin(Page::guarded(self, query, guard))
+    }
+
+    /// With audiences, guarded reads would bypass `page`.
+    fn audiences(&self) -> Option<&dyn Audiences> {
+        None
+    }
+
+    fn is_known_duplicate(&self, event: &Event) -> bool {
+        self.inner.is_known_duplicate(event)
+    }
+
+    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
+        self.inner.begin_turn()
+    }
+
+    fn readers(&self) -> usize {
+        self.inner.readers()
+    }
+
+    fn finish_removals(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.inner.finish_removals()
+    }
+
+    fn check<'c>(&'c self, check: Check, report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {
+        self.inner.check(check, report)
+    }
+
+    fn compact<'c>(
+        &'c self,
+        report: &'c mut (dyn FnMut(u64, u64) + Send),
+    ) -> BoxFuture<'c, Result<(u64, u64), Error>> {
+        self.inner.compact(report)
+    }
+
+    fn set_indexes(&self, wanted: Indexes) -> BoxFuture<'_, Result<(), Error>> {
+        self.inner.set_indexes(wanted)
+    }
+
+    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.inner.build_indexes()
+    }
+
+    fn has_search(&self) -> bool {
+        self.inner.has_search()
+    }
+
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        self.inner.closed()
     }
 }

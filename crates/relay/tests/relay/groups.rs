@@ -1,13 +1,11 @@
 //! Groups of authors with rights and limits of their own.
 
-use std::sync::Arc;
-
 use esker_nostr::Keys;
-use esker_relay::{Config, Demands, Group, Limits, Refusal, policy::Lists};
+use esker_relay::{Config, Group, Limits, Refusal};
 
 use crate::{
     authentication::with_keys,
-    support::{NOW, TestRelay, config, memory, note, until},
+    support::{NOW, TestRelay, builder, config, configured, note, until},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -17,35 +15,31 @@ async fn relay_27_a_group_has_rights_and_limits_of_its_own() {
         name: name.to_owned(),
         ..group
     };
-    let config = Config {
-        lists: Lists {
-            only_allowed: true,
-            ..Lists::default()
-        },
-        groups: vec![
-            group(
-                "banned",
-                Group {
-                    authors: [eve.public()].into_iter().collect(),
-                    writes: Some(false),
-                    ..Group::default()
-                },
-            ),
-            group(
-                "friends",
-                Group {
-                    authors: [ada.public()].into_iter().collect(),
-                    follows_of: [ada.public()].into_iter().collect(),
-                    steps: 1,
-                    writes: Some(true),
-                    events_per_minute: Some(3),
-                    ..Group::default()
-                },
-            ),
-        ],
-        ..config()
-    };
-    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    let groups = vec![
+        group(
+            "banned",
+            Group {
+                authors: [eve.public()].into_iter().collect(),
+                writes: Some(false),
+                ..Group::default()
+            },
+        ),
+        group(
+            "friends",
+            Group {
+                authors: [ada.public()].into_iter().collect(),
+                follows_of: [ada.public()].into_iter().collect(),
+                steps: 1,
+                writes: Some(true),
+                events_per_minute: Some(3),
+                ..Group::default()
+            },
+        ),
+    ];
+    let relay = TestRelay::in_memory(builder().rules(|rules| {
+        rules.lists.only_allowed = true;
+        rules.groups = groups;
+    }));
     let mut client = relay.connect().await;
     assert!(!client.publish(&note(2, 1, "nobody knows me yet")).await.0);
     let follows = [ben.public(), eve.public()].map(|key| vec!["p".to_owned(), key.to_string()]);
@@ -86,14 +80,12 @@ async fn relay_27_a_group_has_its_own_kinds_sizes_and_subscriptions() {
             limit_extra: 0,
             ..Limits::default()
         },
-        demands: Demands {
-            events_per_minute: 5,
-            ..Demands::default()
-        },
-        groups: vec![member],
         ..config()
     };
-    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    let relay = TestRelay::in_memory(configured(config).rules(|rules| {
+        rules.demands.events_per_minute = 5;
+        rules.groups = vec![member];
+    }));
     let mut client = relay.connect().await;
     let long = "x".repeat(1000);
     assert!(client.publish(&note(1, 1, &long)).await.0);

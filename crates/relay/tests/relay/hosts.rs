@@ -4,29 +4,23 @@ use std::{sync::Arc, time::Duration};
 
 use esker_events_api::EventStore as _;
 use esker_nostr::{EventFields as _, Filter};
-use esker_relay::{Config, Error, Info, Server, internal::with_store_check_interval};
+use esker_relay::{Builder, Error};
 
-use crate::support::{TestRelay, config, memory, note, until};
+use crate::support::{TestRelay, builder, memory, note, until};
 
-fn with_url(url: &str) -> Config {
-    Config {
-        info: Info {
-            url: url.into(),
-            ..Info::default()
-        },
-        ..config()
-    }
+fn with_url(url: &str) -> Builder {
+    builder().rules(|rules| rules.info.url = url.into())
 }
 
 #[tokio::test]
 async fn relay_33_each_client_gets_the_relay_of_the_host_that_it_names() {
     let (ours, theirs) = (Arc::new(memory()), Arc::new(memory()));
-    let mut server = Server::bind(with_url("wss://one.example"), ours.clone()).unwrap();
-    server
-        .add(with_url("wss://two.example/nostr"), theirs.clone())
+    let mut server = with_url("wss://one.example").build(ours.clone()).unwrap();
+    with_url("wss://two.example/nostr")
+        .add_to(&mut server, theirs.clone())
         .unwrap();
     for url in ["", "wss://ONE.example:8443/x", "wss://two.example"] {
-        let refused = server.add(with_url(url), Arc::new(memory()));
+        let refused = with_url(url).add_to(&mut server, Arc::new(memory()));
         assert!(matches!(refused, Err(Error::Host { .. })), "{url}");
     }
     let mut relay = TestRelay::run(server, ours);
@@ -55,11 +49,11 @@ async fn relay_33_each_client_gets_the_relay_of_the_host_that_it_names() {
 #[tokio::test]
 async fn relay_211_a_relay_without_its_store_closes_only_its_own_connections() {
     let stores = [Arc::new(memory()), Arc::new(memory())];
-    let mut server = Server::bind(with_url("wss://one.example"), stores[0].clone()).unwrap();
-    server
-        .add(with_url("wss://two.example"), stores[1].clone())
+    let mut server = with_url("wss://one.example").build(stores[0].clone()).unwrap();
+    with_url("wss://two.example")
+        .add_to(&mut server, stores[1].clone())
         .unwrap();
-    with_store_check_interval(&mut server, Duration::from_millis(5));
+    server.set_store_check_interval(Duration::from_millis(5));
     let relay = TestRelay::run(server, stores[0].clone());
     let mut one = relay.connect_to("ws://one.example/").await.unwrap();
     let mut two = relay.connect_to("ws://two.example/").await.unwrap();

@@ -4,33 +4,24 @@ use std::sync::Arc;
 
 use esker_nostr::{Event, EventFields, Filter, Keys};
 use esker_relay::{
-    Config, Direction, Limits, Mirrored, Refusal,
+    Builder, Config, Direction, Limits, Mirror, Refusal,
     policy::{MaxAge, NoWords, Plugin, Rate},
 };
 
 use crate::{
     administration::{OPERATOR, coordination, send},
     plugins::{LONG_TIMEOUT, PROGRAM, write},
-    support::{NOW, TestRelay, config, memory, note, until},
+    support::{NOW, TestRelay, add_operator, builder, config, memory, note, until},
     work::sign_in,
 };
 
-fn mirror(of: &TestRelay, direction: Direction, filter: &str) -> Mirrored {
-    Mirrored {
-        url: format!("ws://{}", of.address),
-        direction,
-        filter: Filter::parse(filter.as_bytes()).unwrap(),
-        plugin_down: None,
-        plugin_up: None,
-    }
+fn mirror(of: &TestRelay, direction: Direction, filter: &str) -> Mirror {
+    let filter = Filter::parse(filter.as_bytes()).unwrap();
+    Mirror::new(format!("ws://{}", of.address), direction, filter)
 }
 
-fn with_mirror(mirror: Mirrored) -> Config {
-    Config {
-        mirrors: vec![mirror],
-        operators: vec![Keys::from_seed(OPERATOR).public()],
-        ..config()
-    }
+fn with_mirror(mirror: Mirror) -> Builder {
+    builder().mirror(mirror).rules(add_operator)
 }
 
 /// Waits until a relay's store has an event.
@@ -50,7 +41,7 @@ async fn relay_29_two_relays_get_each_others_old_and_new_events() {
     let (theirs, ours) = (note(1, 500, "old there"), note(2, 400, "old here"));
     other.store(std::slice::from_ref(&theirs)).await;
     let store = Arc::new(memory());
-    let relay = TestRelay::with_config(with_mirror(mirror(&other, Direction::Both, "{}")), store);
+    let relay = TestRelay::on(with_mirror(mirror(&other, Direction::Both, "{}")), store);
     relay.store(std::slice::from_ref(&ours)).await;
     gets(&relay, &theirs).await;
     gets(&other, &ours).await;
@@ -77,17 +68,17 @@ async fn relay_29_two_relays_get_each_others_old_and_new_events() {
 async fn relay_29_a_mirror_has_a_direction_a_filter_and_the_relays_own_rules() {
     let other = TestRelay::start();
     let denied = Keys::from_seed(3).public();
-    let mut config = with_mirror(mirror(&other, Direction::Down, r#"{"kinds":[1]}"#));
-    config.lists.authors.denied = [denied].into_iter().collect();
-    config.policies = vec![
-        Arc::new(NoWords::new(["casino".to_owned()])),
+    let builder = with_mirror(mirror(&other, Direction::Down, r#"{"kinds":[1]}"#))
+        .write_policy(NoWords::new(["casino".to_owned()]))
         // These concern clients.
-        Arc::new(MaxAge(0)),
-        Arc::new(Rate::per_address(1)),
-    ];
-    config.demands.auth_to_write = true;
-    config.demands.events_per_minute = 1;
-    let relay = TestRelay::with_config(config, Arc::new(memory()));
+        .write_policy(MaxAge(0))
+        .write_policy(Rate::per_address(1))
+        .rules(|rules| {
+            rules.lists.authors.denied = [denied].into_iter().collect();
+            rules.demands.auth_to_write = true;
+            rules.demands.events_per_minute = 1;
+        });
+    let relay = TestRelay::in_memory(builder);
     let last = note(1, 1, "the last");
     let like = Keys::from_seed(1).sign(7, NOW, &[] as &[Vec<&str>], "+");
     let mine = note(2, 2, "mine");
@@ -117,10 +108,7 @@ async fn relay_29_a_mirror_goes_on_after_the_other_relay_was_away() {
     let store = Arc::new(memory());
     let mut other = TestRelay::with_store(Limits::default(), store.clone());
     let (address, first) = (other.address, note(1, 9, "first"));
-    let relay = TestRelay::with_config(
-        with_mirror(mirror(&other, Direction::Both, "{}")),
-        Arc::new(memory()),
-    );
+    let relay = TestRelay::in_memory(with_mirror(mirror(&other, Direction::Both, "{}")));
     other.store(std::slice::from_ref(&first)).await;
     gets(&relay, &first).await;
     other.stop();
@@ -142,20 +130,20 @@ async fn relay_29_ephemeral_events_do_not_go_round_between_mirrors() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap();
     drop(free);
-    let mirrored = |address| Mirrored {
-        url: format!("ws://{address}"),
-        direction: Direction::Down,
-        filter: Filter::default(),
-        plugin_down: None,
-        plugin_up: None,
+    let from = |address| {
+        with_mirror(Mirror::new(
+            format!("ws://{address}"),
+            Direction::Down,
+            Filter::default(),
+        ))
     };
     // Each gets the events of the other.
-    let one = TestRelay::with_config(with_mirror(mirrored(address)), Arc::new(memory()));
+    let one = TestRelay::in_memory(from(address));
     let two = Config {
         listen: address,
-        ..with_mirror(mirrored(one.address))
+        ..config()
     };
-    let two = TestRelay::with_config(two, Arc::new(memory()));
+    let two = TestRelay::in_memory(from(one.address).config(two));
     let (first, last) = (note(1, 2, "connected"), note(1, 1, "also back"));
     two.store(std::slice::from_ref(&first)).await;
     gets(&one, &first).await;
@@ -184,10 +172,7 @@ async fn relay_29_an_event_that_the_other_relay_cannot_take_stops_no_other() {
         message_bytes: 100_000,
         ..Limits::default()
     });
-    let relay = TestRelay::with_config(
-        with_mirror(mirror(&other, Direction::Up, "{}")),
-        Arc::new(memory()),
-    );
+    let relay = TestRelay::in_memory(with_mirror(mirror(&other, Direction::Up, "{}")));
     let (large, small) = (note(1, 1, &"x".repeat(150_000)), note(1, 2, "small"));
     relay.store(&[large.clone(), small.clone()]).await;
     gets(&other, &small).await;
@@ -202,11 +187,12 @@ async fn relay_29_operators_see_the_state_of_a_mirror() {
     let mut other = TestRelay::start();
     let config = Config {
         coordination: Some(coordination()),
-        ..with_mirror(mirror(&other, Direction::Down, "{}"))
+        ..config()
     };
-    let leader = TestRelay::with_config(config.clone(), Arc::new(memory()));
+    let node = || with_mirror(mirror(&other, Direction::Down, "{}")).config(config.clone());
+    let leader = TestRelay::in_memory(node());
     shows(&leader, "up to date").await;
-    let second = TestRelay::with_config(config, Arc::clone(&leader.store));
+    let second = TestRelay::on(node(), Arc::clone(&leader.store));
     shows(&second, "up to date").await;
     other.stop();
     shows(&leader, "interrupted: ").await;
@@ -219,8 +205,7 @@ async fn relay_29_a_relay_that_cannot_compare_gives_its_old_and_new_events() {
         ..Limits::default()
     });
     other.store(&[note(1, 100_000_000, "old")]).await;
-    let config = with_mirror(mirror(&other, Direction::Down, "{}"));
-    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    let relay = TestRelay::in_memory(with_mirror(mirror(&other, Direction::Down, "{}")));
     shows(&relay, "up to date; 1 received").await;
     let new = note(1, 0, "new");
     other.store(std::slice::from_ref(&new)).await;
@@ -238,15 +223,13 @@ async fn relay_29_each_direction_has_its_plugin_also_after_a_restart() {
         let source = if name == "up" { "Stored" } else { "Stream" };
         let test = format!(r#"content === "{name}" && req.sourceType === "{source}""#);
         write(&path, &PROGRAM.replace(r#"content === "yes""#, &test));
-        Some(Plugin::start(&format!("node {}", path.display()), LONG_TIMEOUT))
+        Plugin::start(&format!("node {}", path.display()), LONG_TIMEOUT)
     });
     let other = TestRelay::start();
-    let config = with_mirror(Mirrored {
-        plugin_down,
-        plugin_up,
-        ..mirror(&other, Direction::Both, "{}")
-    });
-    let mut relay = TestRelay::with_config(config.clone(), Arc::new(memory()));
+    let mirror = mirror(&other, Direction::Both, "{}")
+        .plugin_down(plugin_down)
+        .plugin_up(plugin_up);
+    let mut relay = TestRelay::in_memory(with_mirror(mirror.clone()));
     shows(&relay, "up to date").await;
     for (ago, restarts) in [(1, false), (2, true), (3, false)] {
         if restarts {
@@ -259,7 +242,7 @@ async fn relay_29_each_direction_has_its_plugin_also_after_a_restart() {
         relay.store(&ours).await;
         other.store(&theirs).await;
         if restarts {
-            relay = TestRelay::with_config(config.clone(), Arc::clone(&relay.store));
+            relay = TestRelay::on(with_mirror(mirror.clone()), Arc::clone(&relay.store));
             shows(&relay, "up to date").await;
         }
         for (to, [refused, accepted]) in [(&other, ours), (&relay, theirs)] {
@@ -272,18 +255,11 @@ async fn relay_29_each_direction_has_its_plugin_also_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn relay_47_the_console_and_the_metrics_show_what_was_delivered_waits_and_was_refused() {
-    let strict = Config {
-        policies: vec![
-            Arc::new(NoWords::new(["casino".to_owned()])),
-            Arc::new(Rate::per_address(3)),
-        ],
-        ..config()
-    };
-    let other = TestRelay::with_config(strict, Arc::new(memory()));
-    let relay = TestRelay::with_config(
-        with_mirror(mirror(&other, Direction::Up, "{}")),
-        Arc::new(memory()),
-    );
+    let strict = builder()
+        .write_policy(NoWords::new(["casino".to_owned()]))
+        .write_policy(Rate::per_address(3));
+    let other = TestRelay::in_memory(strict);
+    let relay = TestRelay::in_memory(with_mirror(mirror(&other, Direction::Up, "{}")));
     shows(&relay, "up to date").await;
     relay.store(&[note(1, 9, "casino")]).await;
     shows(

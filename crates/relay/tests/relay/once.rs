@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{
     administration::{OPERATOR, ask, authorization, call, cookie, coordination, send},
-    support::{NOW, TestRelay, config, key, memory},
+    support::{NOW, TestRelay, add_operator, config, configured, key, memory},
 };
 
 const URL: &str = "wss://relay.example";
@@ -19,10 +19,9 @@ fn nodes(coordination: &esker_coord_api::Store) -> [TestRelay; 2] {
     let events = Arc::new(memory());
     [(); 2].map(|()| {
         let mut config = config();
-        config.info.url = URL.into();
-        config.operators = vec![Keys::from_seed(OPERATOR).public()];
         config.coordination = Some(coordination.clone());
-        TestRelay::with_config(config, Arc::clone(&events) as _)
+        let builder = configured(config).rules(|rules| rules.info.url = URL.into());
+        TestRelay::on(builder.rules(add_operator), Arc::clone(&events) as _)
     })
 }
 

@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use esker_db_api::BoxFuture;
 use esker_nostr::{Event, EventFields as _, Filter, Keys};
-use esker_relay::{
-    Builder, Config, Handled, Handler, HandlerError, Hook, Incoming, Node, Server, Turn,
-    internal::with_store_check_interval,
-};
+use esker_relay::{Builder, Config, Handled, Handler, HandlerError, Hook, Incoming, Node, Server, Turn};
 use esker_testing::{log::Log, postgres::Database, wire::Wire};
 use serde_json::json;
 
@@ -15,7 +12,7 @@ use crate::{
     administration::{OPERATOR, authorization, call_as, send},
     authentication::with_keys,
     community::nodes::{database_with_tables, open},
-    support::{Raw, TestRelay, config, id, note, sign, until},
+    support::{Raw, TestRelay, add_operator, builder, config, id, note, sign, until},
 };
 
 /// Starts a relay behind a wire. The wire's URL has two hosts, so that errors name them.
@@ -32,7 +29,7 @@ async fn start(database: &Database, builder: Builder, check_interval: Duration) 
 
     let builder = builder.config(config).rules(|rules| rules.has_members = true);
     let mut server = builder.build(Arc::clone(&events)).unwrap();
-    with_store_check_interval(&mut server, check_interval);
+    server.set_store_check_interval(check_interval);
     (TestRelay::run(server, events), wire)
 }
 
@@ -199,12 +196,8 @@ async fn relay_212_operators_and_the_log_get_the_databases_error() {
     let database = database_with_tables();
     let wire = Wire::to(&database.url());
     // The settings are in memory, so the operator is still known during the outage.
-    let config = Config {
-        operators: vec![Keys::from_seed(OPERATOR).public()],
-        ..config()
-    };
     let (log, _collecting) = Log::of_thread();
-    let relay = TestRelay::with_config(config, open(wire.url()).await.0);
+    let relay = TestRelay::on(builder().rules(add_operator), open(wire.url()).await.0);
     let mut client = relay.connect().await;
     let signature = authorization(
         OPERATOR,

@@ -11,7 +11,7 @@ use std::{
 use esker_relay::{Refusal, policy::Plugin};
 use serde_json::{Value, json};
 
-use crate::support::{Client, TestRelay, memory, note, text, until};
+use crate::support::{Client, TestRelay, configured, memory, note, text, until};
 
 /// A program in the style of strfry's documentation. The content of an event tells it what to do.
 pub(crate) const PROGRAM: &str = r#"#!/usr/bin/env node
@@ -173,9 +173,8 @@ async fn relay_31_a_program_decides_about_reading() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("reader");
     write(&path, READER);
-    let mut config = crate::support::config();
-    config.read_plugin = Some(Plugin::start(&path.display().to_string(), LONG_TIMEOUT));
-    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    let plugin = Plugin::start(&path.display().to_string(), LONG_TIMEOUT);
+    let relay = TestRelay::in_memory(crate::support::builder().read_policy(plugin));
     let profile = esker_nostr::Keys::from_seed(1).sign(0, crate::support::NOW, &[] as &[Vec<&str>], "{}");
     relay.store(&[note(1, 0, "a note"), profile]).await;
     let mut client = relay.connect().await;
@@ -207,10 +206,10 @@ async fn relay_31_an_answer_holds_for_its_ttl_in_seconds_and_for_one_connection(
     let path = folder.path().join("counter");
     write(&path, COUNTER);
     let mut config = crate::support::config();
-    config.read_plugin = Some(Plugin::start(&path.display().to_string(), LONG_TIMEOUT));
+    let plugin = Plugin::start(&path.display().to_string(), LONG_TIMEOUT);
     config.limits.ping_interval_ms = 3_600_000;
     config.limits.idle_timeout_ms = 7_200_000;
-    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    let relay = TestRelay::in_memory(configured(config).read_policy(plugin));
     let mut clients = [relay.connect().await, relay.connect().await];
     let lasting = r#"["REQ","s",{"since":1000}]"#;
     let passing = r#"["REQ","s",{}]"#;

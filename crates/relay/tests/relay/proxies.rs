@@ -10,7 +10,7 @@ use esker_relay::{
     policy::{Answer, OfferedEvent, Stage},
 };
 
-use crate::support::{Raw, TestRelay, config, memory, note, text, until};
+use crate::support::{Raw, TestRelay, config, configured, note, text, until};
 
 /// Notes the addresses of the clients.
 #[derive(Debug, Default)]
@@ -48,11 +48,10 @@ async fn relay_22_clients_behind_a_proxy_have_their_own_addresses() {
                 connections_per_ip: 1,
                 ..Limits::default()
             },
-            policies: vec![Arc::clone(&addresses) as _],
             proxies: Proxies::new([trusted], "x-forwarded-for").unwrap(),
             ..config()
         };
-        let relay = TestRelay::with_config(config, Arc::new(memory()));
+        let relay = TestRelay::in_memory(configured(config).write_policy(Arc::clone(&addresses)));
         let (mut first, status) = connect(&relay, "203.0.113.7").await;
         assert_eq!(status, "101");
         assert_eq!(first.hear().await[0], "AUTH");

@@ -106,12 +106,11 @@ async fn relay_28_the_oldest_events_go_when_there_are_too_many_bytes() {
 
 #[tokio::test]
 async fn relay_28_events_that_are_too_old_are_refused() {
-    let mut config = config();
-    config.retention.rules = vec![Keep {
+    let week = Keep {
         days: Some(7),
         ..Keep::default()
-    }];
-    let relay = TestRelay::with_config(config, Arc::new(memory()));
+    };
+    let relay = TestRelay::with_rules(|rules| rules.retention.rules = vec![week]);
     let mut client = relay.connect().await;
     assert!(client.publish(&event(1, 1, 7)).await.0);
     let (_, reason) = client.publish(&event(1, 1, 8)).await;

@@ -72,7 +72,11 @@ async fn relay_12_a_limit_that_is_too_small_stops_the_start() {
         },
         ..Default::default()
     };
-    let error = esker_relay::Server::bind(config, Gated::new()).err().unwrap();
+    let error = esker_relay::Server::builder()
+        .config(config)
+        .build(Gated::new())
+        .err()
+        .unwrap();
     assert_eq!(error.to_string(), "limits.pending_events must be at least 1");
 }
 
@@ -82,8 +86,10 @@ async fn relay_12_two_servers_may_share_an_address() {
     // The address is not shared by accident.
     assert!(esker_relay::listen(first.address).is_err());
     let listener = esker_relay::listen_beside(first.address).unwrap();
-    let second =
-        esker_relay::Server::on(listener, esker_relay::Config::default(), first.store.clone()).unwrap();
+    let second = esker_relay::Server::builder()
+        .listener(listener)
+        .build(first.store.clone())
+        .unwrap();
     assert_eq!(second.local_addr(), first.address);
     first.stop();
     patiently(&mut first.running).await.unwrap();

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Each module may use only those before it, so the core, which ends with `http`, uses no feature.
-const LAYERS: [&str; 33] = [
+const LAYERS: [&str; 32] = [
     "system",
     "identity",
     "text",
@@ -36,7 +36,6 @@ const LAYERS: [&str; 33] = [
     "config",
     "commands",
     "server",
-    "deprecated",
 ];
 
 /// The code of a module and its submodules, without tests and comments.

@@ -10,7 +10,7 @@ use std::{
 use esker_events_api::{Clock, EventStore, Options};
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Event, Keys};
-use esker_relay::{Builder, Config, Counters, Info, Limits, Policy, Rules, Server};
+use esker_relay::{Builder, Config, Counters, Limits, Policy, Rules, Server};
 use esker_testing::websocket::WebSocket;
 pub(crate) use esker_testing::websocket::patiently;
 use serde_json::{Value, json};
@@ -61,48 +61,47 @@ impl TestRelay {
         store: Arc<dyn EventStore>,
         policies: Vec<Arc<dyn Policy>>,
     ) -> Self {
-        let config = Config {
-            limits,
-            policies,
-            ..config()
-        };
-        Self::with_config(config, store)
+        let builder = configured(Config { limits, ..config() });
+        Self::on(policies.into_iter().fold(builder, Builder::write_policy), store)
     }
 
     /// A relay whose information document is long.
     pub(crate) fn with_description(limits: Limits, description: String) -> Self {
-        let mut config = config();
-        config.limits = limits;
-        config.info.description = description;
-        Self::with_config(config, Arc::new(memory()))
+        let builder = configured(Config { limits, ..config() });
+        Self::in_memory(builder.rules(|rules| rules.info.description = description))
     }
 
     /// A relay that has a public URL, as has its store.
     pub(crate) fn with_url(url: &str) -> Self {
-        let mut config = config();
-        config.info.url = url.into();
         let options = Options {
             clock: Clock::manual(NOW),
-            relay_url: Some(url.into()),
+            relay_urls: vec![url.into()],
             ..Options::default()
         };
-        Self::with_config(config, Arc::new(MemoryStore::open(options)))
+        let builder = builder().rules(|rules| rules.info.url = url.into());
+        Self::on(builder, Arc::new(MemoryStore::open(options)))
     }
 
     pub(crate) fn with_config(config: Config, store: Arc<dyn EventStore>) -> Self {
-        Self::run(Server::bind(config, Arc::clone(&store)).unwrap(), store)
+        Self::on(configured(config), store)
+    }
+
+    pub(crate) fn on(builder: Builder, store: Arc<dyn EventStore>) -> Self {
+        Self::run(builder.build(Arc::clone(&store)).unwrap(), store)
+    }
+
+    pub(crate) fn in_memory(builder: Builder) -> Self {
+        Self::on(builder, Arc::new(memory()))
     }
 
     /// A relay with one operator, the seed 100, and with these rules.
     pub(crate) fn with_rules(edit: impl FnOnce(&mut Rules) + Send + 'static) -> Self {
-        Self::built(Server::builder().config(config()).rules(edit))
+        Self::built(builder().rules(edit))
     }
 
     /// The same for any builder.
     pub(crate) fn built(builder: Builder) -> Self {
-        let store: Arc<dyn EventStore> = Arc::new(memory());
-        let builder = builder.rules(|rules| rules.operators.push(Keys::from_seed(100).public()));
-        Self::run(builder.build(Arc::clone(&store)).unwrap(), store)
+        Self::in_memory(builder.rules(add_operator))
     }
 
     /// Runs a server whose first relay has this store.
@@ -154,13 +153,25 @@ impl TestRelay {
 pub(crate) fn config() -> Config {
     Config {
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
-        info: Info {
-            name: "Test relay".into(),
-            ..Info::default()
-        },
         clock: Clock::manual(NOW),
         ..Config::default()
     }
+}
+
+/// The builder of a relay with these options and the name of all tests.
+pub(crate) fn configured(config: Config) -> Builder {
+    Server::builder()
+        .config(config)
+        .rules(|rules| rules.info.name = "Test relay".into())
+}
+
+pub(crate) fn builder() -> Builder {
+    configured(config())
+}
+
+/// Makes the seed 100 an operator.
+pub(crate) fn add_operator(rules: &mut Rules) {
+    rules.operators.push(Keys::from_seed(100).public());
 }
 
 pub(crate) fn memory() -> MemoryStore {

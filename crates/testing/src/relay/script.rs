@@ -10,10 +10,8 @@ pub struct Script {
     /// Its answer to `NEG-OPEN`.
     pub reconciliation: Reconciliation,
     /// The time that it needs for that answer. It answers other messages meanwhile (strfry, with a large set).
-    #[doc(hidden)]
     pub reconciliation_delay: Duration,
     /// The time that data takes in each direction of a connection from `dial`.
-    #[doc(hidden)]
     pub delay: Duration,
     /// The most events for a filter. The newest are sent, without a hint that there are more (strfry, khatru, nostr-rs-relay).
     pub cap: Option<usize>,

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_relay::{
-    Creators, Direction, Group, Keep, Mirror, Mirrored, Policy, Retention, Rules,
+    Builder, Creators, Direction, Group, Keep, Mirror, Retention, Rules,
     policy::{List, Lists, MaxAge, Plugin, Rate},
 };
 
@@ -40,11 +40,6 @@ pub(crate) fn rules(config: &Config) -> Rules {
     rules.retention = retention(config);
 
     rules.groups = groups(config);
-    let write_only = config
-        .groups
-        .iter()
-        .filter(|group| group.write == Permission::Only);
-    rules.write_only_groups = write_only.map(|group| group.name.clone()).collect();
 
     rules.payments_url = config.members.payments_url.clone().unwrap_or_default();
     rules.fees.clone_from(&config.members.fees);
@@ -63,13 +58,13 @@ pub(crate) fn groups(config: &Config) -> Vec<Group> {
         authors: table.authors.iter().copied().collect(),
         follows_of: table.follows_of.iter().copied().collect(),
         steps: table.steps,
-        // `None` neither allows nor denies the authors. `rules` passes the groups with `Only` separately, in
-        // `write_only_groups`.
+        // `None` neither allows nor denies the authors.
         writes: match table.write {
             Permission::Unset | Permission::Only => None,
             Permission::Allow => Some(true),
             Permission::Deny => Some(false),
         },
+        write_only: table.write == Permission::Only,
         events_per_minute: table.events_per_minute,
         event_bytes: table.event_bytes,
         kinds: table.kinds.iter().copied().collect(),
@@ -93,33 +88,29 @@ pub(crate) fn retention(config: &Config) -> Retention {
 }
 
 /// Starts a plugin, if there is a command for one.
-pub(super) fn plugin(config: &Config, command: Option<&str>) -> Option<Arc<Plugin>> {
+fn plugin(config: &Config, command: Option<&str>) -> Option<Arc<Plugin>> {
     let timeout = Duration::from_secs(config.policy.plugin_secs);
     command.map(|command| Plugin::start(command, timeout))
 }
 
 /// A mirror for each `[[mirror]]`. Fails if a key file cannot be read.
 pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
-    // `Mirrored` says which events are copied. The closure `mirror` adds the privacy options and the authentication.
-    let mirrored = |table: &sections::Mirror| Mirrored {
-        url: table.url.clone(),
-        direction: match table.direction {
+    let mirror = |table: &sections::Mirror| {
+        let direction = match table.direction {
             sections::Direction::Down => Direction::Down,
             sections::Direction::Up => Direction::Up,
             sections::Direction::Both => Direction::Both,
-        },
-        // `apply` lets the filter match the additional tags that the store indexes. One text parses to one filter.
-        filter: config.indexes().apply(
-            filters::parse(&[&table.filter])
-                .expect("the check of the key has accepted it")
-                .remove(0),
-        ),
-        plugin_down: plugin(config, table.plugin_down.as_deref()),
-        plugin_up: plugin(config, table.plugin_up.as_deref()),
-    };
+        };
+        // One text parses to one filter. `apply` lets it match the additional tags that the store indexes.
+        let mut filters = filters::parse(&[&table.filter]).expect("the check of the key has accepted it");
+        let mut mirror = Mirror::new(&table.url, direction, config.indexes().apply(filters.remove(0)));
 
-    let mirror = |table: &sections::Mirror| {
-        let mut mirror = Mirror::new(mirrored(table));
+        if let Some(plugin) = plugin(config, table.plugin_down.as_deref()) {
+            mirror = mirror.plugin_down(plugin);
+        }
+        if let Some(plugin) = plugin(config, table.plugin_up.as_deref()) {
+            mirror = mirror.plugin_up(plugin);
+        }
         if table.for_member {
             mirror = mirror.for_member();
         }
@@ -155,17 +146,19 @@ fn lists(config: &Config) -> Lists {
     }
 }
 
-/// The policies that need a restart to change, in the order in which they run. The plugin is last, as it costs the most.
-pub(super) fn configured(config: &Config) -> Vec<Arc<dyn Policy>> {
-    let mut policies: Vec<Arc<dyn Policy>> = Vec::new();
+/// Adds the policies that need a restart to change, in the order in which they run. A plugin is last, as it costs the most.
+pub(super) fn add(mut builder: Builder, config: &Config) -> Builder {
     if let Some(seconds) = config.policy.created_at_behind_secs {
-        policies.push(Arc::new(MaxAge(seconds.into())));
+        builder = builder.write_policy(MaxAge(seconds.into()));
     }
     if let Some(events) = config.policy.events_per_minute_per_ip {
-        policies.push(Arc::new(Rate::per_address(events)));
+        builder = builder.write_policy(Rate::per_address(events));
     }
     if let Some(plugin) = plugin(config, config.policy.plugin.as_deref()) {
-        policies.push(plugin);
+        builder = builder.write_policy(plugin);
     }
-    policies
+    if let Some(plugin) = plugin(config, config.policy.read_plugin.as_deref()) {
+        builder = builder.read_policy(plugin);
+    }
+    builder
 }

@@ -13,7 +13,7 @@ use std::{
 use anyhow::Context as _;
 use esker_relay::{
     Builder, Server,
-    internal::{Authority, CertificateSource, Identity, Ports, Url, with_probe, with_tls},
+    internal::{Authority, CertificateSource, Identity, Ports, Url},
 };
 
 use super::port::{self, Port};
@@ -129,10 +129,11 @@ impl Tls {
             return builder;
         };
 
-        with_probe(
-            identity.services().into_iter().fold(builder, Builder::service),
-            move || identity.check(),
-        )
+        identity
+            .services()
+            .into_iter()
+            .fold(builder, Builder::service)
+            .probe(move || identity.check())
     }
 
     /// Hands the ports to the server, and reloads the certificates on SIGHUP.
@@ -144,10 +145,7 @@ impl Tls {
             return Ok(None);
         };
         let (plain, plain_mark) = self.plain.map(|port| (port.listener, port.mark)).unzip();
-        with_tls(
-            server,
-            Ports::new(encrypted.listener, plain, self.identities.clone())?,
-        );
+        server.accept_tls(Ports::new(encrypted.listener, plain, self.identities.clone())?);
 
         let mut hangups = Hangups::listen()?;
         tokio::spawn(async move {

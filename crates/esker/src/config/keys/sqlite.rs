@@ -22,16 +22,6 @@ section! {
         #[serde(deserialize_with = "fields::optional")]
         readers: Option<usize> = integer(0, (0, 256));
 
-        /// Deprecated: use `memory_mib`. The page cache of each reader, in KiB. 0 leaves its size to
-        /// `memory_mib`.
-        #[serde(deserialize_with = "fields::optional")]
-        reader_cache_kib: Option<u64> = integer(0, (0, 16_000_000));
-
-        /// Deprecated: use `memory_mib`. The page cache of the writer, in KiB. 0 leaves its size to
-        /// `memory_mib`.
-        #[serde(deserialize_with = "fields::optional")]
-        writer_cache_kib: Option<u64> = integer(0, (0, 16_000_000));
-
         /// Size at which the write-ahead log is checkpointed, in bytes. Unless this is set, an `import` or
         /// `copy` that has the store to itself lets the log grow to a sixteenth of the store, up to 1 GiB.
         wal_bytes: u64 = integer(database.wal_limit.cast_signed(), (1 << 20, 1 << 34)) => database.wal_limit;

@@ -16,7 +16,7 @@
 use esker_nostr::{Event, EventFields, EventId, Filter, kind};
 
 use super::{Among, Audiences, Reach, Reaches, own, references, targets};
-use crate::{Address, Error, Query, Targets, internal::Pager};
+use crate::{Address, Error, Pager, Query, Targets};
 
 /// The kind with which a moderator deletes events of a room.
 const DELETE_EVENT: u16 = 9005;

@@ -21,7 +21,7 @@ use super::{
     Among, Audiences, Name, PendingMoves, Reach, Reaches, answered::take_stored, is_reply, own,
     parent_references, references, remembered, targets,
 };
-use crate::{Address, Error, EventStore, Query, Targets, internal::Pager};
+use crate::{Address, Error, EventStore, Pager, Query, Targets};
 
 /// The audience of a held reply. It is part of the stored format. It has more than 256 bytes, so no release
 /// lets a room have this id.

@@ -21,9 +21,8 @@ use esker_nostr::negentropy::Answer;
 
 use super::{Guard, read};
 use crate::{
-    Cursor, Detail, Error, EventStore, Outline, Page, PageLimits, Position, Query, Reconcile,
+    Cursor, Detail, Error, EventStore, Outline, Page, PageLimits, Pager, Position, Query, Reconcile,
     audience::{Audiences, Half, Reach},
-    internal::Pager,
     search::searches,
 };
 

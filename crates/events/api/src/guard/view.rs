@@ -17,13 +17,16 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use esker_nostr::{Canonical, Event, EventId, PublicKey, negentropy::Answer};
+use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answer};
 
 use super::{Guard, split_reader::SplitReader};
 use crate::{
-    BoxFuture, Change, ChangeLog, Detail, Error, EventStore, Filters, LogPage, LogPosition, Observer,
-    Outcome, Outline, Page, PageLimits, Position, Query, Reconcile, Refused, Stats,
-    internal::{Pager, count_by_pages},
+    BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, LogPage, LogPosition,
+    Observer, Outcome, Outline, Page, PageLimits, Pager, Position, Quarantine, Query, Reconcile, Refused,
+    Reporter, Stats,
+    audience::{Audiences, Reach},
+    count_by_pages,
+    turn::Begun,
 };
 
 /// A store whose results, counts, log and observers lack the events that a guard hides. Counts and
@@ -88,9 +91,34 @@ fn shows(guard: &dyn Guard, change: &Change) -> bool {
     }
 }
 
+/// Hides what either guard hides.
+struct BothGuards(Arc<dyn Guard>, Arc<dyn Guard>);
+
+impl Guard for BothGuards {
+    fn catch_up(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.0.catch_up(offset).await?;
+            self.1.catch_up(offset).await
+        })
+    }
+
+    fn sees(&self, event: Canonical<'_>) -> bool {
+        self.0.sees(event) && self.1.sees(event)
+    }
+
+    fn reach(&self, filter: &Filter) -> Reach {
+        self.0.reach(filter)
+    }
+}
+
 impl EventStore for Guarded {
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
         self.store.guarded_page(query, Arc::clone(&self.guard))
+    }
+
+    fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
+        let both = BothGuards(Arc::clone(&self.guard), guard);
+        self.store.guarded_page(query, Arc::new(both))
     }
 
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {
@@ -212,6 +240,51 @@ impl EventStore for Guarded {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         self.store.close()
+    }
+
+    fn is_known_duplicate(&self, event: &Event) -> bool {
+        self.store.is_known_duplicate(event)
+    }
+
+    fn finish_removals(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.finish_removals()
+    }
+
+    fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.check_writable()
+    }
+
+    fn check<'c>(&'c self, check: Check, report: Reporter<'c>) -> BoxFuture<'c, Result<(), Error>> {
+        self.store.check(check, report)
+    }
+
+    fn compact<'c>(
+        &'c self,
+        report: &'c mut (dyn FnMut(u64, u64) + Send),
+    ) -> BoxFuture<'c, Result<(u64, u64), Error>> {
+        self.store.compact(report)
+    }
+
+    fn set_indexes(&self, wanted: Indexes) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.set_indexes(wanted)
+    }
+
+    fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.store.build_indexes()
+    }
+
+    // A turn, the quarantine and the audiences would each let the reader bypass the guard.
+
+    fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
+        Box::pin(async { Err(Error::Engine("a guarded store has no write turns".into())) })
+    }
+
+    fn quarantine(&self) -> Option<&dyn Quarantine> {
+        None
+    }
+
+    fn audiences(&self) -> Option<&dyn Audiences> {
+        None
     }
 }
 

@@ -112,7 +112,7 @@ async fn store_i03_opening_and_reading_neither_write_nor_wait_for_a_writer() {
 
 async fn assert_opens_during_a_write_turn(url: &str) {
     // On PostgreSQL, a search index would get a folder in the working directory.
-    let client = || Preset::from(without_search());
+    let client = without_search;
     let indexing = || client().index_author_tags(true).index_tag("title");
     let earlier = indexing().open(url).await.unwrap();
     earlier.insert(note(1)).await.unwrap();
@@ -259,9 +259,9 @@ async fn store_s10_an_apps_search_waits_for_the_index_only_as_long_as_its_budget
     assert_eq!(holder.count(search()).await.unwrap(), 0);
     std::os::unix::fs::symlink(search_folder(&held.path), search_folder(&waiting.path)).unwrap();
 
-    let mut settings = esker_events::Settings::client();
-    settings.options.query_budget = std::time::Duration::from_millis(20);
-    let events = esker_events::open_with(&waiting.url, settings).await.unwrap();
+    let preset =
+        Preset::client().options(|options| options.query_budget = std::time::Duration::from_millis(20));
+    let events = preset.open(&waiting.url).await.unwrap();
     let found = events.query(search()).await;
     assert!(
         matches!(found, Err(Error::Store(api::Error::SearchNotReady))),

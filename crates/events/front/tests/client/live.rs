@@ -5,7 +5,7 @@ use std::sync::Arc;
 use esker_db_api::block_on;
 use esker_db_sqlite::rusqlite::Connection;
 use esker_events::{
-    Event, EventFields as _, Events, Filter, Keys, NO_TAGS, Preset, Update,
+    Event, EventFields as _, Events, Filter, Keys, NO_TAGS, Update,
     api::{Change, Clock},
 };
 use esker_testing::postgres::Database;
@@ -100,10 +100,11 @@ async fn live_16_a_reload_completes_although_every_call_is_cancelled() {
 async fn live_21_an_event_leaves_the_results_at_its_expiration_and_an_older_one_moves_up() {
     for hide_expired in [true, false] {
         let clock = Clock::manual(100);
-        let mut settings = without_search();
-        settings.options.clock = clock.clone();
-        settings.options.hide_expired = hide_expired;
-        let events = esker_events::open_with("memory:", settings).await.unwrap();
+        let preset = without_search().options(|options| {
+            options.clock = clock.clone();
+            options.hide_expired = hide_expired;
+        });
+        let events = preset.open("memory:").await.unwrap();
 
         let expiring = |time| Keys::from_seed(1).sign(1, time, &[vec!["expiration", "110"]], "");
         events.insert_batch((2..10).map(expiring).chain([note(1)])).await;
@@ -124,10 +125,11 @@ async fn live_21_an_event_leaves_the_results_at_its_expiration_and_an_older_one_
 #[tokio::test]
 async fn live_21_each_event_of_each_filter_leaves_at_its_own_second() {
     let clock = Clock::manual(100);
-    let mut settings = without_search();
-    settings.options.clock = clock.clone();
-    settings.options.hide_expired = false;
-    let events = esker_events::open_with("memory:", settings).await.unwrap();
+    let preset = without_search().options(|options| {
+        options.clock = clock.clone();
+        options.hide_expired = false;
+    });
+    let events = preset.open("memory:").await.unwrap();
     let expiring = |kind, time, expiration: i64| {
         Keys::from_seed(1).sign(kind, time, &[vec!["expiration", &expiration.to_string()]], "")
     };
@@ -235,7 +237,7 @@ async fn live_22_a_subscriber_that_falls_behind_is_told_and_continues() {
 
 #[tokio::test]
 async fn live_22_a_subscriber_keeps_its_filters_and_its_buffer_after_a_gap() {
-    let events = Preset::from(without_search()).index_tag("title");
+    let events = without_search().index_tag("title");
     let events = events.open("memory:").await.unwrap();
     let titled = Filter::default().long_tag("title", ["Dune"]);
     let filters = [Filter::default().kinds([20_001]), titled];
@@ -326,12 +328,11 @@ async fn live_14_a_subscriber_that_starts_under_a_write_lock_registers_after_it(
 async fn live_13_a_handle_renews_its_registration_while_other_handles_keep_waking_it() {
     let store = TempStore::new();
     let clock = Clock::manual(0);
-    let mut settings = without_search();
-    settings.options.clock = clock.clone();
-    let own = esker_events::open_with(&store.url, settings.clone())
-        .await
-        .unwrap();
-    let other = esker_events::open_with(&store.url, settings).await.unwrap();
+    let preset = without_search().options(|options| {
+        options.clock = clock.clone();
+    });
+    let own = preset.clone().open(&store.url).await.unwrap();
+    let other = preset.open(&store.url).await.unwrap();
     let mut subscriber = own.subscribe([Filter::default()]).await.unwrap();
 
     // A registration lasts an hour. Ephemeral events reach only registered handles.

@@ -68,3 +68,47 @@ async fn a_path_is_never_read_as_a_url() {
         Err(Error::Location(_))
     ));
 }
+
+#[tokio::test]
+async fn store_i05_a_url_that_misses_an_existing_file_is_refused_with_the_right_spelling() {
+    let note = Keys::from_seed(1).sign(1, 1, NO_TAGS, "hello");
+    let mut names = vec![("", "a%20b.db")];
+    if cfg!(unix) {
+        names.extend([("", "a.db?readers=3"), ("/", "a.db")]);
+    }
+
+    for (prefix, name) in names {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(name);
+        let preset = || Preset::client().search(false);
+        let events = preset().open_path(&path).await.unwrap();
+        events.insert(note.clone()).await.unwrap();
+        events.close().await;
+        let files = || std::fs::read_dir(folder.path()).unwrap().count();
+        let before = files();
+
+        let url = format!("sqlite:{prefix}{}", path.display());
+        let Err(Error::Location(error)) = preset().open(&url).await else {
+            panic!("{url} was not refused");
+        };
+        assert_eq!(files(), before, "{url}");
+
+        let advised = error.rsplit('`').nth(1).unwrap();
+        let events = preset().open(advised).await.unwrap();
+        assert_eq!(
+            events.insert(note.clone()).await.unwrap(),
+            Outcome::Duplicate,
+            "{error}"
+        );
+        events.close().await;
+    }
+}
+
+#[tokio::test]
+async fn store_d09_a_preset_refuses_several_urls_in_one_text() {
+    let opened = Preset::relay("wss://a.example wss://b.example")
+        .open("memory:")
+        .await;
+    let error = opened.err().unwrap().to_string();
+    assert!(error.contains("`Options::relay_urls`"), "{error}");
+}

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use esker_events::{Event, Events, Keys, NO_TAGS, Settings};
+use esker_events::{Event, Events, Keys, NO_TAGS, Preset};
 use tempfile::TempDir;
 
 /// The location of a store that must poll for the commits of other handles, as on macOS and Windows.
@@ -28,15 +28,12 @@ impl TempStore {
     }
 }
 
-pub(crate) fn without_search() -> Settings {
-    Settings {
-        search: false,
-        ..Settings::client()
-    }
+pub(crate) fn without_search() -> Preset {
+    Preset::client().search(false)
 }
 
 pub(crate) async fn open(url: &str) -> Events {
-    esker_events::open_with(url, without_search()).await.unwrap()
+    without_search().open(url).await.unwrap()
 }
 
 pub(crate) fn note(time: i64) -> Event {

@@ -172,24 +172,6 @@ async fn live_15_waiting_for_a_change_ends_when_one_comes() {
 }
 
 #[test]
-fn rel_01_types_that_moved_keep_their_old_paths() {
-    use std::any::TypeId;
-
-    use esker_live::{Registration, Sink, dispatcher, observation};
-
-    assert_eq!(TypeId::of::<observation::Observed>(), TypeId::of::<Observed>());
-    assert_eq!(
-        TypeId::of::<dispatcher::Registration>(),
-        TypeId::of::<Registration>()
-    );
-    assert_eq!(TypeId::of::<dyn dispatcher::Sink>(), TypeId::of::<dyn Sink>());
-    assert_eq!(
-        TypeId::of::<dyn esker_events_api::admission::Facts<Error = ()>>(),
-        TypeId::of::<dyn esker_events_api::Facts<Error = ()>>()
-    );
-}
-
-#[test]
 fn store_l05_a_fail_over_ends_observations_and_keeps_subscriptions() {
     let dispatcher = dispatcher();
     let (observer, kept) = (dispatcher.observer(), Arc::new(Kept::default()));

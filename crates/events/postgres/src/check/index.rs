@@ -189,7 +189,7 @@ impl CheckedTables<'_> {
         let mut facts = BatchFacts::new(stored.into_iter().map(|(_, event)| event), options);
         for examined in &mut examined {
             if let Some(event) = &examined.event {
-                let is_honoured = vanish::honours(event, options.relay_url.as_deref());
+                let is_honoured = vanish::honours(event, &options.relay_urls);
                 examined.rows = Some(self.rows(&indexes, event, examined.seq, is_honoured));
                 let Ok(forbidden) = forbidden(event, &mut facts);
                 examined.forbid(forbidden);

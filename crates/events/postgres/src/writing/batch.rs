@@ -199,13 +199,13 @@ impl<'w> Batch<'w> {
             // `rows::of` derives an event's index rows, for its tags and for the targets of a request. Its last
             // argument asks for the row of a request to vanish, which is added only if the request addresses this
             // relay.
-            let relay_url = self.options.relay_url.as_deref();
+            let relay_urls = &self.options.relay_urls;
             let rows = |(seq, event): (&i64, &Arc<Event>)| {
                 rows::of(
                     event,
                     *seq,
                     (self.secret, &self.indexes),
-                    vanish::honours(event, relay_url),
+                    vanish::honours(event, relay_urls),
                 )
             };
             let mut added: Vec<_> = self.added.iter().flat_map(rows).collect();

@@ -108,8 +108,8 @@ pub(crate) async fn fetch(
     // This leaves out the damaged events, and records them in `writer.damage`.
     let stored = stored::events(&rows, &writer.damage)?;
 
-    let relay_url = options.relay_url.as_deref();
-    let names_other_url = |event: &Event| event.kind() == kind::VANISH && !vanish::honours(event, relay_url);
+    let relay_urls = &options.relay_urls;
+    let names_other_url = |event: &Event| event.kind() == kind::VANISH && !vanish::honours(event, relay_urls);
 
     // Usually every row is intact, and no request names another URL.
     if stored.len() == rows.len() && !stored.iter().any(|(_, event)| names_other_url(event)) {

@@ -203,7 +203,7 @@ impl ExpectedRows {
             unflushed: (&self.writer.memtable, &Added::default()),
             version: None,
         };
-        let relay_url = self.writer.options.relay_url.as_deref();
+        let relay_urls = &self.writer.options.relay_urls;
 
         let mut statement = sql.prepare_cached(NEXT)?;
         let mut found = statement.query([after])?;
@@ -222,7 +222,7 @@ impl ExpectedRows {
 
             let mut examined = Examined::new(own, Bytes::copy_from_slice(json.unwrap_or_default()), check);
             if let Some(event) = &examined.event {
-                let mut rows = self.rows(&indexes, event, own.seq, vanish::honours(event, relay_url));
+                let mut rows = self.rows(&indexes, event, own.seq, vanish::honours(event, relay_urls));
                 rows.retain(|row| self.is_compared(row));
                 examined.rows = Some(rows);
 

@@ -98,7 +98,7 @@ impl histories::History for History {
             options: Options {
                 hide_expired: random.once_in(2),
                 revocable_deletions: random.once_in(4),
-                relay_url: (!random.once_in(4)).then(|| RELAY.into()),
+                relay_urls: Vec::from_iter((!random.once_in(4)).then(|| RELAY.into())),
                 // Results are tested here, not the speed of a busy machine.
                 query_budget: Duration::from_hours(1),
                 ..Options::default()
@@ -230,10 +230,10 @@ impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "options: hide_expired {}, revocable_deletions {}, relay_url {:?}; contents compared {}",
+            "options: hide_expired {}, revocable_deletions {}, relay_urls {:?}; contents compared {}",
             self.options.hide_expired,
             self.options.revocable_deletions,
-            self.options.relay_url,
+            self.options.relay_urls,
             if self.eager {
                 "after each change"
             } else {

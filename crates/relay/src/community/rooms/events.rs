@@ -5,9 +5,8 @@
 //! says whether a query looks at the public events, and at the events of which rooms.
 
 use esker_events_api::{
-    Error, EventStore, Query,
+    Error, EventStore, Pager, Query,
     audience::{self, Among, Name, Reach, Reaches},
-    internal::Pager,
 };
 use esker_nostr::{Event, Filter};
 

@@ -19,7 +19,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use esker_events_api::{Error, EventStore, Query, internal::Pager};
+use esker_events_api::{Error, EventStore, Pager, Query};
 use esker_nostr::{Canonical, Event, EventFields, Filter, PublicKey};
 use serde::de::IgnoredAny;
 

@@ -20,9 +20,8 @@ use std::{
 };
 
 use esker_events_api::{
-    Change, Error, Observing, Query,
+    Change, Error, Observing, Pager, Query,
     audience::{self, Among, Name, Reach},
-    internal::Pager,
 };
 use esker_nostr::{Canonical, EventFields, Filter};
 use maud::{Markup, html};

@@ -12,7 +12,7 @@
 
 use std::{collections::HashSet, fmt, hash::BuildHasher, hash::RandomState, sync::Arc};
 
-use esker_events_api::{Change, Detail, Error, LogPage, LogPosition, PageLimits, Query, internal::Pager};
+use esker_events_api::{Change, Detail, Error, LogPage, LogPosition, PageLimits, Pager, Query};
 use esker_nostr::{EventFields, EventId, Filter, PublicKey, hex};
 use parking_lot::Mutex;
 

@@ -7,7 +7,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use esker_events_api::{Query, Refused, internal::Pager};
+use esker_events_api::{Pager, Query, Refused};
 use esker_nostr::{Event, EventFields as _, Filter, PublicKey};
 
 use super::{Room, RoomDraft, Rooms};

@@ -11,9 +11,8 @@ use std::{
 };
 
 use esker_events_api::{
-    Error, Guard as _, Query,
+    Error, Guard as _, Pager, Query,
     audience::{self, Among, Reach},
-    internal::Pager,
 };
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey};
 

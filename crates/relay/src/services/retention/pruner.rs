@@ -18,7 +18,7 @@
 
 use std::collections::HashMap;
 
-use esker_events_api::{Error, EventStore, Filters, Query, internal::Pager};
+use esker_events_api::{Error, EventStore, Filters, Pager, Query};
 use esker_nostr::{Canonical, EventFields, EventId, Filter, PublicKey, hex, kind, nip19};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

@@ -15,7 +15,7 @@
 //! Queries return the newest events first. To get the oldest first, `shrink` reads windows of time from the oldest on,
 //! and sorts each window.
 
-use esker_events_api::{Error, EventStore, Query, Stats, internal::Pager};
+use esker_events_api::{Error, EventStore, Pager, Query, Stats};
 use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
 
 use super::pruner::{Pruner, SizeCut};

@@ -98,7 +98,7 @@ fn relay_220_a_group_that_may_only_write_gains_no_other_right() {
         rules.lists.authors.allowed = keys(&[1]);
         rules.lists.authors.denied = keys(&[3]);
         rules.groups = vec![group(&[1, 2, 3, 4, 5, OWNER], Some(true))];
-        rules.write_only_groups = vec!["friends".into()];
+        rules.groups[0].write_only = true;
     });
     let family = family.with([ban(Subject::Author, &key(4)), allow(Subject::Author, &key(5))]);
 
@@ -124,16 +124,25 @@ fn relay_220_a_group_that_may_only_write_gains_no_other_right() {
 }
 
 #[test]
-fn relay_220_the_name_of_a_group_that_may_only_write_overrides_its_setting() {
+fn relay_220_only_writing_overrides_the_other_setting_of_a_group() {
     for writes in [None, Some(true), Some(false)] {
         let family = settings(|rules| {
             rules.lists.authors.allowed = keys(&[1]);
             rules.groups = vec![group(&[1, 2], writes)];
-            rules.write_only_groups = vec!["others".into(), "friends".into()];
+            rules.groups[0].write_only = true;
         });
         assert_eq!(writers(&family, [1, 2, 3]), [true, true, false], "{writes:?}");
         assert_eq!([1, 2].map(|person| family.is_member(&key(person))), [true, false]);
     }
+}
+
+#[test]
+fn relay_220_only_writing_does_not_spread_to_a_group_of_the_same_name() {
+    let family = settings(|rules| {
+        rules.groups = vec![group(&[1], None), group(&[2], Some(true))];
+        rules.groups[0].write_only = true;
+    });
+    assert_eq!([1, 2].map(|person| family.is_member(&key(person))), [false, true]);
 }
 
 #[test]
@@ -142,7 +151,7 @@ fn relay_206_a_group_message_needs_a_members_connection_and_passes_every_other_c
         rules.accept_group_messages = true;
         rules.lists.authors.allowed = keys(&[1]);
         rules.groups = vec![group(&[2], None)];
-        rules.write_only_groups = vec!["friends".into()];
+        rules.groups[0].write_only = true;
     });
     let message = event(9, 445, 0, &[]);
 

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use esker_nostr::Event;
-use esker_relay::{Configured, Direction, Mirror, Mirrored, Service};
+use esker_relay::{Configured, Direction, Mirror, Service};
 use serde_json::json;
 
 use super::{
@@ -439,13 +439,11 @@ async fn relay_66_every_node_shows_the_state_of_the_leaders_services(engine: Eng
                 }
             }
         });
-        builder.service(shaky).mirror(Mirror::new(Mirrored {
-            url: url.clone(),
-            direction: Direction::Down,
-            filter: esker_nostr::Filter::default(),
-            plugin_down: None,
-            plugin_up: None,
-        }))
+        builder.service(shaky).mirror(Mirror::new(
+            url.clone(),
+            Direction::Down,
+            esker_nostr::Filter::default(),
+        ))
     })
     .await;
 

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use esker_coord_api::Store;
-use esker_events::{Preset, Settings, internal::with_search};
+use esker_events::{Preset, internal::with_search};
 use esker_events_api::{Clock, EventStore};
 use esker_nostr::{Event, Keys};
-use esker_relay::{Builder, Config, Node, Reloader, Server, internal::Administration};
+use esker_relay::{Builder, Config, Node, Reloader, internal::Administration};
 use esker_testing::postgres::Database;
 use tempfile::TempDir;
 
 use super::person::Person;
 use crate::{
     administration::OPERATOR,
-    support::{NOW, TestRelay, config},
+    support::{NOW, TestRelay, add_operator, config, configured},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,11 +74,10 @@ impl Nodes {
         let mut config = Config {
             clock: self.clock.clone(),
             coordination: Some(coordination),
-            operators: vec![Keys::from_seed(OPERATOR).public()],
             ..config()
         };
         config.limits.limit_default = 50;
-        let server = (self.build)(Server::builder().config(config))
+        let server = (self.build)(configured(config).rules(add_operator))
             .build(Arc::clone(&events))
             .unwrap();
         let node = Arc::clone(server.node());
@@ -165,10 +164,7 @@ pub(crate) fn database_with_tables() -> Database {
 }
 
 pub(crate) async fn open(url: &str) -> (Arc<dyn EventStore>, Store) {
-    let preset = Preset::from(Settings {
-        search: false,
-        ..Settings::relay("wss://relay.example")
-    });
+    let preset = Preset::relay("wss://relay.example").search(false);
     let (events, coordination) = preset.open_with_coordination(url).await.unwrap();
     let searched = with_search(
         Arc::clone(events.store()),

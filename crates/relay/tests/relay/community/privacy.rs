@@ -1,7 +1,7 @@
 //! The privacy of rooms from strangers and former members (RELAY-58).
 
 use esker_nostr::{Event, EventFields, Filter};
-use esker_relay::{Direction, Mirror, Mirrored};
+use esker_relay::{Direction, Mirror};
 use serde_json::json;
 
 use super::{
@@ -181,17 +181,12 @@ async fn relay_58_a_hidden_room_answers_like_none(engine: Engine) {
 
 async fn relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_only_what_a_room_takes(engine: Engine) {
     let other = TestRelay::start();
-    let mirrored = Mirrored {
-        url: format!("ws://{}", other.address),
-        direction: Direction::Both,
-        filter: Filter::default(),
-        plugin_down: None,
-        plugin_up: None,
-    };
-    let mut nodes = Nodes::start(engine, move |builder| {
-        community(builder).mirror(Mirror::new(mirrored.clone()))
-    })
-    .await;
+    let mirror = Mirror::new(
+        format!("ws://{}", other.address),
+        Direction::Both,
+        Filter::default(),
+    );
+    let mut nodes = Nodes::start(engine, move |builder| community(builder).mirror(mirror.clone())).await;
     nodes.stop(1).await;
 
     nodes

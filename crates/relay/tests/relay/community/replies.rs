@@ -4,7 +4,7 @@ use std::{slice, sync::Arc};
 
 use esker_events_api::audience::held;
 use esker_nostr::{Event, EventFields as _, Filter, Keys};
-use esker_relay::{Direction, Hook, Mirror, Mirrored};
+use esker_relay::{Direction, Hook, Mirror};
 use serde_json::{Value, json};
 
 use super::{
@@ -82,13 +82,11 @@ async fn relay_155_a_mirror_holds_the_replies_that_its_source_hides_from_strange
     let elsewhere = e(&ada.sign(1, &[]));
     let mut private = vec![ada.does(1, &[&e(&thread)]).await];
     let mut public = vec![ada.does(1, &[&elsewhere]).await];
-    let mirror = Mirror::new(Mirrored {
-        url: format!("ws://{}", source.relay(0).address),
-        direction: Direction::Down,
-        filter: Filter::default().kinds([1]),
-        plugin_down: None,
-        plugin_up: None,
-    })
+    let mirror = Mirror::new(
+        format!("ws://{}", source.relay(0).address),
+        Direction::Down,
+        Filter::default().kinds([1]),
+    )
     .authenticating(Keys::from_seed(1));
     let nodes = Nodes::start(engine, move |builder| community(builder).mirror(mirror.clone())).await;
     let store = nodes.node(0).store();

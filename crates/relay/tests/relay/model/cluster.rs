@@ -10,7 +10,7 @@ use std::{
 
 use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
-use esker_events::{Settings, internal::with_search};
+use esker_events::{Preset, internal::with_search};
 use esker_events_api::{Clock, EventStore};
 use esker_relay::{
     Config, Group, Keep, Node, Reloader, Rules, Server,
@@ -57,11 +57,8 @@ impl StoreLocation {
             Self::File(folder) => folder.path().join("esker.db").display().to_string(),
             Self::Url(url) => url.clone(),
         };
-        let settings = Settings {
-            search: false,
-            ..Settings::relay("wss://relay.example")
-        };
-        let events = esker_events::open_with(&url, settings).await.unwrap();
+        let preset = Preset::relay("wss://relay.example").search(false);
+        let events = preset.open(&url).await.unwrap();
         (Arc::clone(events.store()), esker_coord::open(&url).await.unwrap())
     }
 }
