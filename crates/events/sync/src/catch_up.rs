@@ -1,10 +1,5 @@
 //! Finds the events that only one side of a synchronisation has, from the newest back to the oldest (RELAY-46).
 //!
-//! A `Synchronisation` transfers events between the local store and one relay, its `peer`. Its *catch-up* handles the
-//! events that exist already, and a *pass* is a catch-up through all events of the filters. A *mirror*
-//! (`self.following` is set) keeps running afterwards. A *client* is a mirror that an app controls, and whose filters
-//! the app can change. The *receiver* stores the downloads, and the *outbox* is the bounded queue of uploads.
-//!
 //! The work is a stack of tasks, each a filter with a range of time. The main loop advances the top task by one *step*
 //! of a few requests at a time. A task finds its events by reconciliation (NIP-77), also called a *comparison*, or else
 //! by *pages*, which are `REQ`s with a limit. Two invariants keep the catch-up complete:
@@ -13,9 +8,6 @@
 //!   oldest event, and the rest becomes a new task, until the relay has nothing older.
 //! - A task stays on the stack until its events have gone to the receiver or the outbox. The work in progress can
 //!   therefore be dropped at any time, and only the tasks need saving.
-//!
-//! A *possible gap* is a message for the user about events that may be missing. A dry run (`only_compares`) reports the
-//! differences and transfers nothing.
 
 mod additions;
 mod fetching;
@@ -33,12 +25,15 @@ use std::{
 };
 
 use esker_events_api::{Backoff, Query, sums::PRIVATE};
-use esker_nostr::{Canonical, EventFields as _, EventId, Filter, SortedList};
+use esker_nostr::{Canonical, EventFields as _, EventId, Filter};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use self::{probe::Probe, reconciliation::Comparison, recovery::RelayLimits};
-use crate::{Direction, Error, Failure, Progress, Seen, Synchronisation, outbox::RATE_LIMIT_BACKOFF, status};
+use crate::{
+    Direction, Error, Failure, Progress, Seen, Synchronisation, client::deletions::expand_lookup,
+    outbox::RATE_LIMIT_BACKOFF, state::State, status, subscription::OVERLAP,
+};
 
 /// The events of one filter, in a range of time.
 #[derive(Debug, Clone)]
@@ -150,6 +145,8 @@ pub(crate) struct CatchUp {
     pub(crate) not_before: Instant,
     /// The time that this pass has spent on pages. The pause before a mirror's next pass is a multiple of it.
     pub(crate) paging_time: Duration,
+    /// True if the tasks cover all time, and not only the recent events. Resumed tasks do not count.
+    pub(crate) is_whole_pass: bool,
     /// True once a page was read.
     pub(crate) has_paged: bool,
     /// `Ok` once the relay has served any request. Until then, it holds the last refusal, if any.
@@ -207,6 +204,7 @@ impl CatchUp {
             rate: RATE_LIMIT_BACKOFF,
             not_before: Instant::now(),
             paging_time: Duration::ZERO,
+            is_whole_pass: false,
             has_paged: false,
             served_any: Err(None),
         }
@@ -220,6 +218,33 @@ impl CatchUp {
             possible_gaps,
             ..Self::new()
         };
+    }
+
+    /// Begins a pass through all events of the filters.
+    pub(crate) fn begin_pass(&mut self, filters: &[Filter], direction: Direction) {
+        let mut tasks = Vec::new();
+        // The stack runs its last task first.
+        for filter in filters.iter().rev() {
+            // With a limit, the newest matches differ between the two sides, so each direction needs its own task.
+            let splits = filter.limit.is_some() && direction == Direction::Both;
+            let directions = if splits {
+                vec![Direction::Up, Direction::Down]
+            } else {
+                vec![direction]
+            };
+            tasks.extend(
+                directions
+                    .into_iter()
+                    .map(|direction| Task::new(filter.clone(), direction)),
+            );
+        }
+
+        self.tasks = tasks;
+        self.listed.clear();
+        self.work = TaskProgress::default();
+        self.handled = Seen::default();
+        self.owes_upload = false;
+        self.is_whole_pass = true;
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -267,9 +292,18 @@ impl CatchUp {
     }
 }
 
-impl Synchronisation<'_> {
+impl State {
+    /// Adds a task for each filter's events since the last contact, if there was one.
+    pub(crate) fn plan_since_contact(&mut self, direction: Direction) {
+        let Some(contact) = self.contact else { return };
+        for filter in self.filters.clone() {
+            let since = filter.since.max(Some(contact - OVERLAP));
+            self.add_recent(Filter { since, ..filter }, direction);
+        }
+    }
+
     /// Puts a task for the newest events on top of the stack, unless the current task still covers them.
-    pub(crate) fn add_recent(&mut self, filter: Filter, direction: Direction) {
+    fn add_recent(&mut self, filter: Filter, direction: Direction) {
         // A task covers the filter if it differs at most in an earlier `since`.
         let covers = |task: &Task| {
             (task.direction == direction || task.direction == Direction::Both)
@@ -294,150 +328,6 @@ impl Synchronisation<'_> {
         self.catch_up.handled = Seen::default();
     }
 
-    /// Begins a pass through all events of the filters.
-    pub(crate) fn begin_pass(&mut self, direction: Direction) {
-        let mut tasks = Vec::new();
-        let filters = if direction == Direction::Up {
-            self.upload_filters()
-        } else {
-            &self.filters
-        };
-        // The stack runs its last task first.
-        for filter in filters.iter().rev() {
-            // With a limit, the newest matches differ between the two sides, so each direction needs its own task.
-            let splits = filter.limit.is_some() && direction == Direction::Both;
-            let directions = if splits {
-                vec![Direction::Up, Direction::Down]
-            } else {
-                vec![direction]
-            };
-            tasks.extend(
-                directions
-                    .into_iter()
-                    .map(|direction| Task::new(filter.clone(), direction)),
-            );
-        }
-
-        self.catch_up.tasks = tasks;
-        self.catch_up.listed.clear();
-        self.catch_up.work = TaskProgress::default();
-        self.catch_up.handled = Seen::default();
-        self.catch_up.owes_upload = false;
-        // The catch-up covers all time, and not only the recent events.
-        self.is_whole_pass = true;
-    }
-
-    /// Notes why events may be missing. A mirror also logs each new reason.
-    pub(crate) fn note_possible_gap(&mut self, possible_gap: &str) {
-        if status::add_possible_gap(&mut self.catch_up.possible_gaps, possible_gap)
-            && self.following.is_some()
-        {
-            tracing::warn!(reason = possible_gap, "events may be missing");
-        }
-    }
-
-    /// Takes one step: at most a few requests.
-    pub(crate) async fn catch_up_step(&mut self) -> Result<(), Failure> {
-        if let Some(index) = self.catch_up.addition_to_serve() {
-            return self.read_first_page(index).await;
-        }
-
-        let Some(mut task) = self.catch_up.tasks.last().cloned() else {
-            // A catch-up without tasks is unfinished only if it has postponed uploads.
-            self.begin_pass(Direction::Up);
-            return Ok(());
-        };
-        // Events older than the horizon are not transferred.
-        task.filter.since = task.filter.since.max((self.horizon)());
-        self.check_for_missing_key(&task);
-
-        let is_fetching = !self.catch_up.work.needed.is_empty() || !self.catch_up.work.asked.is_empty();
-        match self.continue_task(&task, is_fetching).await {
-            Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => {
-                self.recover(&task, is_fetching, failure).await
-            }
-            // The relay has asked for authentication. The task begins its reconciliation again afterwards.
-            Err(Failure::Challenged) => {
-                self.end_comparison();
-                Err(Failure::Challenged)
-            }
-            other => other,
-        }
-    }
-
-    /// Notes a possible gap if the relay may hide the events of a task from a client without keys.
-    fn check_for_missing_key(&mut self, task: &Task) {
-        // `PRIVATE` has the kinds of encrypted messages. A filter without kinds finds them by their recipient's `p`
-        // tag.
-        let asks_for_private = match &task.filter.kinds {
-            Some(kinds) => PRIVATE.iter().any(|kind| kinds.contains(kind)),
-            None => task.filter.tags.iter().any(|condition| condition.name == 'p'),
-        };
-        if task.direction.downloads() && self.peer.lacks_keys() && asks_for_private {
-            self.status.needs_key = true;
-            self.note_possible_gap("the relay asks for authentication, so private events may be missing; give their recipient's key");
-        }
-    }
-
-    /// Does the next piece of a task. Events that were already found come first, which bounds their memory.
-    async fn continue_task(&mut self, task: &Task, is_fetching: bool) -> Result<(), Failure> {
-        let work = &mut self.catch_up.work;
-        if is_fetching {
-            self.fetch_needed(task).await
-        } else if !work.pending_uploads.is_empty() {
-            let count = self.outbox.free_slots().min(work.pending_uploads.len());
-            for id in work.pending_uploads.drain(..count).collect::<Vec<_>>() {
-                self.queue_upload(id);
-            }
-            Ok(())
-        } else if work.listing.is_some() {
-            self.list_page(task).await
-        } else if work.comparison.is_some() {
-            self.compare(task).await
-        } else if work.next.is_some() && !work.unsent.is_empty() {
-            self.recheck_unsent(task).await
-        } else if let Some(next) = work.next.take() {
-            // The task is finished. Its success ends the series of refusals for the method that it has used.
-            if !work.has_failed {
-                self.catch_up.narrowed[usize::from(self.catch_up.reconciles(task))] = 0;
-            }
-            self.replace_task(next);
-            Ok(())
-        } else {
-            self.start_task(task).await
-        }
-    }
-
-    /// Takes the first step of a task that has no work in progress.
-    async fn start_task(&mut self, task: &Task) -> Result<(), Failure> {
-        if task.is_empty() {
-            self.replace_task(Vec::new());
-            Ok(())
-        } else if let Purpose::DeletionLookup { since } = task.purpose {
-            // A deletion request that was discarded before its target arrived must be read again.
-            self.catch_up.forget_handled();
-            let next = self.expand_lookup(&task.filter, since).await?;
-            self.replace_task(next);
-            Ok(())
-        } else if task.filter.limit.is_some() && !task.direction.downloads() {
-            // This task uploads the store's newest matches. The relay's newest matches may be other events, so the
-            // relay is asked about each id.
-            self.list_stored(task, task.filter.clone(), HashSet::new());
-            if let Some(listing) = &mut self.catch_up.work.listing {
-                listing.asks = true;
-            }
-            self.catch_up.work.next = Some(Vec::new());
-            Ok(())
-        } else if let Some(halves) = self.catch_up.limits.split_if_too_long(&task.filter) {
-            self.replace_task(halves.map(|half| task.with(half)).into());
-            Ok(())
-        } else if self.catch_up.reconciles(task) {
-            self.begin_comparison(task).await
-        } else {
-            self.read_page(task).await
-        }
-    }
-
     /// Replaces the current task with its successors, of which the last runs first.
     fn replace_task(&mut self, mut next: Vec<Task>) {
         self.end_comparison();
@@ -460,15 +350,6 @@ impl Synchronisation<'_> {
         self.made_progress();
     }
 
-    /// Returns the kinds that are not transferred for a filter: those in `self.without`, unless the filter names kinds.
-    pub(crate) fn left_out(&self, filter: &Filter) -> SortedList<u16> {
-        if filter.kinds.is_some() {
-            SortedList::default()
-        } else {
-            self.without.clone()
-        }
-    }
-
     /// Plans to upload the stored events of a filter, except those that the relay is known to have.
     fn list_stored(&mut self, task: &Task, filter: Filter, except: HashSet<EventId>) {
         if task.direction.uploads() && !filter.matches_nothing() {
@@ -479,11 +360,129 @@ impl Synchronisation<'_> {
             });
         }
     }
+}
+
+impl Synchronisation<'_> {
+    /// Notes why events may be missing. A mirror also logs each new reason.
+    pub(crate) fn note_possible_gap(&mut self, possible_gap: &str) {
+        if status::add_possible_gap(&mut self.state.catch_up.possible_gaps, possible_gap)
+            && self.mode.is_continuous()
+        {
+            tracing::warn!(reason = possible_gap, "events may be missing");
+        }
+    }
+
+    /// Takes one step: at most a few requests.
+    pub(crate) async fn catch_up_step(&mut self) -> Result<(), Failure> {
+        if let Some(index) = self.state.catch_up.addition_to_serve() {
+            return self.read_first_page(index).await;
+        }
+
+        let Some(mut task) = self.state.catch_up.tasks.last().cloned() else {
+            // A catch-up without tasks is unfinished only if it has postponed uploads.
+            let filters = self.mode.upload_filters(&self.state).to_vec();
+            self.state.catch_up.begin_pass(&filters, Direction::Up);
+            return Ok(());
+        };
+        // Events older than the horizon are not transferred.
+        task.filter.since = task.filter.since.max((self.options.horizon)());
+        self.check_for_missing_key(&task);
+
+        let is_fetching =
+            !self.state.catch_up.work.needed.is_empty() || !self.state.catch_up.work.asked.is_empty();
+        match self.continue_task(&task, is_fetching).await {
+            Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => {
+                self.recover(&task, is_fetching, failure).await
+            }
+            // The relay has asked for authentication. The task begins its reconciliation again afterwards.
+            Err(Failure::Challenged) => {
+                self.state.end_comparison();
+                Err(Failure::Challenged)
+            }
+            other => other,
+        }
+    }
+
+    /// Notes a possible gap if the relay may hide the events of a task from a client without keys.
+    fn check_for_missing_key(&mut self, task: &Task) {
+        // `PRIVATE` has the kinds of encrypted messages. A filter without kinds finds them by their recipient's `p`
+        // tag.
+        let asks_for_private = match &task.filter.kinds {
+            Some(kinds) => PRIVATE.iter().any(|kind| kinds.contains(kind)),
+            None => task.filter.tags.iter().any(|condition| condition.name == 'p'),
+        };
+        if task.direction.downloads() && self.state.peer.lacks_keys() && asks_for_private {
+            self.state.status.needs_key = true;
+            self.note_possible_gap("the relay asks for authentication, so private events may be missing; give their recipient's key");
+        }
+    }
+
+    /// Does the next piece of a task. Events that were already found come first, which bounds their memory.
+    async fn continue_task(&mut self, task: &Task, is_fetching: bool) -> Result<(), Failure> {
+        let work = &mut self.state.catch_up.work;
+        if is_fetching {
+            self.fetch_needed(task).await
+        } else if !work.pending_uploads.is_empty() {
+            let count = self.state.outbox.free_slots().min(work.pending_uploads.len());
+            for id in work.pending_uploads.drain(..count).collect::<Vec<_>>() {
+                self.queue_upload(id);
+            }
+            Ok(())
+        } else if work.listing.is_some() {
+            self.list_page(task).await
+        } else if work.comparison.is_some() {
+            self.compare(task).await
+        } else if work.next.is_some() && !work.unsent.is_empty() {
+            self.recheck_unsent(task).await
+        } else if let Some(next) = work.next.take() {
+            // The task is finished. Its success ends the series of refusals for the method that it has used.
+            if !work.has_failed {
+                self.state.catch_up.narrowed[usize::from(self.state.catch_up.reconciles(task))] = 0;
+            }
+            self.state.replace_task(next);
+            Ok(())
+        } else {
+            self.start_task(task).await
+        }
+    }
+
+    /// Takes the first step of a task that has no work in progress.
+    async fn start_task(&mut self, task: &Task) -> Result<(), Failure> {
+        if task.is_empty() {
+            self.state.replace_task(Vec::new());
+            Ok(())
+        } else if let Purpose::DeletionLookup { since } = task.purpose {
+            // A deletion request that was discarded before its target arrived must be read again.
+            self.state.catch_up.forget_handled();
+            // The lookup must see the downloads that are still being written.
+            self.store_arrived().await?;
+            let is_from_relay = |id| self.mode.is_from_relay(id);
+            let next = expand_lookup(&*self.store, &task.filter, since, is_from_relay).await?;
+            self.state.replace_task(next);
+            Ok(())
+        } else if task.filter.limit.is_some() && !task.direction.downloads() {
+            // This task uploads the store's newest matches. The relay's newest matches may be other events, so the
+            // relay is asked about each id.
+            self.state.list_stored(task, task.filter.clone(), HashSet::new());
+            if let Some(listing) = &mut self.state.catch_up.work.listing {
+                listing.asks = true;
+            }
+            self.state.catch_up.work.next = Some(Vec::new());
+            Ok(())
+        } else if let Some(halves) = self.state.catch_up.limits.split_if_too_long(&task.filter) {
+            self.state.replace_task(halves.map(|half| task.with(half)).into());
+            Ok(())
+        } else if self.state.catch_up.reconciles(task) {
+            self.begin_comparison(task).await
+        } else {
+            self.read_page(task).await
+        }
+    }
 
     /// Reads the next page of the listing from the store, and queues the events that the relay lacks.
     async fn list_page(&mut self, task: &Task) -> Result<(), Failure> {
-        let left_out = self.left_out(&task.filter);
-        let Some(listing) = &self.catch_up.work.listing else {
+        let left_out = self.options.excluded_kinds(&task.filter);
+        let Some(listing) = &self.state.catch_up.work.listing else {
             return Ok(());
         };
 
@@ -503,8 +502,8 @@ impl Synchronisation<'_> {
         }
 
         // The listing continues with the next page, or ends if there is none.
-        let listing = self.catch_up.work.listing.take();
-        self.catch_up.work.listing = listing
+        let listing = self.state.catch_up.work.listing.take();
+        self.state.catch_up.work.listing = listing
             .zip(page.next)
             .map(|(listing, query)| Listing { query, ..listing });
         Ok(self.queue_missing(Direction::Up, ids)?)
@@ -513,20 +512,20 @@ impl Synchronisation<'_> {
     /// Queues events that only one side has for transfer. A dry run reports them instead.
     fn queue_missing(&mut self, direction: Direction, mut ids: Vec<EventId>) -> Result<(), Error> {
         // `add` returns `false` for an event that was queued before.
-        ids.retain(|id| self.catch_up.handled.add(*id));
+        ids.retain(|id| self.state.catch_up.handled.add(*id));
         if !ids.is_empty() {
-            self.catch_up_made_progress();
+            self.state.catch_up_made_progress();
         }
 
-        if self.only_compares {
+        if self.options.is_dry_run {
             // Chunk 3 is the last 8 of the id's 32 bytes.
             return Ok(ids
                 .into_iter()
-                .filter(|id| self.catch_up.listed.insert(id.0.as_chunks().0[3]))
-                .try_for_each(|id| (self.on_progress)(Progress::Missing(direction, id)))?);
+                .filter(|id| self.state.catch_up.listed.insert(id.0.as_chunks().0[3]))
+                .try_for_each(|id| self.reporter.tell(Progress::Missing(direction, id)))?);
         }
 
-        let work = &mut self.catch_up.work;
+        let work = &mut self.state.catch_up.work;
         if direction == Direction::Up {
             work.pending_uploads.extend(ids);
         } else {

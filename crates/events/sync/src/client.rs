@@ -1,22 +1,12 @@
 //! The state of a mirror that an app controls, and how it follows the app's changes of its filters (SYNC-*).
 //!
-//! A *mirror* is a `Synchronisation` that keeps the local store in sync with one remote relay (`self.peer`). It runs a
-//! loop of short *steps*, and has three sources of work:
-//!
-//! - `self.subscription` receives the relay's new events. A *gap* is a time without a subscription.
-//! - `self.following` reads the store's change log, and finds the new events to upload.
-//! - `self.catch_up` transfers older events. It has a stack of *tasks*, each a filter with a range of time. The last
-//!   task is the current one.
-//!
-//! A mirror that a relay runs goes through all events after every gap. An app's mirror, a *client*, is interrupted all
-//! the time and changes its filters, so it asks only for what its *checkpoint* lacks. The checkpoint lists the filters
-//! that are transferred or have a task. A *full comparison* goes through all events again.
+//! A client is interrupted all the time and changes its filters, so it asks only for what its [`Checkpoint`] lacks.
 //!
 //! Deletion requests (NIP-09) do not match the filters of the events that they delete. So a client has one more
-//! subscription for new requests, and has tasks that *look up* older ones.
+//! subscription for new requests, and has tasks that look up older ones.
 
 mod checkpoint;
-mod deletions;
+pub(crate) mod deletions;
 pub(crate) mod delivery;
 pub(crate) mod handle;
 mod planning;
@@ -24,22 +14,23 @@ pub(crate) mod reconnection;
 pub(crate) mod sets;
 
 use std::{
-    future::pending,
     mem,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use esker_events_api::LogPosition;
+use esker_events_api::{Clock, EventStore, LogPosition};
 use esker_nostr::Filter;
 use tokio::sync::watch;
 
 pub(crate) use self::checkpoint::Checkpoint;
 use self::delivery::Deliveries;
 use crate::{
-    Direction, Error, Failure, Seen, Synchronisation,
+    Direction, Error, Failure, Seen,
     catch_up::{Purpose, Task},
     following::Following,
+    state::State,
+    subscription::POLLED,
 };
 
 /// The most consecutive short connections on which refused work is retried. That work may be why the relay hangs
@@ -60,8 +51,11 @@ struct Settings {
     reconnections: u64,
 }
 
-/// The state of a client's mirror. Its download filters are the synchronisation's own filters.
+/// The state of a client's mirror. Its download filters are [`State::filters`].
 pub(crate) struct Client {
+    pub(crate) following: Following,
+    /// True if the store was restored or has failed over, so that a full comparison is yet to be planned.
+    pub(crate) distrusts_log: bool,
     /// The name that distinguishes this mirror's saved checkpoint.
     pub(crate) name: String,
     /// The time between full comparisons.
@@ -73,7 +67,7 @@ pub(crate) struct Client {
     /// The download filters that the subscriptions were last changed to.
     pub(crate) subscribed: Vec<Filter>,
     /// True if the subscriptions or the checkpoint may lag behind the download filters.
-    has_new_downloads: bool,
+    pub(crate) has_new_downloads: bool,
     /// The number of connections since the last one that stayed open for long (see `MAX_HASTY_RETRIES`).
     pub(crate) short_connections: u32,
     /// The time from which the mirror sees all deletion requests for its filters.
@@ -82,7 +76,7 @@ pub(crate) struct Client {
     /// author is stored later, its deletion requests are looked up.
     discarded_authors: Seen,
     /// The upload filters that are in force.
-    uploads: Vec<Filter>,
+    pub(crate) uploads: Vec<Filter>,
     /// The value of [`Settings::comparisons`] when the settings were last applied.
     comparisons: u64,
     /// True if a filter was ignored because it has a search.
@@ -99,8 +93,15 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    fn new(name: String, interval: Duration, settings: watch::Receiver<Settings>) -> Self {
+    fn new(
+        following: Following,
+        name: String,
+        interval: Duration,
+        settings: watch::Receiver<Settings>,
+    ) -> Self {
         Self {
+            following,
+            distrusts_log: false,
             name,
             interval,
             settings,
@@ -142,118 +143,116 @@ impl Client {
     }
 
     /// Returns messages for the app about why the store may be incomplete, even after a full comparison.
-    pub(crate) fn possible_gaps(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn possible_gaps(&self, state: &State) -> Vec<String> {
+        let polling = state.subscription.refusal.iter().map(|reason| {
+            let is_repeated = state
+                .catch_up
+                .possible_gaps
+                .iter()
+                .any(|gap| gap.ends_with(reason));
+            if is_repeated {
+                POLLED.to_owned()
+            } else {
+                format!("{POLLED} ({reason})")
+            }
+        });
         let search = self
             .has_search
             .then(|| "a filter with a search cannot be mirrored, and is ignored".to_owned());
         let deletions = self.deletion_refusal.iter().map(|reason| {
             format!("the relay refuses a subscription for deletions, so they arrive late ({reason})")
         });
-        deletions.chain(search)
+        polling.chain(deletions).chain(search).collect()
     }
-}
 
-/// Returns when the app has changed the settings, or has begun to wait for a delivery. This is cancel safe.
-/// Without a client, it never returns.
-pub(crate) async fn called_by_app(client: Option<&Client>) {
-    let Some(client) = client else {
-        return pending().await;
-    };
-
-    // Waiting on a clone leaves the change unseen, so that the next step applies it.
-    let mut settings = client.settings.clone();
-    tokio::select! {
-        Ok(()) = settings.changed() => {}
-        () = client.deliveries.news.notified() => {}
-    }
-}
-
-impl Synchronisation<'_> {
-    /// The filters of the events to upload. Only a client has separate ones for each direction.
-    pub(crate) fn upload_filters(&self) -> &[Filter] {
-        self.client
-            .as_ref()
-            .map_or(&self.filters, |client| &client.uploads)
+    /// Waits until the store has news, or the app changes the settings or awaits a delivery. This is cancel safe.
+    pub(crate) async fn wait(&mut self, has_free_slots: bool) {
+        // Waiting on a clone leaves the change unseen, so that the next step applies it.
+        let mut settings = self.settings.clone();
+        tokio::select! {
+            () = self.following.wait(has_free_slots) => {}
+            Ok(()) = settings.changed() => {}
+            () = self.deliveries.news.notified() => {}
+        }
     }
 
     /// Returns `true` if the app has changed settings that are not in force yet.
     pub(crate) fn has_new_settings(&self) -> bool {
-        self.client
-            .as_ref()
-            .is_some_and(|client| client.settings.has_changed().unwrap_or(false))
-    }
-
-    /// Returns `true` if the download filters have changed, and the subscriptions have yet to follow.
-    pub(crate) fn has_new_downloads(&self) -> bool {
-        self.client
-            .as_ref()
-            .is_some_and(|client| client.has_new_downloads)
+        self.settings.has_changed().unwrap_or(false)
     }
 
     /// Counts a new connection, and retries what the relay has refused on earlier ones, since its rules may have
     /// changed: the subscription for deletion requests, and uploads.
-    pub(crate) fn retry_refused(&mut self) {
-        let Some(client) = &mut self.client else { return };
-        client.short_connections = client.short_connections.saturating_add(1);
-        if client.short_connections > MAX_HASTY_RETRIES {
+    pub(crate) fn retry_refused(&mut self, state: &mut State) {
+        self.short_connections = self.short_connections.saturating_add(1);
+        if self.short_connections > MAX_HASTY_RETRIES {
             return;
         }
 
-        if client.deletion_refusal.is_some() {
+        if self.deletion_refusal.is_some() {
             // `subscribe_to` then takes the deletion filter for a new one, and clears the refusal.
-            client.deletion_filter = None;
-            client.has_new_downloads = true;
+            self.deletion_filter = None;
+            self.has_new_downloads = true;
         }
-        for id in self.uploads_to_retry() {
-            self.outbox.add(id);
+        for id in state.uploads_to_retry() {
+            state.outbox.add(id);
         }
     }
 
     /// Applies the app's changed settings, and brings the subscriptions in line with the download filters.
-    pub(crate) async fn follow_settings(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn follow_settings(
+        &mut self,
+        store: &dyn EventStore,
+        state: &mut State,
+        clock: &Clock,
+    ) -> Result<(), Failure> {
         let has_new_settings = self.has_new_settings();
         if has_new_settings {
-            let position = self.following.as_ref().and_then(Following::position);
-            self.apply_settings(position).await?;
+            self.apply_settings(store, state, self.following.position())
+                .await?;
         }
 
-        // Act on the answer or the timeout of the probe, which tests whether the relay supports NIP-77.
-        self.follow_probe();
-        self.change_subscriptions();
+        if state.follow_probe() {
+            // The app may have removed or added filters since the repeated tasks began.
+            self.cancel_unwanted_tasks(state);
+            self.plan_added_uploads(state);
+        }
+        self.change_subscriptions(state, clock.now());
 
-        let has_closed = self.close_outdated_subscriptions();
-        if (has_new_settings || has_closed) && self.peer.session.is_some() {
+        let has_closed = state.close_outdated_subscriptions();
+        if (has_new_settings || has_closed) && state.peer.session.is_some() {
             // The peer queues the messages that close requests. An empty send flushes them.
-            self.peer.send(Vec::new()).await?;
+            state.peer.send(Vec::new()).await?;
         }
         Ok(())
     }
 
     /// Begins to adapt the subscriptions to new download filters. It does nothing while the previous change is under
     /// way, or while other work has its turn after that change (SYNC-11).
-    fn change_subscriptions(&mut self) {
-        if !self.has_new_downloads() {
+    fn change_subscriptions(&mut self, state: &mut State, now: i64) {
+        if !self.has_new_downloads {
             return;
         }
-        let has_other_work = self.has_due_step();
-        let may_change = self.subscription.may_change(has_other_work);
-        let Some(client) = self.client.as_mut().filter(|_| may_change) else {
+        let has_other_work = state.has_due_step();
+        if !state.subscription.may_change(has_other_work) {
             return;
-        };
+        }
 
-        client.has_new_downloads = false;
-        self.subscription.change(client.subscribe_to(&self.filters));
+        self.has_new_downloads = false;
+        state.subscription.change(self.subscribe_to(&state.filters));
         // Without a connection, there is nothing to plan yet.
-        if self.peer.session.is_none() {
+        if state.peer.session.is_none() {
             return;
         }
 
         // Plan the download of a new filter's older events only once its subscription is open, so that no event falls
         // between the two. If the relay refuses subscriptions, plan it at once. The mirror then polls for new events,
         // and the next poll covers the time in between.
-        self.close_gap_if_subscribed();
-        if self.subscription.refusal.is_some() {
-            self.plan_added_downloads();
+        if state.subscription.finish_opening() {
+            self.close_gap(state, now);
+        }
+        if state.subscription.refusal.is_some() {
+            self.plan_added_downloads(state, now);
         }
     }
 
@@ -261,112 +260,113 @@ impl Synchronisation<'_> {
     ///
     /// The reader continues at `position`, up to which the change log has been searched for uploads. `None` stands for
     /// the end of the log.
-    pub(crate) async fn apply_settings(&mut self, position: Option<LogPosition>) -> Result<(), Error> {
+    pub(crate) async fn apply_settings(
+        &mut self,
+        store: &dyn EventStore,
+        state: &mut State,
+        position: Option<LogPosition>,
+    ) -> Result<(), Error> {
         let position = match position {
             Some(position) => position,
-            None => self.store.log().end().await?,
-        };
-        let (Some(client), Some(following)) = (&mut self.client, &mut self.following) else {
-            return Ok(());
+            None => store.log().end().await?,
         };
 
         let (mut settings, replaced) = {
-            let settings = client.settings.borrow_and_update();
-            let mut replaced = client
+            let settings = self.settings.borrow_and_update();
+            let mut replaced = self
                 .replaced_downloads
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
             (settings.clone(), mem::take(&mut *replaced))
         };
 
-        let reconnects = self.peer.reconnect_requests.take();
+        let reconnects = state.peer.reconnect_requests.take();
         if reconnects {
-            client.short_connections = 0;
+            self.short_connections = 0;
         }
         // The app has asked for a full comparison, and `None` makes one due.
-        if mem::replace(&mut client.comparisons, settings.comparisons) != settings.comparisons {
-            client.checkpoint.compared_at = None;
+        if mem::replace(&mut self.comparisons, settings.comparisons) != settings.comparisons {
+            self.checkpoint.compared_at = None;
         }
 
         // Drop the filters with a search. Local matching ignores the search, so they would upload far too much.
-        client.has_search = false;
+        self.has_search = false;
         for filters in [&mut settings.downloads, &mut settings.uploads] {
-            client.has_search |= filters.iter().any(|filter| filter.search.is_some());
+            self.has_search |= filters.iter().any(|filter| filter.search.is_some());
             filters.retain(|filter| filter.search.is_none());
         }
 
-        client.uploads = settings.uploads;
+        self.uploads = settings.uploads;
         // The log reader also gets the download filters. It thus notices matching events that did not come from this
         // relay, whose deletion requests must be looked up.
-        let followed = [client.uploads.as_slice(), &settings.downloads].concat();
+        let followed = [self.uploads.as_slice(), &settings.downloads].concat();
         if followed.is_empty() {
-            following.ignore_log();
+            self.following.ignore_log();
         } else {
-            following.follow_log(&self.store, position, &followed);
+            self.following.follow_log(position, &followed);
         }
 
         // A filter that the app has dropped, even briefly, leaves the checkpoint. The app may have deleted its events.
         for downloads in replaced.iter().chain([&settings.downloads]) {
-            client.checkpoint.forget_dropped(downloads);
+            self.checkpoint.forget_dropped(downloads);
         }
-        if !replaced.is_empty() || self.filters != settings.downloads {
-            self.filters = settings.downloads;
-            client.has_new_downloads = true;
+        if !replaced.is_empty() || state.filters != settings.downloads {
+            state.filters = settings.downloads;
+            self.has_new_downloads = true;
         }
         // The end of a catch-up saves the checkpoint, which may have changed even if no task follows.
-        self.is_catching_up = true;
+        state.is_catching_up = true;
 
         if reconnects {
-            self.reconnect();
+            state.reconnect();
         }
-        self.cancel_unwanted_tasks();
-        self.plan_added_uploads();
+        self.cancel_unwanted_tasks(state);
+        self.plan_added_uploads(state);
         Ok(())
     }
 
     /// Narrows each task that reaches beyond the current filters, and takes the cancelled part out of the checkpoint.
     /// The tasks that are still wanted in full keep their progress.
-    pub(crate) fn cancel_unwanted_tasks(&mut self) {
+    fn cancel_unwanted_tasks(&mut self, state: &mut State) {
         // If the current task is about to change, discard its work in progress.
-        if self
+        if state
             .catch_up
             .tasks
             .last()
-            .is_some_and(|task| !self.is_wanted(task))
+            .is_some_and(|task| !self.is_wanted(&state.filters, task))
         {
-            self.restart_task();
+            state.restart_task();
         }
 
-        for task in mem::take(&mut self.catch_up.tasks) {
-            let is_wanted = self.is_wanted(&task);
-            let Some(client) = self.client.as_mut().filter(|_| !is_wanted) else {
-                self.catch_up.tasks.push(task);
+        for task in mem::take(&mut state.catch_up.tasks) {
+            if self.is_wanted(&state.filters, &task) {
+                state.catch_up.tasks.push(task);
                 continue;
-            };
+            }
 
-            // A task's origin is the app's filter that it serves.
             let origin = task.origin.as_deref();
             let wanted = if task.direction == Direction::Up {
-                client.checkpoint.restrict_uploads(&client.uploads, origin);
-                &client.uploads
+                self.checkpoint.restrict_uploads(&self.uploads, origin);
+                &self.uploads
             } else {
-                client.checkpoint.restrict_downloads(&self.filters, origin);
-                client.has_new_downloads = true;
-                &self.filters
+                self.checkpoint.restrict_downloads(&state.filters, origin);
+                self.has_new_downloads = true;
+                &state.filters
             };
             let pieces = sets::restrict(&task.filter, wanted);
-            self.catch_up
+            state
+                .catch_up
                 .tasks
                 .extend(pieces.into_iter().map(|piece| task.with(piece)));
         }
     }
 
     /// Returns `true` if the current filters still ask for all events of a task.
-    fn is_wanted(&self, task: &Task) -> bool {
+    fn is_wanted(&self, downloads: &[Filter], task: &Task) -> bool {
         let wanted = if task.direction == Direction::Up {
-            self.upload_filters()
+            &self.uploads
         } else {
-            &self.filters
+            downloads
         };
         let is_covered = |filter: &Filter| sets::difference(filter, wanted).is_empty();
         match task.purpose {
@@ -388,7 +388,7 @@ mod tests {
     use esker_testing::relay::{Script, ScriptedRelay};
 
     use super::{reconnection::ReconnectRequests, *};
-    use crate::{Connection, Phase, Status};
+    use crate::{Connection, Phase, Status, Synchronisation, mode::Mode};
 
     /// The app may call at any moment, also between the step that applies its settings and the next status.
     #[tokio::test]
@@ -402,19 +402,19 @@ mod tests {
             let (settings, changes) = watch::channel(Settings::default());
             let (reporter, status) = watch::channel(Status::default());
             let mut mirror = Synchronisation::new(connection, store, Direction::Both).reporting_to(reporter);
-            mirror.peer.reconnect_requests = ReconnectRequests::new(changes.clone());
-            let mut client = Client::new(String::new(), Duration::MAX, changes);
+            mirror.state.peer.reconnect_requests = ReconnectRequests::new(changes.clone());
+            let mut client = Client::new(mirror.observe_store(), String::new(), Duration::MAX, changes);
 
             match pending {
                 "filters" => settings.send_modify(|settings| settings.downloads.push(Filter::default())),
                 "subscriptions" => client.has_new_downloads = true,
                 "reconnection" => {
-                    mirror.status.phase = Phase::Interrupted("offline".into());
+                    mirror.state.status.phase = Phase::Interrupted("offline".into());
                     settings.send_modify(|settings| settings.reconnections += 1);
                 }
                 _ => {}
             }
-            mirror.client = Some(Box::new(client));
+            mirror.mode = Mode::Client(Box::new(client));
             mirror.publish_status();
 
             let expected = if pending == "nothing" {

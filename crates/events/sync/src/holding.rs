@@ -16,8 +16,7 @@
 //! A deletion request may name private events, and cannot be held. It is stored in the room of its targets if there is
 //! one. If it stays unconfirmed instead, it deletes its targets without being stored.
 //!
-//! The entry point is `ReplyMarker::mark`, which a synchronisation calls for each downloaded batch. A *mirror* is a
-//! synchronisation that keeps running.
+//! The entry point is `ReplyMarker::mark`, which a synchronisation calls for each downloaded batch.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -29,14 +28,14 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 use tokio::{sync::Mutex, time::Instant};
 
 use crate::{
-    Synchronisation,
     ancestry::{Ancestry, ExposureTest, names_room},
     deletions,
+    options::Options,
     peer::Peer,
     receiver::BatchResult,
     refusal::{RefusalCause, RelayRefusal},
     side_reader::{ReadError, SideReader},
-    source::{SourceInspector, document::DocumentFetcher, room_events::RoomSighting},
+    source::{SourceInspector, room_events::RoomSighting},
 };
 
 /// The most ids of one request.
@@ -80,9 +79,9 @@ pub struct HoldCriteria {
 /// Returns the criteria that are in force.
 pub type HoldRule = Arc<dyn Fn() -> HoldCriteria + Send + Sync>;
 
-/// The state of a synchronisation that holds replies.
-pub(crate) struct ReplyHoldState {
-    rule: HoldRule,
+/// What the checks keep from one batch to the next.
+#[derive(Default)]
+pub(crate) struct HoldState {
     /// Records whether the relay has sent any event of a room.
     pub(crate) sighting: RoomSighting,
     /// The anonymous connection. It is created once the main connection has authenticated.
@@ -101,52 +100,30 @@ pub(crate) struct ReplyMarker {
     inspector: Option<Arc<Mutex<SourceInspector>>>,
 }
 
-impl Synchronisation<'_> {
-    /// Has the store hold the replies that a rule selects, until their parents arrive.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn holding_replies(mut self, rule: HoldRule) -> Self {
-        self.holding = Some(ReplyHoldState {
-            rule,
-            sighting: RoomSighting::default(),
-            reader: None,
-            inspector: None,
-        });
-        self
-    }
-
-    /// Reads the other relay's information document (NIP-11) with this function, to learn whether that relay has rooms.
-    /// Without a function, it is assumed to have them (RELAY-196).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn fetching_document_with(mut self, fetch: DocumentFetcher) -> Self {
-        self.fetch_document = Some(fetch);
-        self
-    }
-
+impl HoldState {
     /// Returns the marker for the next batch, with the criteria that are in force at this moment.
-    pub(crate) fn reply_marker(&mut self) -> ReplyMarker {
-        let Some(holding) = &mut self.holding else {
+    pub(crate) fn marker(&mut self, options: &Options, peer: &Peer) -> ReplyMarker {
+        let Some(rule) = &options.hold_rule else {
             return ReplyMarker::default();
         };
-        let criteria = (holding.rule)();
+        let criteria = rule();
 
         // Until the main connection has authenticated, whatever it receives is public.
-        if holding.reader.is_none() && self.peer.has_used_keys {
-            holding.reader = Some(Arc::new(Mutex::new(AnonymousReader::beside(&self.peer))));
-            holding.inspector = self.fetch_document.clone().map(|fetch| {
+        if self.reader.is_none() && peer.has_used_keys {
+            self.reader = Some(Arc::new(Mutex::new(AnonymousReader::beside(peer))));
+            self.inspector = options.fetch_document.clone().map(|fetch| {
                 let inspector =
-                    SourceInspector::beside(&self.peer, self.clock.clone(), fetch, holding.sighting.clone());
+                    SourceInspector::beside(peer, options.clock.clone(), fetch, self.sighting.clone());
                 Arc::new(Mutex::new(inspector))
             });
         }
 
         let needs_reader = criteria.by_source || criteria.checks_deletions || criteria.is_exposed.is_some();
-        let reader = holding.reader.clone().filter(|_| needs_reader);
+        let reader = self.reader.clone().filter(|_| needs_reader);
         ReplyMarker {
             criteria,
             reader,
-            inspector: holding.inspector.clone(),
+            inspector: self.inspector.clone(),
         }
     }
 }

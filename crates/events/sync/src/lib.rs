@@ -1,9 +1,14 @@
 //! Internal to Esker. Applications use `esker-events`.
 //!
-//! Replicates events between a store and a relay (RELAY-29, 46, 47). A *single run*, such as `esker sync`,
-//! ends once it has caught up. A *mirror* then keeps transferring new events.
+//! Replicates events between a store and a relay (RELAY-29, 46, 47). A [`Synchronisation`] has four parts:
 //!
-//! Both are a [`Synchronisation`], which has one connection and takes one step at a time (`step_loop`):
+//! - `options`: what the caller has chosen.
+//! - `mode`: a *single run*, such as `esker sync`, ends once it has caught up. A `mirror` then keeps transferring new
+//!   events. So does a `client`, an app's mirror whose filters can change. Each mode plans its own tasks.
+//! - `state`: the work in progress, which is the same in every mode.
+//! - `reporter`: tells the caller and the log about the progress.
+//!
+//! It has one connection, and takes one step at a time (`step_loop`):
 //!
 //! - `catch_up` goes back through time and finds the events that only one side has, by reconciliation
 //!   (NIP-77) or page by page. One traversal of all matching events is a *pass*.
@@ -16,9 +21,7 @@
 //!
 //! The other modules:
 //!
-//! - `following` and `subscription`: what a mirror adds to a single run.
-//! - `client` plans the tasks of an app's mirror, whose filters differ by direction and can change.
-//!   It also serves the app's calls, such as waiting for a delivery.
+//! - `following` finds the store's new events, and `subscription` the relay's.
 //! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
 //! - `holding` hides or declines the downloaded events that may belong to a private *room* (a NIP-29 group).
 //!   `ancestry` finds the replies that may belong to a room, and `source` exempts the events that cannot.
@@ -31,19 +34,23 @@ mod catch_up;
 mod client;
 mod connection;
 mod deletions;
-mod deprecated;
 mod figures;
 mod following;
 mod holding;
+mod mirror;
+mod mode;
 mod narrowing;
+mod options;
 mod outbox;
 mod peer;
 mod receiver;
 mod refusal;
+mod reporter;
 mod seen;
 mod sender;
 mod side_reader;
 mod source;
+mod state;
 mod status;
 mod step_loop;
 mod subscription;
@@ -56,8 +63,6 @@ use esker_events_api::{BoxFuture, Error as StoreError};
 use esker_nostr::{Event, EventId};
 use esker_support::redact;
 
-#[expect(deprecated, reason = "released items stay")]
-pub use self::deprecated::{Mirror, MirrorState};
 use self::refusal::RelayRefusal;
 pub use self::{
     client::{

@@ -50,6 +50,8 @@ pub(crate) struct Peer {
     pub(crate) keys: Option<Keys>,
     /// True once any connection has sent an `AUTH`.
     pub(crate) has_used_keys: bool,
+    /// True once any connection has succeeded.
+    pub(crate) has_connected: bool,
     /// `None` while there is no connection.
     pub(crate) session: Option<Session>,
     /// The number of requests so far. Each has its own id, so that a late answer belongs to no other.
@@ -134,6 +136,7 @@ impl Peer {
             reconnect_requests: ReconnectRequests::default(),
             keys: None,
             has_used_keys: false,
+            has_connected: false,
             session: None,
             requests: 0,
             sent_bytes: 0,

@@ -4,13 +4,10 @@
 //! remaining steps, so events reach the store in the order of their arrival. Those steps are the *screen*, which is
 //! the caller's check of each event; the `ReplyMarker`, which hides or drops events that may belong to a private
 //! room (a NIP-29 group); and the insert. An event that the screen or the marker drops is *declined*.
-//!
-//! A *mirror* is a synchronisation that keeps running, and has `self.following` set. `self.holding` is set if the
-//! marker is to protect private events. "The relay" is always the other relay.
 
 use std::{collections::VecDeque, future::pending, mem, sync::Arc};
 
-use esker_events_api::{Error as StoreError, EventStore, Outcome, internal::ReasonPrefix};
+use esker_events_api::{Error as StoreError, EventStore, Outcome, Targets, internal::ReasonPrefix};
 use esker_nostr::{Event, EventFields as _, kind};
 use futures_util::FutureExt as _;
 use tokio::{
@@ -20,7 +17,9 @@ use tokio::{
 
 use crate::{
     Error, Screen, Synchronisation,
+    deletions::stored_targets,
     holding::{DECLINED_AS_PRIVATE, PRIVATE_REMEDY, ReplyMarker},
+    mode::Mode,
     status,
 };
 
@@ -79,51 +78,80 @@ impl Synchronisation<'_> {
     pub(crate) async fn receive(&mut self, event: Event) -> Result<(), Error> {
         // The store cannot recognise a repeated ephemeral event, so its id is remembered here. It is verified
         // first, so that a forgery cannot suppress the real event.
-        if kind::is_ephemeral(event.kind()) && (event.verify().is_err() || !self.ephemeral.add(event.id())) {
+        if kind::is_ephemeral(event.kind())
+            && (event.verify().is_err() || !self.options.ephemeral.add(event.id()))
+        {
             return Ok(());
         }
         // The checks for private events need to know whether the relay has any event of a room.
-        if let Some(holding) = &self.holding {
-            holding.sighting.note(&event);
+        if self.options.hold_rule.is_some() {
+            self.state.holding.sighting.note(&event);
         }
-        // A mirror that an app controls also subscribes to everybody's deletion requests. It drops those that match
-        // none of its filters and delete no stored event.
         if self.is_unrelated_deletion(&event).await? {
             return Ok(());
         }
 
         // A mirror remembers the id, so that it does not upload the event back to the relay.
-        if let Some(following) = &self.following {
-            following.came_from_relay(event.id());
+        if let Some(following) = self.mode.following() {
+            following.from_relay.add(event.id());
         }
-        self.receiver.bytes += event.json().len();
-        self.receiver.batch.push(event);
-        if self.receiver.batch.len() >= BATCH_EVENTS || self.receiver.bytes >= BATCH_BYTES {
+        self.state.receiver.bytes += event.json().len();
+        self.state.receiver.batch.push(event);
+        if self.state.receiver.batch.len() >= BATCH_EVENTS || self.state.receiver.bytes >= BATCH_BYTES {
             self.begin_storing().await?;
         }
         Ok(())
     }
 
+    /// Returns `true` for a deletion request that a client discards, because it matches none of the download filters
+    /// and deletes no stored event. A client may be subscribed to everybody's requests.
+    async fn is_unrelated_deletion(&mut self, event: &Event) -> Result<bool, Error> {
+        if !self.mode.is_client()
+            || event.kind() != kind::DELETION
+            || self.state.filters.iter().any(|filter| filter.matches(event))
+        {
+            return Ok(false);
+        }
+
+        let targets = Targets::of(event);
+        let mut stored = stored_targets(&*self.store, event, &targets).await?;
+        if stored.is_empty() && !self.state.receiver.is_idle() {
+            // The target may be among the events that have just arrived.
+            self.store_arrived().await?;
+            stored = stored_targets(&*self.store, event, &targets).await?;
+        }
+        if let Mode::Client(client) = &self.mode
+            && stored.is_empty()
+        {
+            client.note_discarded(event);
+        }
+        Ok(stored.is_empty())
+    }
+
     /// Counts the batches that are done, and starts the task for the current batch. If too many batches are in flight,
     /// it first waits for the oldest.
     pub(crate) async fn begin_storing(&mut self) -> Result<(), Error> {
-        while self.receiver.storing.len() >= MAX_BATCHES_IN_FLIGHT
-            || self.receiver.storing.front().is_some_and(JoinHandle::is_finished)
+        while self.state.receiver.storing.len() >= MAX_BATCHES_IN_FLIGHT
+            || self
+                .state
+                .receiver
+                .storing
+                .front()
+                .is_some_and(JoinHandle::is_finished)
         {
-            let stored = self.receiver.next_stored().await?;
+            let stored = self.state.receiver.next_stored().await?;
             self.count_stored(stored)?;
         }
 
-        if !self.receiver.batch.is_empty() {
+        if !self.state.receiver.batch.is_empty() {
             let (done, submitted) = oneshot::channel();
-            // The first screen checks downloads, and the second uploads.
-            let screen = self.screens.as_ref().map(|(down, _)| Arc::clone(down));
-            let marker = self.reply_marker();
-            let events = mem::take(&mut self.receiver.batch);
-            let before = self.receiver.last_batch_submitted.replace(submitted);
-            self.receiver.bytes = 0;
+            let screen = self.options.download_screen.clone();
+            let marker = self.state.holding.marker(&self.options, &self.state.peer);
+            let events = mem::take(&mut self.state.receiver.batch);
+            let before = self.state.receiver.last_batch_submitted.replace(submitted);
+            self.state.receiver.bytes = 0;
 
-            self.receiver.storing.push_back(tokio::spawn(store(
+            self.state.receiver.storing.push_back(tokio::spawn(store(
                 Arc::clone(&self.store),
                 events,
                 screen,
@@ -138,8 +166,8 @@ impl Synchronisation<'_> {
     /// Waits until every event that has arrived is stored.
     pub(crate) async fn store_arrived(&mut self) -> Result<(), Error> {
         self.begin_storing().await?;
-        while !self.receiver.is_idle() {
-            let stored = self.receiver.next_stored().await?;
+        while !self.state.receiver.is_idle() {
+            let stored = self.state.receiver.next_stored().await?;
             self.count_stored(stored)?;
         }
         Ok(())
@@ -147,7 +175,7 @@ impl Synchronisation<'_> {
 
     /// Adds a finished batch to the status, and reports progress. Fails if the store could not write an event.
     pub(crate) fn count_stored(&mut self, stored: BatchResult) -> Result<(), Error> {
-        let figures = &mut self.status.figures;
+        let figures = &mut self.state.status.figures;
         figures.invalid += stored.invalid;
         figures.received += stored.invalid + stored.declined.len() as u64;
         if stored.private_deletions > 0 {
@@ -170,10 +198,10 @@ impl Synchronisation<'_> {
         }
 
         for reason in stored.declined {
-            let has_warned = self.status.declined.contains_key(DECLINED_AS_PRIVATE);
-            let key = status::count(&mut self.status.declined, &reason);
-            // A mirror (`following` is set) runs unattended, so it logs the first such event.
-            if key == DECLINED_AS_PRIVATE && !has_warned && self.following.is_some() {
+            let has_warned = self.state.status.declined.contains_key(DECLINED_AS_PRIVATE);
+            let key = status::count(&mut self.state.status.declined, &reason);
+            // A mirror runs unattended, so it logs the first such event.
+            if key == DECLINED_AS_PRIVATE && !has_warned && self.mode.is_continuous() {
                 tracing::warn!("events that may belong to a private room are left out; {PRIVATE_REMEDY}");
             }
             // The prefix `error:` means that the check itself failed, so the user is told that events may be missing.

@@ -1,30 +1,24 @@
-//! Uploads the events of a synchronisation's outbox in batches, and handles the relay's `OK` for each (RELAY-46).
-//! An event ends as delivered or as refused, or stays in the outbox for another attempt.
+//! Fills the outbox with the store's new events, uploads it in batches, and handles the relay's `OK` for each event
+//! (RELAY-46). An event ends as delivered or as refused, or stays in the outbox for another attempt.
 //!
-//! A *single run* ends once it has caught up. A *mirror* (`self.following` is set) runs forever, and from time to
-//! time makes a *pass*, which compares all matching events again. A *client* (`self.client` is set) is the mirror
-//! of an app, whose filters can change. The *screen* is the caller's check of each event before its upload.
-//!
-//! `self.refused` remembers the events that were given up, and `self.status.refused` *tallies* them by the prefix
-//! of their reasons, such as `blocked`. Both shrink when an event is delivered after all, whereas `status.figures` has
-//! running totals.
-//!
-//! The *outbox* holds the events that wait for their upload, and `self.peer` is the connection to the relay. A refusal
-//! is *certain* if an `OK` names the event. After a `NOTICE` or a lost connection, any event of the batch may be the
-//! cause. `RelayRefusal::own` is a refusal whose reason Esker has written itself.
+//! `State::refused` remembers the events that were given up, and `Status::refused` tallies them by the prefix of their
+//! reasons. Both shrink when an event is delivered after all, whereas the status's figures are running totals.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use esker_events_api::{Error as StoreError, PageLimits, Query, internal::ReasonPrefix};
+use esker_events_api::{Change, Error as StoreError, PageLimits, Query, internal::ReasonPrefix};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 use tokio::time::Instant;
 
 use crate::{
-    Delivery, Failure, Synchronisation,
+    Delivery, Error, Failure, Synchronisation,
     answer::RelayMessage,
+    following::LogPage,
+    mode::Mode,
     outbox::RateLimitFeedback,
     peer::SHORT_TIMEOUT,
     refusal::{RefusalCause, RelayRefusal},
+    state::State,
     status,
 };
 
@@ -34,6 +28,9 @@ const BATCH_LIMITS: PageLimits = PageLimits {
     bytes: 1 << 20,
     time: Duration::MAX,
 };
+
+/// The most pages of the log that are read between two steps.
+const LOG_PAGES_PER_STEP: usize = 16;
 
 /// The time limit for each answer. All other work waits meanwhile.
 const OK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,33 +58,106 @@ pub(crate) struct Refused {
 
 type Batch = HashMap<EventId, Arc<Event>>;
 
-impl Synchronisation<'_> {
-    /// Puts a stored event into the outbox, unless the relay has just accepted it or permanently refused it.
-    pub(crate) fn queue_upload(&mut self, id: EventId) {
-        let is_delivered = self
-            .following
-            .as_ref()
-            .is_some_and(|following| following.delivered.has(id));
-        let is_refused = self.refused.get(&id).is_some_and(|refused| refused.is_permanent);
-        if !is_delivered && !is_refused {
-            self.outbox.add(id);
-        }
-    }
-
+impl State {
     /// The refused events that a client's mirror sends again after a reconnection or a restart (SYNC-09).
     pub(crate) fn uploads_to_retry(&self) -> Vec<EventId> {
-        if self.client.is_none() {
-            return Vec::new();
-        }
         let missing = self.refused.iter().filter(|(_, refused)| refused.key.is_some());
         missing.map(|(id, _)| *id).take(MAX_RETRIED_REFUSALS).collect()
     }
 
+    /// Removes an event from the remembered refusals and from its tally. Returns whether it was remembered.
+    fn forget_refusal(&mut self, id: EventId) -> bool {
+        let Some(refused) = self.refused.remove(&id) else {
+            return false;
+        };
+        if let Some(tally) = refused.key.and_then(|key| self.status.refused.get_mut(&key)) {
+            tally.events -= 1;
+            self.status.refused.retain(|_, tally| tally.events > 0);
+        }
+        true
+    }
+}
+
+impl Synchronisation<'_> {
+    /// Puts the store's new events into the outbox, whether or not the relay can be reached.
+    pub(crate) async fn follow_store(&mut self) -> Result<(), Error> {
+        let Some(following) = self.mode.following_mut() else {
+            return Ok(());
+        };
+
+        let notices = following.take_notices();
+        if notices.has_failed_over {
+            tracing::warn!("the store has failed over, so all events are compared again");
+            self.mode.distrust_log();
+        }
+
+        // An ephemeral event is of no use later, so it is dropped if it cannot be sent now.
+        for event in notices.ephemeral {
+            if self.options.direction.uploads()
+                && self.state.peer.session.is_some()
+                && !self.state.outbox.is_full()
+                && self.is_for_relay(&event)
+            {
+                self.state.outbox.add_ephemeral(event);
+            }
+        }
+
+        for _ in 0..LOG_PAGES_PER_STEP {
+            let Some(following) = self.mode.following_mut() else {
+                break;
+            };
+            match following.read_log(!self.state.outbox.is_full()).await? {
+                Some(LogPage::Changes(changes)) => self.queue_accepted(&changes),
+                Some(LogPage::Skipped) => self.mode.distrust_log(),
+                None => break,
+            }
+        }
+        Ok(())
+    }
+
+    fn queue_accepted(&mut self, changes: &[Change]) {
+        for change in changes {
+            let Change::Accepted(accepted) = change else {
+                continue;
+            };
+            if let Mode::Client(client) = &mut self.mode {
+                client.note_arrival(&self.state.filters, &accepted.event);
+            }
+            if self.is_for_relay(&accepted.event) {
+                self.queue_upload(accepted.event.id());
+            }
+        }
+    }
+
+    /// Returns `true` if an event matches an upload filter, and did not come from the relay.
+    fn is_for_relay(&self, event: &Event) -> bool {
+        let is_meant = |filter: &Filter| {
+            filter.matches(event) && !self.options.excluded_kinds(filter).contains(&event.kind())
+        };
+        self.mode.upload_filters(&self.state).iter().any(is_meant) && !self.mode.is_from_relay(event.id())
+    }
+
+    /// Puts a stored event into the outbox, unless the relay has just accepted it or permanently refused it.
+    pub(crate) fn queue_upload(&mut self, id: EventId) {
+        let is_delivered = self
+            .mode
+            .following()
+            .is_some_and(|following| following.delivered.has(id));
+        let is_refused = self
+            .state
+            .refused
+            .get(&id)
+            .is_some_and(|refused| refused.is_permanent);
+        if !is_delivered && !is_refused {
+            self.state.outbox.add(id);
+        }
+    }
+
     /// Gives up an event that is gone, or that no longer matches.
     fn withdraw(&mut self, id: EventId) {
-        self.outbox.remove(id);
-        if self.client.is_some() {
-            self.forget_refusal(id);
+        self.state.outbox.remove(id);
+        if self.mode.is_client() {
+            self.state.forget_refusal(id);
         }
     }
 
@@ -111,7 +181,7 @@ impl Synchronisation<'_> {
         let (result, refusal) = match exchanged {
             Err(Failure::Refused(refusal)) => (Ok(()), Some(refusal)),
             Err(Failure::Lost(reason)) => {
-                let cause = if is_alone && self.peer.may_be_too_large() {
+                let cause = if is_alone && self.state.peer.may_be_too_large() {
                     RefusalCause::Size
                 } else {
                     RefusalCause::Transient
@@ -128,28 +198,28 @@ impl Synchronisation<'_> {
             // any event of the batch may have caused the failure, so each is retried alone to find out which.
             if is_alone || refusal.cause == RefusalCause::Rate {
                 self.handle_refusal(&event, refusal, false, &mut feedback);
-            } else if let Some(entry) = self.outbox.get(event.id()) {
+            } else if let Some(entry) = self.state.outbox.get(event.id()) {
                 entry.is_sent_alone = true;
             }
         }
 
         // The size of the next batch depends on whether this one was rate-limited.
-        self.outbox.adapt(&feedback);
+        self.state.outbox.adapt(&feedback);
         self.report_figures()?;
         result
     }
 
     /// Loads the events to send now. Those that were removed, or that the screen declines, leave the outbox.
     async fn load_batch(&mut self) -> Result<Vec<Arc<Event>>, Failure> {
-        let ids = self.outbox.batch(Instant::now());
+        let ids = self.state.outbox.batch(Instant::now());
         let ephemeral = ids
             .iter()
-            .filter_map(|id| self.outbox.get(*id)?.ephemeral.clone());
+            .filter_map(|id| self.state.outbox.get(*id)?.ephemeral.clone());
         let mut found: Batch = ephemeral.map(|event| (event.id(), event)).collect();
 
         let query = Query::new([Filter::default().ids(ids.iter().copied())]).with_limits(BATCH_LIMITS);
         let page = self.store.page(query).await?;
-        if self.has_new_settings() {
+        if self.mode.has_new_settings() {
             // The app has changed its settings. Send nothing until the main loop has applied the new filters.
             return Ok(Vec::new());
         }
@@ -169,9 +239,15 @@ impl Synchronisation<'_> {
             };
 
             // A client's filters may have changed while the event waited.
-            if self.client.is_some() && !self.upload_filters().iter().any(|filter| filter.matches(&*event)) {
+            if self.mode.is_client()
+                && !self
+                    .mode
+                    .upload_filters(&self.state)
+                    .iter()
+                    .any(|filter| filter.matches(&*event))
+            {
                 self.withdraw(id);
-            } else if !self.outbox.holds_back(&event) && self.passes_screen(&event).await {
+            } else if !self.state.outbox.holds_back(&event) && self.passes_screen(&event).await {
                 events.push(event);
             }
         }
@@ -181,13 +257,17 @@ impl Synchronisation<'_> {
     /// Returns `true` if the event may be sent. An event that the screen declines leaves the outbox. If the screen
     /// itself fails (`error:`), that counts as a transient refusal of the event.
     async fn passes_screen(&mut self, event: &Arc<Event>) -> bool {
-        let is_screened = self.outbox.get(event.id()).is_some_and(|entry| entry.is_screened);
-        // `screens` has the checks for downloads and for uploads. An event that has passed is not checked again.
-        let Some((_, screen)) = self.screens.clone().filter(|_| !is_screened) else {
+        let is_screened = self
+            .state
+            .outbox
+            .get(event.id())
+            .is_some_and(|entry| entry.is_screened);
+        // An event that has passed is not checked again.
+        let Some(screen) = self.options.upload_screen.clone().filter(|_| !is_screened) else {
             return true;
         };
         let Err(reason) = screen(Arc::clone(event)).await else {
-            if let Some(entry) = self.outbox.get(event.id()) {
+            if let Some(entry) = self.state.outbox.get(event.id()) {
                 entry.is_screened = true;
             }
             return true;
@@ -201,8 +281,8 @@ impl Synchronisation<'_> {
                 &mut RateLimitFeedback::default(),
             );
         } else {
-            self.outbox.remove(event.id());
-            status::count(&mut self.status.declined, &reason);
+            self.state.outbox.remove(event.id());
+            status::count(&mut self.state.status.declined, &reason);
         }
         false
     }
@@ -214,7 +294,7 @@ impl Synchronisation<'_> {
         unanswered: &mut Batch,
         feedback: &mut RateLimitFeedback,
     ) -> Result<(), Failure> {
-        self.peer.send(messages).await?;
+        self.state.peer.send(messages).await?;
 
         let mut needs_auth = false;
         while !unanswered.is_empty() {
@@ -222,7 +302,7 @@ impl Synchronisation<'_> {
             let is_optional = unanswered.values().all(|event| kind::is_ephemeral(event.kind()));
             let belongs = |answer: &RelayMessage| matches!(answer, RelayMessage::Ok(Some(id), ..) if unanswered.contains_key(id));
             let time_limit = if is_optional { SHORT_TIMEOUT } else { OK_TIMEOUT };
-            let (id, is_taken, reason) = match self.peer.answer(Some(time_limit), belongs).await {
+            let (id, is_taken, reason) = match self.state.peer.answer(Some(time_limit), belongs).await {
                 Ok(RelayMessage::Ok(Some(id), is_taken, reason)) => (id, is_taken, reason),
                 Ok(_) => continue,
                 // `answer` reports a timeout as a refusal. A missing `OK` that was required means a dead
@@ -238,7 +318,7 @@ impl Synchronisation<'_> {
 
             // The relay has answered a message of this size. `may_be_too_large` suspects only larger ones.
             let message_bytes = event.json().len() + r#"["EVENT",]"#.len();
-            self.peer.accepted_bytes = self.peer.accepted_bytes.max(message_bytes);
+            self.state.peer.accepted_bytes = self.state.peer.accepted_bytes.max(message_bytes);
 
             let refusal = RelayRefusal::of(reason);
             // `is_delivery` is true for a refusal that leaves nothing to do, such as `duplicate:`.
@@ -251,7 +331,7 @@ impl Synchronisation<'_> {
         }
 
         // This failure makes the main loop authenticate before the refused events are retried.
-        if needs_auth && self.peer.keys.is_some() {
+        if needs_auth && self.state.peer.keys.is_some() {
             Err(Failure::Challenged)
         } else {
             Ok(())
@@ -260,26 +340,16 @@ impl Synchronisation<'_> {
 
     /// Records that the relay has an event.
     fn delivered(&mut self, id: EventId) {
-        self.outbox.deliver(id);
-        if let Some(following) = &self.following {
+        self.state.outbox.deliver(id);
+        if let Some(following) = self.mode.following() {
             following.delivered.add(id);
         }
-        self.report_delivery(id, &Delivery::Accepted);
-        self.status.figures.sent += 1;
-        self.forget_refusal(id);
-        self.made_progress();
-    }
-
-    /// Removes an event from the remembered refusals and from its tally. Returns whether it was remembered.
-    fn forget_refusal(&mut self, id: EventId) -> bool {
-        let Some(refused) = self.refused.remove(&id) else {
-            return false;
-        };
-        if let Some(tally) = refused.key.and_then(|key| self.status.refused.get_mut(&key)) {
-            tally.events -= 1;
-            self.status.refused.retain(|_, tally| tally.events > 0);
+        if let Mode::Client(client) = &self.mode {
+            client.report_delivery(id, &Delivery::Accepted);
         }
-        true
+        self.state.status.figures.sent += 1;
+        self.state.forget_refusal(id);
+        self.state.made_progress();
     }
 
     /// Schedules another attempt for an event, or counts it as refused. `is_certain` means that the refusal
@@ -291,11 +361,11 @@ impl Synchronisation<'_> {
         is_certain: bool,
         feedback: &mut RateLimitFeedback,
     ) {
-        self.status.needs_key |= refusal.asks_for_key();
+        self.state.status.needs_key |= refusal.asks_for_key();
         let id = event.id();
-        let reason = self.peer.explain(refusal);
+        let reason = self.state.peer.explain(refusal);
 
-        let transient_attempts = if self.following.is_some() {
+        let transient_attempts = if self.mode.is_continuous() {
             MIRROR_ATTEMPTS
         } else {
             ATTEMPTS
@@ -305,50 +375,52 @@ impl Synchronisation<'_> {
             RefusalCause::Rate if !kind::is_ephemeral(event.kind()) => {
                 feedback.limited.push((id, event.pubkey()));
                 feedback.wait = feedback.wait.max(refusal.wait);
-                self.status.waiting_reason = Some(reason);
+                self.state.status.waiting_reason = Some(reason);
                 return;
             }
             RefusalCause::Transient => transient_attempts,
             // The relay blames itself (`error:`), or gives no reason.
             _ if is_certain && refusal.is_error() => transient_attempts,
-            RefusalCause::Auth if self.peer.keys.is_some() => FEW_ATTEMPTS,
+            RefusalCause::Auth if self.state.peer.keys.is_some() => FEW_ATTEMPTS,
             _ if !is_certain => FEW_ATTEMPTS,
             _ => 1,
         };
 
-        if self.outbox.retry(id, attempts) {
-            if let Some(entry) = self.outbox.get(id) {
+        if self.state.outbox.retry(id, attempts) {
+            if let Some(entry) = self.state.outbox.get(id) {
                 entry.is_sent_alone = !is_certain;
             }
             tracing::debug!(%id, reason, "an event waits for another attempt");
-            self.status.waiting_reason = Some(reason);
+            self.state.status.waiting_reason = Some(reason);
             return;
         }
 
-        self.outbox.remove(id);
-        self.report_delivery(id, &Delivery::Refused(reason.clone()));
-        self.made_progress();
+        self.state.outbox.remove(id);
+        if let Mode::Client(client) = &self.mode {
+            client.report_delivery(id, &Delivery::Refused(reason.clone()));
+        }
+        self.state.made_progress();
         // `figures.refused` counts each event once, however often it is refused.
-        if !self.forget_refusal(id) {
-            let refused = &mut self.status.figures.refused;
+        if !self.state.forget_refusal(id) {
+            let refused = &mut self.state.status.figures.refused;
             *refused.entry(status::key(refused, &reason)).or_default() += 1;
         }
-        let key = (!refusal.is_obsolete()).then(|| status::count(&mut self.status.refused, &reason));
+        let key = (!refusal.is_obsolete()).then(|| status::count(&mut self.state.status.refused, &reason));
 
         let is_first = key
             .as_ref()
-            .is_some_and(|key| self.status.refused[key].events == 1);
-        if is_first && self.following.is_some() {
+            .is_some_and(|key| self.state.status.refused[key].events == 1);
+        if is_first && self.mode.is_continuous() {
             tracing::warn!(%id, reason, "the relay refused an event; more of this sort are only counted");
         } else {
             tracing::debug!(%id, reason, "the relay refused an event");
         }
 
-        if self.refused.len() < MAX_REMEMBERED_REFUSALS {
+        if self.state.refused.len() < MAX_REMEMBERED_REFUSALS {
             // The next pass sends the event again only if its refusal was both transient and certain. An uncertain
             // refusal counts as permanent. Otherwise an event that makes the relay hang up would cause a new pass,
             // which would send it again, without end.
-            self.refused.insert(
+            self.state.refused.insert(
                 id,
                 Refused {
                     key,

@@ -1,9 +1,5 @@
 //! A mirror's subscription to the new events of another relay.
 //!
-//! A *mirror* is a `Synchronisation` that runs forever. Its main loop alternates between this subscription, uploads,
-//! and the *catch-up* (`self.catch_up`), which downloads the events that the relay has stored. `self.peer` is the
-//! connection to the relay. `self.client` is set if the mirror serves an app, and only then can its filters change.
-//!
 //! A *wanted* filter is one whose events the mirror should get. Each begins as one *part*, which is one `REQ`. If the
 //! relay refuses a part, it is split into narrower parts. The main loop calls `subscribe` once for each part. The time
 //! in which parts are closed is a *gap*. Once all are open, `plan_missed_events` tells the catch-up to fetch the events
@@ -21,9 +17,19 @@ use tokio::time::Instant;
 use crate::{
     Error, Failure, Synchronisation,
     client::sets,
+    mode::Mode,
     narrowing::narrow,
     refusal::{RefusalCause, RelayRefusal},
+    state::State,
 };
+
+/// After a gap, the relay's events are read from this many seconds before the last contact, because clocks
+/// differ and a dead connection is noticed late.
+pub(crate) const OVERLAP: i64 = 600;
+/// The precision of the time of the last contact, in seconds, so that an idle mirror seldom writes.
+pub(crate) const CONTACT_STEP: i64 = 300;
+/// The possible gap while the subscription is refused.
+pub(crate) const POLLED: &str = "the relay refuses a subscription, so it is polled";
 
 /// The pauses before a refused subscription is tried again.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
@@ -149,6 +155,37 @@ impl Subscription {
         }
     }
 
+    /// Returns the time of the next attempt to subscribe. Returns `None` if all parts are open, or if the relay allows
+    /// only one `REQ` and the catch-up still needs it.
+    pub(crate) fn due(&self, has_caught_up: bool) -> Option<Instant> {
+        let yields = self.yields && self.refusal.is_some() && !has_caught_up;
+        (!self.is_open() && !yields).then_some(self.from)
+    }
+
+    /// If all parts are open, forgets the failures on the way there and returns `true`.
+    pub(crate) fn finish_opening(&mut self) -> bool {
+        if !self.is_open() {
+            return false;
+        }
+
+        // A new connection opens the harmless parts before the one that makes the relay hang up. So the count of
+        // losses is reset only when all parts are open.
+        self.losses = 0;
+        self.refusal = None;
+        self.refused = None;
+
+        // After a gap, the back-off is kept until the subscription has proved to last (see `lose_subscription`).
+        // Without a gap, a change of filters is complete, and the rest begins.
+        if self.has_gap {
+            self.opened = Instant::now();
+            self.opening_since = None;
+        } else {
+            self.retry.reset();
+            self.rest();
+        }
+        true
+    }
+
     /// Ends the opening of parts, and begins a rest that lasts as long as the opening took.
     fn rest(&mut self) {
         if let Some(began) = self.opening_since.take() {
@@ -163,151 +200,7 @@ impl Subscription {
     }
 }
 
-impl Synchronisation<'_> {
-    /// Returns the time at which the main loop should call `subscribe`. Returns `None` if all parts are open, or if the
-    /// relay allows only one `REQ` and the catch-up still needs it.
-    pub(crate) fn subscription_due(&self) -> Option<Instant> {
-        let subscription = &self.subscription;
-        let yields = subscription.yields && subscription.refusal.is_some() && !self.catch_up.is_done();
-        (!subscription.is_open() && !yields).then_some(subscription.from)
-    }
-
-    /// Tries to open the next part. A refusal is handled by authenticating, splitting the part or backing off, and is
-    /// not an error.
-    pub(crate) async fn subscribe(&mut self) -> Result<(), Failure> {
-        let Some(part) = self.subscription.unopened.last().cloned() else {
-            return Ok(());
-        };
-        let filter = &part.filter;
-
-        // The catch-up needs the relay's only subscription, so the mirror polls.
-        if self.subscription.yields {
-            self.subscription.from = Instant::now() + self.subscription.retry.pause();
-            self.plan_missed_events();
-            return Ok(());
-        }
-
-        self.subscription.opening_since.get_or_insert_with(Instant::now);
-        // `result` is returned after the refusal has been handled. It is an error if the connection was lost, so that
-        // the caller reconnects.
-        let (refusal, result) = match self.peer.subscribe(filter).await {
-            Ok(()) => {
-                self.finish_subscribing();
-                return Ok(());
-            }
-            Err(Failure::Refused(refusal)) => (refusal, Ok(())),
-            Err(Failure::Lost(reason)) => {
-                self.subscription.losses += 1;
-                if self.subscription.losses < MAX_LOST_CONNECTIONS {
-                    return Err(Failure::Lost(reason));
-                }
-                // Treat the repeated loss as a refusal. If the `REQ` was larger than any message that the relay has
-                // answered, its size is the likely cause.
-                let cause = if self.peer.may_be_too_large() {
-                    RefusalCause::Size
-                } else {
-                    RefusalCause::Transient
-                };
-                (RelayRefusal::own(cause, &reason), Err(Failure::Lost(reason)))
-            }
-            Err(failure) => return Err(failure),
-        };
-
-        // Authenticate at the first demand, and leave the part unopened so that it is retried. Setting
-        // `subscription.refusal` keeps a second demand from causing a loop.
-        if refusal.cause == RefusalCause::Auth
-            && self.subscription.refusal.is_none()
-            && self.authenticate().await?
-        {
-            self.subscription.refusal = Some(refusal.text);
-            return Ok(());
-        }
-
-        let subscription = &mut self.subscription;
-        // Try narrower filters, unless there are too many parts already or the relay only limits the rate. `None` keeps
-        // `narrow` from splitting the range of time.
-        match narrow(filter, &refusal, None)
-            .filter(|_| subscription.parts.len() < MAX_SUBSCRIPTIONS && refusal.cause != RefusalCause::Rate)
-        {
-            Some(mut narrowed) => {
-                narrowed.filters.retain(|filter| !filter.matches_nothing());
-                let pieces = narrowed.filters.into_iter().map(|filter| SubscriptionPart {
-                    filter,
-                    wanted: Arc::clone(&part.wanted),
-                });
-                subscription.parts.retain(|other| *other != part);
-                subscription.unopened.pop();
-                subscription.parts.extend(pieces.clone());
-                subscription.unopened.extend(pieces);
-                self.close_gap_if_subscribed();
-            }
-            // An app's mirror adds a filter for everybody's deletion requests. If the relay refuses that filter for a
-            // lasting reason, and the app has not asked for it itself (`subscribed`), drop it so that the app's own
-            // filters stay live.
-            None if let Some(client) = &mut self.client
-                && client.deletion_filter.as_ref() == Some(filter)
-                && !client.subscribed.contains(filter)
-                && matches!(
-                    refusal.cause,
-                    RefusalCause::Auth | RefusalCause::Size | RefusalCause::Permanent
-                ) =>
-            {
-                client.deletion_refusal = Some(refusal.text);
-                subscription.parts.retain(|other| *other != part);
-                self.finish_subscribing();
-            }
-            // A change of filters has hit a rate limit, and not a limit on the number of subscriptions. Only the
-            // unopened parts wait, and the others stay open.
-            None if !subscription.has_gap
-                && refusal.cause == RefusalCause::Rate
-                && !refusal.is_about_subscriptions() =>
-            {
-                subscription.back_off(&refusal);
-            }
-            // Nothing narrower can be tried, so all parts are closed and the mirror polls.
-            None => {
-                subscription.refused = Some(Arc::clone(&part.wanted));
-                self.lose_subscription(&refusal);
-                // Poll, unless the relay limits the rate of requests, which a poll would only use up further.
-                if refusal.cause != RefusalCause::Rate || refusal.is_about_subscriptions() {
-                    self.plan_missed_events();
-                }
-            }
-        }
-        result
-    }
-
-    /// Moves on to the next filter, or closes the gap after the last one.
-    fn finish_subscribing(&mut self) {
-        self.subscription.unopened.pop();
-        self.close_gap_if_subscribed();
-    }
-
-    /// Plans to fetch what the new subscriptions have missed, if all are open.
-    pub(crate) fn close_gap_if_subscribed(&mut self) {
-        let subscription = &mut self.subscription;
-        if !subscription.is_open() {
-            return;
-        }
-
-        // A new connection opens the harmless parts before the one that makes the relay hang up. So the count of
-        // losses is reset only when all parts are open.
-        subscription.losses = 0;
-        subscription.refusal = None;
-        subscription.refused = None;
-
-        // After a gap, the back-off is kept until the subscription has proved to last (see `lose_subscription`).
-        // Without a gap, a change of filters is complete, and the rest begins.
-        if subscription.has_gap {
-            subscription.opened = Instant::now();
-            subscription.opening_since = None;
-        } else {
-            subscription.retry.reset();
-            subscription.rest();
-        }
-        self.plan_missed_events();
-    }
-
+impl State {
     /// Closes the subscriptions for filters that are no longer wanted, and returns whether it has closed any. Each
     /// stays until its *successors*, the unopened parts that overlap it, are open. The events that both match thus have
     /// no gap.
@@ -350,16 +243,139 @@ impl Synchronisation<'_> {
             self.lose_subscription(refusal);
         }
     }
+}
+
+impl Synchronisation<'_> {
+    /// Tries to open the next part. A refusal is handled by authenticating, splitting the part or backing off, and is
+    /// not an error.
+    pub(crate) async fn subscribe(&mut self) -> Result<(), Failure> {
+        let Some(part) = self.state.subscription.unopened.last().cloned() else {
+            return Ok(());
+        };
+        let filter = &part.filter;
+
+        // The catch-up needs the relay's only subscription, so the mirror polls.
+        if self.state.subscription.yields {
+            self.state.subscription.from = Instant::now() + self.state.subscription.retry.pause();
+            self.mode.plan_missed_events(&mut self.state, &self.options);
+            return Ok(());
+        }
+
+        self.state
+            .subscription
+            .opening_since
+            .get_or_insert_with(Instant::now);
+        // `result` is returned after the refusal has been handled. It is an error if the connection was lost, so that
+        // the caller reconnects.
+        let (refusal, result) = match self.state.peer.subscribe(filter).await {
+            Ok(()) => {
+                self.finish_subscribing();
+                return Ok(());
+            }
+            Err(Failure::Refused(refusal)) => (refusal, Ok(())),
+            Err(Failure::Lost(reason)) => {
+                self.state.subscription.losses += 1;
+                if self.state.subscription.losses < MAX_LOST_CONNECTIONS {
+                    return Err(Failure::Lost(reason));
+                }
+                // Treat the repeated loss as a refusal. If the `REQ` was larger than any message that the relay has
+                // answered, its size is the likely cause.
+                let cause = if self.state.peer.may_be_too_large() {
+                    RefusalCause::Size
+                } else {
+                    RefusalCause::Transient
+                };
+                (RelayRefusal::own(cause, &reason), Err(Failure::Lost(reason)))
+            }
+            Err(failure) => return Err(failure),
+        };
+
+        // Authenticate at the first demand, and leave the part unopened so that it is retried. Setting
+        // `subscription.refusal` keeps a second demand from causing a loop.
+        if refusal.cause == RefusalCause::Auth
+            && self.state.subscription.refusal.is_none()
+            && self.authenticate().await?
+        {
+            self.state.subscription.refusal = Some(refusal.text);
+            return Ok(());
+        }
+
+        let subscription = &mut self.state.subscription;
+        // Try narrower filters, unless there are too many parts already or the relay only limits the rate. `None` keeps
+        // `narrow` from splitting the range of time.
+        match narrow(filter, &refusal, None)
+            .filter(|_| subscription.parts.len() < MAX_SUBSCRIPTIONS && refusal.cause != RefusalCause::Rate)
+        {
+            Some(mut narrowed) => {
+                narrowed.filters.retain(|filter| !filter.matches_nothing());
+                let pieces = narrowed.filters.into_iter().map(|filter| SubscriptionPart {
+                    filter,
+                    wanted: Arc::clone(&part.wanted),
+                });
+                subscription.parts.retain(|other| *other != part);
+                subscription.unopened.pop();
+                subscription.parts.extend(pieces.clone());
+                subscription.unopened.extend(pieces);
+                self.close_gap_if_subscribed();
+            }
+            // An app's mirror adds a filter for everybody's deletion requests. If the relay refuses that filter for a
+            // lasting reason, and the app has not asked for it itself (`subscribed`), drop it so that the app's own
+            // filters stay live.
+            None if let Mode::Client(client) = &mut self.mode
+                && client.deletion_filter.as_ref() == Some(filter)
+                && !client.subscribed.contains(filter)
+                && matches!(
+                    refusal.cause,
+                    RefusalCause::Auth | RefusalCause::Size | RefusalCause::Permanent
+                ) =>
+            {
+                client.deletion_refusal = Some(refusal.text);
+                subscription.parts.retain(|other| *other != part);
+                self.finish_subscribing();
+            }
+            // A change of filters has hit a rate limit, and not a limit on the number of subscriptions. Only the
+            // unopened parts wait, and the others stay open.
+            None if !subscription.has_gap
+                && refusal.cause == RefusalCause::Rate
+                && !refusal.is_about_subscriptions() =>
+            {
+                subscription.back_off(&refusal);
+            }
+            // Nothing narrower can be tried, so all parts are closed and the mirror polls.
+            None => {
+                subscription.refused = Some(Arc::clone(&part.wanted));
+                self.state.lose_subscription(&refusal);
+                // Poll, unless the relay limits the rate of requests, which a poll would only use up further.
+                if refusal.cause != RefusalCause::Rate || refusal.is_about_subscriptions() {
+                    self.mode.plan_missed_events(&mut self.state, &self.options);
+                }
+            }
+        }
+        result
+    }
+
+    /// Moves on to the next filter, or closes the gap after the last one.
+    fn finish_subscribing(&mut self) {
+        self.state.subscription.unopened.pop();
+        self.close_gap_if_subscribed();
+    }
+
+    /// Plans to fetch what the new subscriptions have missed, if all are open.
+    fn close_gap_if_subscribed(&mut self) {
+        if self.state.subscription.finish_opening() {
+            self.mode.plan_missed_events(&mut self.state, &self.options);
+        }
+    }
 
     /// Passes on the live events that have arrived, to be verified and stored, and notices if the relay has ended the
     /// subscription.
     pub(crate) async fn take_live_events(&mut self) -> Result<(), Error> {
-        let arrived = self.peer.take_arrived();
+        let arrived = self.state.peer.take_arrived();
         for json in &arrived {
             match Event::parse(json) {
                 Ok(event) if self.wants(&event) => self.receive(event).await?,
                 Ok(_) => {}
-                Err(_) => self.peer.broken += 1,
+                Err(_) => self.state.peer.broken += 1,
             }
         }
         if !arrived.is_empty() {
@@ -367,12 +383,12 @@ impl Synchronisation<'_> {
         }
 
         // `broken` counts the `EVENT` messages without a usable event.
-        let broken = std::mem::take(&mut self.peer.broken);
-        self.status.figures.received += broken;
-        self.status.figures.invalid += broken;
+        let broken = std::mem::take(&mut self.state.peer.broken);
+        self.state.status.figures.received += broken;
+        self.state.status.figures.invalid += broken;
 
-        if let Some(refusal) = self.peer.take_ended() {
-            self.lose_subscription(&refusal);
+        if let Some(refusal) = self.state.peer.take_ended() {
+            self.state.lose_subscription(&refusal);
         }
         Ok(())
     }
@@ -383,12 +399,13 @@ impl Synchronisation<'_> {
     /// `horizon` returns the oldest `created_at` that is transferred. `None` compares below every time, and so excludes
     /// nothing.
     fn wants(&self, event: &Event) -> bool {
-        let deletions = self
-            .client
-            .as_ref()
-            .and_then(|client| client.deletion_filter.as_ref());
-        (self.horizon)() <= Some(event.created_at())
+        let deletions = match &self.mode {
+            Mode::Client(client) => client.deletion_filter.as_ref(),
+            Mode::SingleRun | Mode::Mirror(_) => None,
+        };
+        (self.options.horizon)() <= Some(event.created_at())
             && self
+                .state
                 .filters
                 .iter()
                 .chain(deletions)

@@ -2,23 +2,6 @@
 //!
 //! The position never runs ahead of the store, because received events are stored before it is saved. A
 //! crash can therefore repeat work, but cannot skip any.
-//!
-//! A `Synchronisation` transfers events between the local store and a relay, in one of three modes:
-//!
-//! - A *single run* ends once it has caught up.
-//! - A *mirror* (`self.following` is set) runs forever. It finds new events to upload in the store's change log, and
-//!   its *log position*, one field of the sync position, says how far it has read.
-//! - A *client* (`self.client` is set too) is the mirror of an app, whose filters can change.
-//!
-//! The unfinished work consists of:
-//!
-//! - The *tasks* of the *catch-up*, each a filter whose events are yet to be compared with the relay's. A task uses
-//!   reconciliation (NIP-77), or reads the relay's events page by page. A *pass* is a catch-up over all matching
-//!   events.
-//! - The *outbox*, which holds the events that wait for upload.
-//! - The *possible gaps*, which are messages that say why unknown events may be missing.
-//!
-//! The position is loaded and saved only if `self.resumes` is set. `self.saved` has its JSON as it is in the store.
 
 use esker_events_api::LogPosition;
 use esker_nostr::{EventId, Filter};
@@ -31,7 +14,17 @@ use crate::{
     client::{Checkpoint, sets},
     following::Following,
     holding::DECLINED_AS_PRIVATE,
+    mode::Mode,
 };
+
+/// What the store has of the sync position.
+#[derive(Default)]
+pub(crate) struct SavedPosition {
+    /// The position as it was last loaded or saved.
+    json: Option<Vec<u8>>,
+    /// Set once the saved work is resumed. An earlier save would overwrite it.
+    pub(crate) is_loaded: bool,
+}
 
 /// The stored form, whose field names must not change. It is saved as one value, so its parts agree after a
 /// crash or a fail-over.
@@ -80,31 +73,45 @@ impl Synchronisation<'_> {
     ///
     /// A client's filters change, so the client's name takes their place in the hash (SYNC-04).
     fn sync_position_key(&self) -> String {
-        let filters: Vec<_> = self.filters.iter().map(ToString::to_string).collect();
-        let key = self.peer.keys.as_ref().map(|keys| keys.public().to_string());
-        let direction = [self.direction.downloads(), self.direction.uploads()];
-        let (prefix, selection) = match &self.client {
-            Some(client) => ("client", vec![client.name.clone()]),
-            None if self.following.is_some() => ("mirror", filters),
-            None => ("sync", filters),
+        let filters: Vec<_> = self.state.filters.iter().map(ToString::to_string).collect();
+        let key = self
+            .state
+            .peer
+            .keys
+            .as_ref()
+            .map(|keys| keys.public().to_string());
+        let direction = [
+            self.options.direction.downloads(),
+            self.options.direction.uploads(),
+        ];
+        let (prefix, selection) = match &self.mode {
+            Mode::SingleRun => ("sync", filters),
+            Mode::Mirror(_) => ("mirror", filters),
+            Mode::Client(client) => ("client", vec![client.name.clone()]),
         };
 
-        let identity = serde_json::json!([self.peer.url, direction, selection, key]);
+        let identity = serde_json::json!([self.state.peer.url, direction, selection, key]);
         let digest = esker_nostr::hex::encode(&Sha256::digest(identity.to_string())[..16]);
         format!("{prefix} {digest}")
+    }
+
+    fn keeps_position(&self) -> bool {
+        self.mode.is_continuous() || self.options.is_resumable
     }
 
     /// Resumes the saved work, and returns the saved position in the store's change log. Unreadable state is
     /// ignored.
     pub(crate) async fn load_sync_position(&mut self) -> Result<Option<LogPosition>, Error> {
         let name = self.sync_position_key();
-        self.saved = if self.resumes {
+        self.state.saved.json = if self.keeps_position() {
             self.store.log().state_of(name).await?
         } else {
             None
         };
         let sync_position: SyncPosition = self
+            .state
             .saved
+            .json
             .as_ref()
             .and_then(|saved| serde_json::from_slice(saved).ok())
             .unwrap_or_default();
@@ -113,23 +120,23 @@ impl Synchronisation<'_> {
             // Each task of a client has one direction. Any other task has the direction of the synchronisation.
             let direction = if *only_uploads {
                 Direction::Up
-            } else if self.client.is_some() {
+            } else if self.mode.is_client() {
                 Direction::Down
             } else {
-                self.direction
+                self.options.direction
             };
             Some(Task::new(parse_filter(filter)?, direction))
         };
         // If any saved filter cannot be parsed, the whole position is ignored.
         let Some(mut tasks) = sync_position.tasks.iter().map(task).collect::<Option<Vec<_>>>() else {
-            if self.client.is_some() {
+            if self.mode.is_client() {
                 // Without a time of last contact, the client compares all events when it next connects.
-                self.contact = None;
+                self.state.contact = None;
             }
             return Ok(None);
         };
 
-        if let Some(client) = &mut self.client {
+        if let Mode::Client(client) = &mut self.mode {
             let saved = sync_position.client.unwrap_or_default();
             client.checkpoint = saved.checkpoint;
             client.saved_position.clone_from(&sync_position.position);
@@ -140,34 +147,37 @@ impl Synchronisation<'_> {
             }
         }
 
-        self.catch_up
+        self.state
+            .catch_up
             .resume(tasks, sync_position.owes_upload, sync_position.doubts);
         for id in sync_position
             .waiting
             .iter()
             .filter_map(|id| EventId::from_hex(id))
         {
-            self.outbox.add(id);
+            self.state.outbox.add(id);
         }
-        self.contact = sync_position.contact;
-        self.next_pass = sync_position.next_pass;
+        self.state.contact = sync_position.contact;
+        if let Mode::Mirror(mirror) = &mut self.mode {
+            mirror.next_pass = sync_position.next_pass;
+        }
 
-        // The resumed tasks do not count as a whole pass, whose end would set a new `next_pass`.
-        self.is_whole_pass = false;
         // A single run saves its tasks only if `has_paged` is set, so set it for resumed tasks.
-        self.catch_up.has_paged = !self.catch_up.is_done();
+        self.state.catch_up.has_paged = !self.state.catch_up.is_done();
         Ok(sync_position.position.and_then(|position| position.parse().ok()))
     }
 
     /// Saves the work that is left, once all events that have arrived are stored.
     pub(crate) async fn save_sync_position(&mut self) -> Result<(), Error> {
-        let is_mirror = self.following.is_some();
+        let is_continuous = self.mode.is_continuous();
         // A mirror always needs a position. A single run needs one only while it has tasks left and has read the relay
         // page by page (`has_paged`), because a new reconciliation skips the finished work anyway.
-        let is_needed = is_mirror || self.catch_up.has_paged && !self.catch_up.is_done();
-        // `has_begun` is set once the position is loaded, and an earlier save would overwrite the unfinished work. If
-        // no position is needed but the store has an earlier one, go on to replace or delete it.
-        if !self.resumes || !self.has_begun || !is_needed && self.saved.is_none() {
+        let is_needed = is_continuous || self.state.catch_up.has_paged && !self.state.catch_up.is_done();
+        // If no position is needed but the store has an earlier one, go on to replace or delete it.
+        if !self.keeps_position()
+            || !self.state.saved.is_loaded
+            || !is_needed && self.state.saved.json.is_none()
+        {
             return Ok(());
         }
 
@@ -176,18 +186,26 @@ impl Synchronisation<'_> {
         // An event is *left out* if the relay has refused it, if the relay has named it but not sent it, or if it is
         // invalid. Those counts are not saved, so a possible gap stands in for them after a restart. The refused events
         // in `retried` do not count, because a client saves their ids and sends them again.
-        let mut possible_gaps = self.catch_up.possible_gaps.clone();
-        let retried = self.uploads_to_retry();
-        let refused = self.status.refused_events().saturating_sub(retried.len() as u64);
-        let left_out = refused + self.status.figures.unavailable + self.status.figures.invalid;
+        let mut possible_gaps = self.state.catch_up.possible_gaps.clone();
+        let retried = if self.mode.is_client() {
+            self.state.uploads_to_retry()
+        } else {
+            Vec::new()
+        };
+        let refused = self
+            .state
+            .status
+            .refused_events()
+            .saturating_sub(retried.len() as u64);
+        let left_out = refused + self.state.status.figures.unavailable + self.state.status.figures.invalid;
         // A download is *declined* if local rules keep it from being stored, here because it may belong to a private
         // room. A mirror finds such events again in its next pass, but a single run has only one pass.
-        let has_declined = !is_mirror && self.status.declined.contains_key(DECLINED_AS_PRIVATE);
+        let has_declined = !is_continuous && self.state.status.declined.contains_key(DECLINED_AS_PRIVATE);
         // Without tasks, a restart begins with a new pass, which finds all these events again, so there is no gap. A
         // client does not begin with such a pass.
-        let restarts_without_pass = self.client.is_some() || !self.catch_up.is_done();
+        let restarts_without_pass = self.mode.is_client() || !self.state.catch_up.is_done();
         if (left_out > 0 || has_declined) && restarts_without_pass {
-            let possible_gap = if self.client.is_some() {
+            let possible_gap = if self.mode.is_client() {
                 "some events were left out before the last restart, and the next full comparison retries them"
             } else {
                 "some events were left out before the last restart"
@@ -197,43 +215,57 @@ impl Synchronisation<'_> {
 
         let mut sync_position = SyncPosition {
             tasks: self
+                .state
                 .catch_up
                 .tasks
                 .iter()
                 .map(|task| (task.filter.to_string(), !task.direction.downloads()))
                 .collect(),
-            owes_upload: self.catch_up.owes_upload,
+            owes_upload: self.state.catch_up.owes_upload,
             doubts: possible_gaps,
             waiting: self
+                .state
                 .outbox
                 .stored_ids()
                 .chain(retried)
                 .map(|id| id.to_string())
                 .collect(),
             position: self
-                .following
-                .as_ref()
+                .mode
+                .following()
                 .and_then(Following::position)
                 .map(|position| position.to_string()),
-            contact: self.contact,
-            next_pass: self.next_pass,
-            client: self.client.as_ref().map(|client| ClientPosition {
-                checkpoint: client.checkpoint.clone(),
-                purposes: self.catch_up.tasks.iter().map(|task| task.purpose).collect(),
-            }),
+            contact: self.state.contact,
+            ..SyncPosition::default()
         };
+        match &self.mode {
+            Mode::SingleRun => {}
+            Mode::Mirror(mirror) => sync_position.next_pass = mirror.next_pass,
+            Mode::Client(client) => {
+                sync_position.client = Some(ClientPosition {
+                    checkpoint: client.checkpoint.clone(),
+                    purposes: self
+                        .state
+                        .catch_up
+                        .tasks
+                        .iter()
+                        .map(|task| task.purpose)
+                        .collect(),
+                });
+            }
+        }
 
         // Every download advances the log position. That alone is no reason to write a client's long filters again.
         // `saved_position` and `saved_deliveries` are the log position and the number of uploads at the last save.
-        if let Some(client) = &mut self.client {
+        if let Mode::Client(client) = &mut self.mode {
             // Put the saved log position in for the comparison. Skip the write if the JSON is then unchanged and no
             // event was uploaded. Otherwise put the new log position back.
             let position = std::mem::replace(&mut sync_position.position, client.saved_position.clone());
-            let has_delivered = client.saved_deliveries != self.status.figures.sent;
-            if !has_delivered && serde_json::to_vec(&sync_position).ok() == self.saved {
+            let has_delivered = client.saved_deliveries != self.state.status.figures.sent;
+            if !has_delivered && serde_json::to_vec(&sync_position).ok() == self.state.saved.json {
                 return Ok(());
             }
-            client.saved_deliveries = self.status.figures.sent;
+            client.saved_deliveries = self.state.status.figures.sent;
             client.saved_position.clone_from(&position);
             sync_position.position = position;
         }
@@ -241,11 +273,11 @@ impl Synchronisation<'_> {
         // A single run that has finished deletes its position.
         let sync_position = serde_json::to_vec(&sync_position)
             .ok()
-            .filter(|_| is_mirror || !self.catch_up.is_done());
-        if sync_position != self.saved {
+            .filter(|_| is_continuous || !self.state.catch_up.is_done());
+        if sync_position != self.state.saved.json {
             let name = self.sync_position_key();
             self.store.log().save_state(name, sync_position.clone()).await?;
-            self.saved = sync_position;
+            self.state.saved.json = sync_position;
         }
         Ok(())
     }

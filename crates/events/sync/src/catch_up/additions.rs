@@ -2,10 +2,6 @@
 //!
 //! An addition waits behind the other tasks, so that it interrupts none. Only its first page goes ahead,
 //! in turns with the current task, because the user is probably looking at it.
-//!
-//! A *client* is an app's mirror of a relay. Its *catch-up* fetches existing events by a stack of tasks, each a
-//! filter with a range of time. The last task is the current one. A task is done by reconciliation (NIP-77), or by
-//! reading *pages*: ordinary queries with a limit. `self.limits` has the limits that the relay has shown so far.
 
 use std::mem;
 
@@ -47,7 +43,7 @@ impl Synchronisation<'_> {
     /// Reads the first page of a waiting task, and puts the rest in its place. After a failure, the whole task
     /// waits until it is the current one, whose code handles refusals and retries.
     pub(super) async fn read_first_page(&mut self, index: usize) -> Result<(), Failure> {
-        let catch_up = &mut self.catch_up;
+        let catch_up = &mut self.state.catch_up;
         catch_up.tasks[index].is_new_addition = false;
         let task = Task {
             page: Some(FIRST_PAGE.min(catch_up.limits.page)),
@@ -64,7 +60,7 @@ impl Synchronisation<'_> {
         self.check_for_missing_key(&task);
         let read = self.read_page(&task).await;
 
-        let catch_up = &mut self.catch_up;
+        let catch_up = &mut self.state.catch_up;
         catch_up.tasks.pop();
         catch_up.handled = handled;
         // `next` has the tasks for the events beyond the page. It is `None` if the page must be read again.

@@ -1,10 +1,7 @@
 //! Downloads events by their ids, after a reconciliation (NIP-77) has shown that the store lacks them.
 //!
-//! The *catch-up* is the part of a `Synchronisation` that transfers the events that exist already. It runs in steps.
-//! `self.peer` is the connection to the other relay, and `limits.ids` is the most ids in one request.
-//!
-//! The ids belong to the catch-up's current `Task`, a filter with a range of time. They wait in `work.needed`, and move
-//! to `work.asked` one request at a time. Those that the relay does not send end in `work.unsent`, for a later recheck.
+//! The ids wait in `work.needed`, and move to `work.asked` one request at a time. Those that the relay does not send
+//! end in `work.unsent`, for a later recheck.
 
 use std::collections::HashMap;
 
@@ -41,8 +38,8 @@ impl Synchronisation<'_> {
     /// Makes one request for needed events, and queues those that arrive for storing. Each sign of progress resets the
     /// catch-up's back-offs (`catch_up_made_progress`).
     pub(super) async fn fetch_needed(&mut self, task: &Task) -> Result<(), Failure> {
-        let work = &mut self.catch_up.work;
-        let most = self.catch_up.limits.ids;
+        let work = &mut self.state.catch_up.work;
+        let most = self.state.catch_up.limits.ids;
         // Ids that are left from a partial answer go first.
         if work.asked.is_empty() {
             work.asked
@@ -51,16 +48,20 @@ impl Synchronisation<'_> {
         let ids: Vec<_> = work.asked.iter().copied().take(most).collect();
         let before = work.asked.len();
 
-        let mut request = self.peer.request(&by_ids(task, ids.iter().copied())).await?;
+        let mut request = self
+            .state
+            .peer
+            .request(&by_ids(task, ids.iter().copied()))
+            .await?;
         for _ in 0..MESSAGES_PER_ID * ids.len() {
-            let ResponsePart::Event(json) = self.peer.next(&mut request).await? else {
+            let ResponsePart::Event(json) = self.state.peer.next(&mut request).await? else {
                 break;
             };
             // The id of an event that cannot be parsed stays in `asked`, as if the relay had not sent the event.
             if let Ok(event) = Event::parse(&json)
-                && self.catch_up.work.asked.remove(&event.id())
+                && self.state.catch_up.work.asked.remove(&event.id())
             {
-                self.catch_up_made_progress();
+                self.state.catch_up_made_progress();
                 if task.filter.matches(&event) {
                     self.receive(event).await?;
                 }
@@ -69,15 +70,15 @@ impl Synchronisation<'_> {
 
         // After a partial answer, the next step requests the rest. An empty answer means that the relay has
         // removed the events, or hides them.
-        if self.catch_up.work.asked.len() == before {
-            self.status.figures.unavailable += ids.len() as u64;
+        if self.state.catch_up.work.asked.len() == before {
+            self.state.status.figures.unavailable += ids.len() as u64;
             for id in &ids {
-                self.catch_up.work.asked.remove(id);
+                self.state.catch_up.work.asked.remove(id);
                 tracing::debug!(%id, "the relay listed an event, but did not send it");
             }
-            self.catch_up.work.unsent.extend(ids);
-            self.catch_up.work.unsent.truncate(MAX_UNSENT);
-            self.catch_up_made_progress();
+            self.state.catch_up.work.unsent.extend(ids);
+            self.state.catch_up.work.unsent.truncate(MAX_UNSENT);
+            self.state.catch_up_made_progress();
         }
         Ok(())
     }
@@ -89,13 +90,17 @@ impl Synchronisation<'_> {
         ids: &[EventId],
     ) -> Result<HashMap<EventId, i64>, Failure> {
         let mut times = HashMap::new();
-        for ids in ids.chunks(self.catch_up.limits.ids) {
+        for ids in ids.chunks(self.state.catch_up.limits.ids) {
             let mut missing = ids.to_vec();
             while !missing.is_empty() {
                 let before = missing.len();
-                let mut request = self.peer.request(&by_ids(task, missing.iter().copied())).await?;
+                let mut request = self
+                    .state
+                    .peer
+                    .request(&by_ids(task, missing.iter().copied()))
+                    .await?;
                 for _ in 0..MESSAGES_PER_ID * before {
-                    let ResponsePart::Event(json) = self.peer.next(&mut request).await? else {
+                    let ResponsePart::Event(json) = self.state.peer.next(&mut request).await? else {
                         break;
                     };
                     times.extend(

@@ -1,16 +1,11 @@
 //! Finds the differences between the local store and a remote relay by reading the relay's events page by page.
 //!
-//! A `Synchronisation` transfers events between the two, and its *catch-up* handles the events that exist already. The
-//! catch-up uses pages where reconciliation (NIP-77) is not possible. It works through a stack of `Task`s, each a
-//! filter with a range of time. A *page* is the answer to one `REQ` with a limit.
+//! The catch-up uses pages where reconciliation (NIP-77) is not possible. A *page* is the answer to one `REQ` with a
+//! limit.
 //!
 //! Any relay may cap its answer, so a page *settles* only the time after its oldest second: in that range, all the
 //! relay's events are known. For example, a page with events from the seconds 90 to 100 settles the time from 91 on.
 //! The next task has `until = 90`, because that second may have more events.
-//!
-//! `catch_up.limits` has what was learned about the relay, such as the page size that it accepts. `catch_up.handled`
-//! has the ids that were seen recently, because pages overlap. A *possible gap* tells the user that events may be
-//! missing.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -51,20 +46,20 @@ impl Synchronisation<'_> {
         let began = Instant::now();
         let filter = &task.filter;
         // `task.page` is set if this task needs a larger page than usual.
-        let size = task.page.unwrap_or(self.catch_up.limits.page);
+        let size = task.page.unwrap_or(self.state.catch_up.limits.page);
         let limit = filter.limit.map_or(size, |limit| limit.min(size));
         let page = self.page(filter, limit, task.direction.downloads()).await?;
 
-        self.catch_up.paging_time += began.elapsed().max(PAGE_TIME);
-        self.catch_up.has_paged = true;
+        self.state.catch_up.paging_time += began.elapsed().max(PAGE_TIME);
+        self.state.catch_up.has_paged = true;
         // A success lets the usual page size recover, if it was reduced.
-        self.catch_up.limits.page_arrived();
+        self.state.catch_up.limits.page_arrived();
         if self.learn_edges(task, &page) {
             return Ok(());
         }
 
         if page.hints.needs_auth && task.direction.downloads() {
-            self.status.needs_key = true;
+            self.state.status.needs_key = true;
             self.note_possible_gap(
                 "the relay may have more events for a client that authenticates as their author or recipient",
             );
@@ -93,9 +88,9 @@ impl Synchronisation<'_> {
             Some(second) if filter.until == Some(second) => {
                 // The whole page is from the task's last second, so a task up to that second would get the same page.
                 // Paging cannot continue inside a second, so a full page is read again with a larger limit.
-                let larger = size.saturating_mul(4).min(self.catch_up.limits.page_max);
+                let larger = size.saturating_mul(4).min(self.state.catch_up.limits.page_max);
                 if page.times.len() as u64 >= size && larger > size {
-                    if let Some(current) = self.catch_up.tasks.last_mut() {
+                    if let Some(current) = self.state.catch_up.tasks.last_mut() {
                         current.page = Some(larger);
                     }
                     return Ok(());
@@ -110,8 +105,9 @@ impl Synchronisation<'_> {
 
         // The relay lacks every stored event in the settled range that was not on the page. If the task uploads,
         // `list_stored` plans to upload those events.
-        self.list_stored(task, settled, page.times.into_keys().collect());
-        self.catch_up.work.next = Some(next);
+        self.state
+            .list_stored(task, settled, page.times.into_keys().collect());
+        self.state.catch_up.work.next = Some(next);
         Ok(())
     }
 
@@ -133,8 +129,8 @@ impl Synchronisation<'_> {
         // A relay that does not sort may not have chosen the newest events, so newer ones get a task too. That task
         // begins at the page's newest second, but after `oldest`, so that its range shrinks. The settled range ends
         // before it.
-        self.catch_up.limits.is_unordered |= page.is_unordered;
-        if self.catch_up.limits.is_unordered && task.filter.limit.is_none() {
+        self.state.catch_up.limits.is_unordered |= page.is_unordered;
+        if self.state.catch_up.limits.is_unordered && task.filter.limit.is_none() {
             let newest = page
                 .times
                 .values()
@@ -192,7 +188,7 @@ impl Synchronisation<'_> {
     /// Learns whether the relay treats `since` and `until` as exclusive, as old relays do. Returns `true` if
     /// the page must be read again.
     fn learn_edges(&mut self, task: &Task, page: &Page) -> bool {
-        let excludes = &mut self.catch_up.limits.excludes_edges;
+        let excludes = &mut self.state.catch_up.limits.excludes_edges;
         let before = excludes.unwrap_or(false);
         // `excludes` is `None` until it is known. While it is true, `page` widens each range by a second, and an event
         // after `until` then shows that the bounds are inclusive after all. While it is unknown, a task with a known
@@ -210,11 +206,10 @@ impl Synchronisation<'_> {
         Ok(self.page(filter, limit, false).await?.times.len())
     }
 
-    /// Requests one page. With `takes_events`, its new events are stored, or reported in a dry run
-    /// (`only_compares`).
+    /// Requests one page. With `takes_events`, its new events are stored, or reported in a dry run.
     async fn page(&mut self, filter: &Filter, limit: u64, takes_events: bool) -> Result<Page, Failure> {
         // For a relay with exclusive bounds, the range is widened by a second at each end.
-        let slack = i64::from(self.catch_up.limits.excludes_edges == Some(true));
+        let slack = i64::from(self.state.catch_up.limits.excludes_edges == Some(true));
         let asked = Filter {
             since: filter
                 .since
@@ -224,12 +219,12 @@ impl Synchronisation<'_> {
             limit: Some(limit),
             ..filter.clone()
         };
-        let mut request = self.peer.request(&asked).await?;
+        let mut request = self.state.peer.request(&asked).await?;
 
         let mut page = Page::default();
         let mut last = i64::MAX;
         for _ in 0..=PAGE_MAX {
-            let json = match self.peer.next(&mut request).await? {
+            let json = match self.state.peer.next(&mut request).await? {
                 ResponsePart::Event(json) => json,
                 ResponsePart::End(hints) => {
                     page.hints = hints;
@@ -254,21 +249,25 @@ impl Synchronisation<'_> {
             last = time;
             page.times.insert(id, time);
             // `handled.add` is true only for an id that is not there yet.
-            if takes_events && !self.only_compares && filter.matches(&event) && self.catch_up.handled.add(id)
+            if takes_events
+                && !self.options.is_dry_run
+                && filter.matches(&event)
+                && self.state.catch_up.handled.add(id)
             {
-                self.catch_up_made_progress();
+                self.state.catch_up_made_progress();
                 self.receive(event).await?;
             }
         }
 
         // In a dry run, this only reports the events that the store lacks.
-        if takes_events && self.only_compares {
+        if takes_events && self.options.is_dry_run {
             self.queue_downloads(page.times.keys().copied().collect()).await?;
         }
 
         // Remember that the relay has served a request, and the size of its largest page, which hints at its cap.
-        self.catch_up.served_any = Ok(());
-        self.catch_up
+        self.state.catch_up.served_any = Ok(());
+        self.state
+            .catch_up
             .limits
             .note_size(ListingMethod::Pages, page.times.len());
         Ok(page)
@@ -278,9 +277,9 @@ impl Synchronisation<'_> {
     /// It does nothing unless `counts` is set.
     fn count_invalid(&mut self, json: &[u8], counts: bool) {
         let digest = <sha2::Sha256 as sha2::Digest>::digest(json);
-        if counts && self.catch_up.handled.add(EventId(digest.into())) {
-            self.status.figures.received += 1;
-            self.status.figures.invalid += 1;
+        if counts && self.state.catch_up.handled.add(EventId(digest.into())) {
+            self.state.status.figures.received += 1;
+            self.state.status.figures.invalid += 1;
         }
     }
 }

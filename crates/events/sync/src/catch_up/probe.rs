@@ -1,27 +1,25 @@
 //! Finds out whether a relay reconciles (NIP-77), without making a client's user wait (SYNC-15).
 //!
-//! There are two ways to fetch a relay's events. *Reconciliation* compares sets of ids, but not every relay supports
-//! it. Reading *by pages* sends ordinary requests for successive ranges of time.
-//!
 //! A relay that ignores the first `NEG-OPEN`, the *probe*, cannot be told from a slow one. Once the answer is
 //! overdue, the catch-up goes on by pages. If the answer still comes, that work is repeated by reconciliation,
 //! which skips the stored events, and finds those that pages cannot reach. If no answer comes within
 //! `FIRST_ANSWER_TIMEOUT`, the probe *expires*, and the catch-up keeps to pages.
 //!
-//! A *client* is a `Synchronisation` that keeps an app's store in sync with a relay, its `peer`. Its *catch-up*
-//! transfers existing events by a stack of tasks, each a filter with a range of time. The *verdict*, whether the relay
-//! reconciles, is in `limits.reconciles`, which is `None` until it is known. A *possible gap* is a message for the user
-//! about events that may be missing.
+//! The *verdict* is in `RelayLimits::reconciles`.
 
 use std::{mem, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{Purpose, Task, reconciliation::FIRST_ANSWER_TIMEOUT, recovery::RECONCILIATION_ATTEMPTS};
+use super::{
+    CatchUp, Purpose, Task, reconciliation::FIRST_ANSWER_TIMEOUT, recovery::RECONCILIATION_ATTEMPTS,
+};
 use crate::{
-    Failure, Synchronisation,
+    Failure,
     client::sets,
+    mode::Mode,
     refusal::{RefusalCause, RelayRefusal},
+    state::State,
 };
 
 /// The time after which the answer is overdue.
@@ -77,12 +75,12 @@ impl Probe {
     }
 }
 
-impl Synchronisation<'_> {
+impl CatchUp {
     /// The time after which the answer to a message of a reconciliation is overdue. Only a client's probe has such a
     /// limit, because only there a user waits.
-    pub(super) fn overdue_after(&self) -> Duration {
-        let is_probe = self.catch_up.limits.reconciles.is_none() && !self.catch_up.probe.is_slow;
-        if is_probe && self.client.is_some() {
+    pub(super) fn overdue_after(&self, mode: &Mode) -> Duration {
+        let is_probe = self.limits.reconciles.is_none() && !self.probe.is_slow;
+        if is_probe && mode.is_client() {
             OVERDUE_AFTER
         } else {
             Duration::MAX
@@ -91,9 +89,11 @@ impl Synchronisation<'_> {
 
     /// The time at which an overdue probe expires. The main loop must wake then, or it would accept a later answer.
     pub(crate) fn probe_deadline(&self) -> Option<Instant> {
-        self.catch_up.probe.deadline
+        self.probe.deadline
     }
+}
 
+impl State {
     /// Stops waiting for the answer to the probe with the subscription id `id`, but keeps watching for it. Returns a
     /// transient failure, which ends the current step of the catch-up.
     pub(super) fn leave_unanswered(&mut self, id: &str) -> Failure {
@@ -112,21 +112,21 @@ impl Synchronisation<'_> {
         ))
     }
 
-    /// Switches to reconciliation if an overdue probe was answered, or settles on pages if it has expired. The main
-    /// loop calls this between its steps.
-    pub(crate) fn follow_probe(&mut self) {
+    /// Switches to reconciliation if an overdue probe was answered, or settles on pages if it has expired. Returns
+    /// `true` if finished tasks are back on the stack.
+    pub(crate) fn follow_probe(&mut self) -> bool {
         let has_late_answer = self.peer.take_late_answer();
         let probe = &mut self.catch_up.probe;
         let reconciles = &mut self.catch_up.limits.reconciles;
         if probe.attempts == 0 {
-            return;
+            return false;
         }
 
         // The relay does reconcile: it has answered the overdue probe, or a later one.
         if has_late_answer || *reconciles == Some(true) {
             probe.is_slow = true;
             self.repeat_finished_tasks();
-            return;
+            return true;
         }
 
         let is_lost = self.peer.session.is_none();
@@ -144,6 +144,7 @@ impl Synchronisation<'_> {
         } else if is_lost {
             probe.deadline = None;
         }
+        false
     }
 
     /// Puts the tasks that were done by pages back on the stack, in place of the tasks that they contain.
@@ -158,8 +159,5 @@ impl Synchronisation<'_> {
         catch_up.tasks.retain(|task| !probe.repeats(task));
         // The last task of the stack runs first, so reversing keeps the original order.
         catch_up.tasks.extend(probe.finished.into_iter().rev());
-        // The app may have removed or added filters since those tasks began.
-        self.cancel_unwanted_tasks();
-        self.plan_added_uploads();
     }
 }

@@ -1,9 +1,7 @@
 //! Distinguishes the events that a relay withholds from those that it removed after listing them (RELAY-47).
 //!
-//! The *catch-up* transfers the events that only one side has, one `Task` (a filter with a range of time) after
-//! another. In a *reconciliation* (NIP-77), it compares the relay's *set*, which is its events that match the filter,
-//! with the stored ones. It then requests the missing events by id. An *unsent* event is one that the relay listed, but
-//! did not send on request. The status counts it as unavailable.
+//! An event is *unsent* if the relay listed it in a reconciliation, but did not send it on request. The status counts
+//! it as unavailable.
 //!
 //! This file reconciles the task a second time. If the relay no longer lists an unsent event, it has removed the event,
 //! and nothing is missing. The filter must be the same as before: the relay strfry, for example, lists private events
@@ -28,14 +26,14 @@ impl Synchronisation<'_> {
     /// Stops counting the unsent events that were replaced or deleted, perhaps by this run's own uploads. If
     /// the check is inconclusive, all stay counted as unavailable.
     pub(super) async fn recheck_unsent(&mut self, task: &Task) -> Result<(), Failure> {
-        let id = self.peer.new_id();
-        let unsent = take(&mut self.catch_up.work.unsent);
+        let id = self.state.peer.new_id();
+        let unsent = take(&mut self.state.catch_up.work.unsent);
         let removed = self.count_removed(&id, task, unsent.into_iter().collect()).await;
-        self.peer.close_later("NEG-CLOSE", &id);
+        self.state.peer.close_later("NEG-CLOSE", &id);
 
         // A refusal only makes the check inconclusive. Other failures are returned.
         if !matches!(removed, Err(Failure::Refused(_))) {
-            let unavailable = &mut self.status.figures.unavailable;
+            let unavailable = &mut self.state.status.figures.unavailable;
             *unavailable = unavailable.saturating_sub(removed? as u64);
         }
         Ok(())
@@ -100,7 +98,7 @@ impl Synchronisation<'_> {
         // that ends a second earlier reveals them.
         for until in [oldest_time, oldest_time - 1] {
             if until >= task.filter.since.unwrap_or(0) {
-                self.peer.close_later("NEG-CLOSE", id);
+                self.state.peer.close_later("NEG-CLOSE", id);
                 let older = self.open_at_oldest(id, &task.filter.clone().until(until)).await?;
                 if older.ids().first().is_some_and(|other| *other != oldest_id) {
                     return Ok(true);

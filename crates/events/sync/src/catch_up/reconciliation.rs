@@ -1,24 +1,11 @@
 //! Finds the events that only the local store or only a remote relay has, by reconciliation (NIP-77).
 //!
-//! A `Synchronisation` transfers events between the store and one relay, its `peer`. Its *catch-up* handles the events
-//! that exist already, and works through *tasks*, each a filter with a range of time. For a task, both sides exchange
-//! fingerprints of their *sets* of matching events, until the ids that only one side has are known. The code calls
-//! this a *comparison*: `begin_comparison` starts it, and each call of `compare` does one round trip.
+//! For a task, both sides exchange fingerprints of their sets of matching events, until the ids that only one side has
+//! are known. `begin_comparison` starts that exchange, and each call of `compare` does one round trip.
 //!
 //! A relay may silently cap its set to the newest events. So a comparison first finds the set's oldest event, and
 //! leaves the time before it to a new task. For example, if the task covers the seconds 0 to 100 and the oldest event
 //! is from 60, then 60 to 100 is compared, and a task for 0 to 60 follows.
-//!
-//! If reconciliation fails, the task is read *by pages* instead, which are `REQ`s with a limit. The *probe* is the
-//! first attempt, which shows whether the relay reconciles at all. A synchronisation that an app controls has `client`
-//! set. It waits only briefly for the probe's answer, which is then *overdue*, and continues by pages.
-//!
-//! The state is in these fields of `CatchUp`:
-//!
-//! - `work` is the progress of the current task. `work.comparison` is the comparison under way, and `work.next` is set
-//!   to the tasks that follow once nothing is left to compare.
-//! - `limits` is what the relay has shown of its abilities. `limits.reconciles` is `None` until the probe has a result.
-//! - `handled` has the ids of the events that were dealt with already.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -34,6 +21,7 @@ use crate::{
     Direction, Failure, Synchronisation,
     answer::{RelayMessage, StatedReason},
     refusal::{RefusalCause, RelayRefusal},
+    state::State,
 };
 
 /// The most stored events that are compared at once, 40 bytes each. Only filters with other conditions than
@@ -139,17 +127,28 @@ impl CatchUp {
     }
 }
 
+impl State {
+    /// Drops the reconciliation that is under way, and queues its `NEG-CLOSE`.
+    pub(super) fn end_comparison(&mut self) {
+        if let Some(comparison) = self.catch_up.work.comparison.take() {
+            self.peer.close_later("NEG-CLOSE", &comparison.id);
+        }
+    }
+}
+
 impl Synchronisation<'_> {
     /// Learns how far back the relay's set for a task goes, and begins to compare that part.
     pub(super) async fn begin_comparison(&mut self, task: &Task) -> Result<(), Failure> {
-        let id = self.peer.new_id();
+        let id = self.state.peer.new_id();
         let begun = self.begin_comparison_as(&id, task).await;
         // Close the subscription if no comparison uses it, but only at a relay that is known to understand `NEG-CLOSE`.
-        if self.catch_up.work.comparison.is_none() && self.catch_up.limits.reconciles == Some(true) {
-            self.peer.close_later("NEG-CLOSE", &id);
+        if self.state.catch_up.work.comparison.is_none()
+            && self.state.catch_up.limits.reconciles == Some(true)
+        {
+            self.state.peer.close_later("NEG-CLOSE", &id);
         }
         // An overdue answer is not a refusal. The task stays, and the next step reads a page of it.
-        if self.catch_up.probe.is_overdue() {
+        if self.state.catch_up.probe.is_overdue() {
             return Ok(());
         }
         begun
@@ -171,13 +170,14 @@ impl Synchronisation<'_> {
     async fn begin_comparison_as(&mut self, id: &str, task: &Task) -> Result<(), Failure> {
         let oldest = self.open_at_oldest(id, &task.filter).await?;
         // The largest set so far shows that the relay's cap is at least that high.
-        self.catch_up
+        self.state
+            .catch_up
             .limits
             .note_size(ListingMethod::Reconciliation, oldest.at_least());
         // The relay has no match, so it lacks all stored ones. `list_stored` plans their upload, if the task uploads.
         if oldest.ids().is_empty() {
-            self.list_stored(task, task.filter.clone(), HashSet::new());
-            self.catch_up.work.next = Some(Vec::new());
+            self.state.list_stored(task, task.filter.clone(), HashSet::new());
+            self.state.catch_up.work.next = Some(Vec::new());
             return Ok(());
         }
 
@@ -210,7 +210,7 @@ impl Synchronisation<'_> {
         let local = self.local_set(task, &range).await?;
         match local.answer(&*self.store, step).await?.message {
             Some(message) => {
-                self.catch_up.work.comparison = Some(Comparison {
+                self.state.catch_up.work.comparison = Some(Comparison {
                     id: id.to_owned(),
                     local,
                     message,
@@ -218,21 +218,20 @@ impl Synchronisation<'_> {
                     next,
                 });
             }
-            None => self.catch_up.work.next = Some(next),
+            None => self.state.catch_up.work.next = Some(next),
         }
         Ok(())
     }
 
-    /// The stored events that a reconciliation shows to the relay, without the kinds that are not synchronised
-    /// (`left_out`).
+    /// The stored events that a reconciliation shows to the relay, without the kinds that are excluded.
     ///
     /// A client that only downloads shows none, because they may be private (SYNC-10). The relay then lists all its
     /// ids, and the missing events are fetched.
     pub(super) async fn local_set(&self, task: &Task, range: &Filter) -> Result<LocalSet, Failure> {
-        if self.client.is_some() && !task.direction.uploads() {
+        if self.mode.is_client() && !task.direction.uploads() {
             return Ok(LocalSet::Set(Set::of_items(Vec::new())));
         }
-        LocalSet::read(&*self.store, range, &self.left_out(&task.filter)).await
+        LocalSet::read(&*self.store, range, &self.options.excluded_kinds(&task.filter)).await
     }
 
     /// The time of the oldest event in the relay's set, if it can be known.
@@ -273,14 +272,14 @@ impl Synchronisation<'_> {
             until: None,
             role: Role::Initiator,
             message,
-            without: self.left_out(&task.filter),
-            max: self.catch_up.limits.message,
+            without: self.options.excluded_kinds(&task.filter),
+            max: self.state.catch_up.limits.message,
         }
     }
 
     /// Does one round trip of the reconciliation, and queues the differences that it reveals.
     pub(super) async fn compare(&mut self, task: &Task) -> Result<(), Failure> {
-        let Some(comparison) = &self.catch_up.work.comparison else {
+        let Some(comparison) = &self.state.catch_up.work.comparison else {
             return Ok(());
         };
         let id = comparison.id.clone();
@@ -288,13 +287,13 @@ impl Synchronisation<'_> {
         let message = self.exchange_messages(&id, None, &message).await?;
 
         let step = self.reconcile_step(task, Some(message));
-        let Some(comparison) = &mut self.catch_up.work.comparison else {
+        let Some(comparison) = &mut self.state.catch_up.work.comparison else {
             return Ok(());
         };
         let answer = comparison.local.answer(&*self.store, step).await?;
 
         // A faulty relay could otherwise keep the reconciliation going forever.
-        let is_news = |id| !self.catch_up.handled.has(id);
+        let is_news = |id| !self.state.catch_up.handled.has(id);
         let is_fruitful = answer.need.iter().chain(&answer.have).copied().any(is_news);
         comparison.fruitless = if is_fruitful { 0 } else { comparison.fruitless + 1 };
         if comparison.fruitless > MAX_FRUITLESS_ROUNDS {
@@ -307,8 +306,8 @@ impl Synchronisation<'_> {
         match answer.message {
             Some(message) => comparison.message = message,
             None => {
-                self.catch_up.work.next = Some(std::mem::take(&mut comparison.next));
-                self.end_comparison();
+                self.state.catch_up.work.next = Some(std::mem::take(&mut comparison.next));
+                self.state.end_comparison();
             }
         }
 
@@ -321,16 +320,9 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    /// Drops the reconciliation that is under way, and queues its `NEG-CLOSE`.
-    pub(super) fn end_comparison(&mut self) {
-        if let Some(comparison) = self.catch_up.work.comparison.take() {
-            self.peer.close_later("NEG-CLOSE", &comparison.id);
-        }
-    }
-
     /// The size of the relay's set for a filter, counted until it is above `most`.
     pub(super) async fn size_of_set(&mut self, filter: &Filter, most: usize) -> Result<usize, Failure> {
-        let id = self.peer.new_id();
+        let id = self.state.peer.new_id();
         // Against an empty set, the relay lists all its ids.
         let empty = Set::of_items(Vec::new());
         let mut step = empty.begin(negentropy::MESSAGE_MIN);
@@ -353,7 +345,7 @@ impl Synchronisation<'_> {
         };
         let counted = counted.await;
 
-        self.peer.close_later("NEG-CLOSE", &id);
+        self.state.peer.close_later("NEG-CLOSE", &id);
         counted
     }
 
@@ -370,10 +362,11 @@ impl Synchronisation<'_> {
             Some(filter) => format!(r#"["NEG-OPEN","{id}",{filter},"{message}"]"#),
             None => format!(r#"["NEG-MSG","{id}","{message}"]"#),
         };
-        self.peer.send(vec![message]).await?;
+        self.state.peer.send(vec![message]).await?;
 
         // Until the relay has answered any reconciliation, silence counts as a refusal.
         let refusal_timeout = self
+            .state
             .catch_up
             .limits
             .reconciles
@@ -385,16 +378,17 @@ impl Synchronisation<'_> {
         };
         // Only a client's probe can become overdue. `leave_unanswered` ends this step, and keeps watching for the
         // answer.
-        let overdue_after = self.overdue_after();
-        let Ok(answer) = timeout(overdue_after, self.peer.answer(refusal_timeout, belongs)).await else {
-            return Err(self.leave_unanswered(id));
+        let overdue_after = self.state.catch_up.overdue_after(&self.mode);
+        let Ok(answer) = timeout(overdue_after, self.state.peer.answer(refusal_timeout, belongs)).await
+        else {
+            return Err(self.state.leave_unanswered(id));
         };
         let RelayMessage::NegMsg(_, message) = answer? else {
             unreachable!("no other answer belongs to a reconciliation")
         };
         // The answer proves that the relay reconciles, and that it has served at least one request.
-        self.catch_up.limits.reconciles = Some(true);
-        self.catch_up.served_any = Ok(());
+        self.state.catch_up.limits.reconciles = Some(true);
+        self.state.catch_up.served_any = Ok(());
 
         let message = hex::decode_all(&message.to_ascii_lowercase());
         message.ok_or_else(|| {

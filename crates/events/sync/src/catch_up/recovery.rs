@@ -1,21 +1,8 @@
 //! Recovers from a failed step of a catch-up: by waiting, asking for less, asking in another way, or noting a
 //! possible gap.
 //!
-//! A *catch-up* transfers the existing events that only the local store or only the other relay has. A *pass* is one
-//! catch-up through all events. It works through a stack of *tasks*, each a filter with a range of time, and
-//! `catch_up.work` is the progress of the top task. A *step* does one of three things:
-//!
-//! - It *reconciles* (NIP-77), which finds the ids that either side lacks. `work.comparison` is set once the relay has
-//!   accepted the opening message, and the reconciliation is under way.
-//! - It reads a *page*, which is a `REQ` with a limit. Pages are the fallback for reconciliation.
-//! - It *fetches* events whose ids it has found (`is_fetching`).
-//!
 //! This file only prepares the next attempt, and the main loop then repeats the step. To *shrink* is to ask for
-//! fewer events or send smaller messages, and to *narrow* is to replace the filter with smaller ones. A *possible gap*
-//! tells the user that events may be missing.
-//!
-//! A *mirror* (`self.following`) is a sync that keeps running, and subscribes to new events. `self.client` is set in a
-//! mirror that an app controls.
+//! fewer events or send smaller messages, and to *narrow* is to replace the filter with smaller ones.
 
 use std::collections::HashSet;
 
@@ -25,8 +12,10 @@ use tokio::time::Instant;
 use super::{CatchUp, Task, TaskProgress, paging::PAGE_MAX, result_caps::ListingMethod};
 use crate::{
     Failure, Seen, Synchronisation,
+    mode::Mode,
     narrowing::{by_list, narrow},
     refusal::{RefusalCause, RelayRefusal},
+    state::State,
 };
 
 /// The attempts of a step that makes no progress. They are enough to shrink a page to one event.
@@ -193,90 +182,7 @@ impl CatchUp {
     }
 }
 
-impl Synchronisation<'_> {
-    /// Prepares the next attempt after a step was refused or its connection was lost.
-    ///
-    /// After a refusal, the first remedy that applies is used: shrink the request, wait out a rate limit, authenticate,
-    /// retry, or `give_up`. `Ok` means that the catch-up can go on. A lost connection is returned as an error, because
-    /// the caller must reconnect.
-    pub(super) async fn recover(
-        &mut self,
-        task: &Task,
-        is_fetching: bool,
-        failure: Failure,
-    ) -> Result<(), Failure> {
-        let is_reconciling = !is_fetching && self.catch_up.reconciles(task);
-        let most = if is_reconciling {
-            RECONCILIATION_ATTEMPTS
-        } else {
-            ATTEMPTS
-        };
-        let mut refusal = match failure {
-            Failure::Refused(refusal) => refusal,
-            Failure::Lost(reason) => {
-                self.recover_from_loss(task, is_fetching, most, &reason);
-                return Err(Failure::Lost(reason));
-            }
-            other => return Err(other),
-        };
-        tracing::debug!(reason = refusal.text, "the relay refused a request");
-
-        // A request that was too large is repeated with a smaller size, which uses no attempt.
-        let was_under_way = self.catch_up.work.comparison.is_some();
-        if refusal.cause == RefusalCause::Size && self.blames_request(task, is_fetching, &refusal) {
-            let is_limit = !is_fetching && !was_under_way;
-            if self.catch_up.shrink(task, is_fetching, is_limit) {
-                self.end_comparison_unless(is_fetching);
-                return Ok(());
-            }
-        }
-        self.end_comparison_unless(is_fetching);
-
-        // Only one reconciliation is ever open, so a relay that complains of their number allows none. A
-        // persistent rate limit may not apply to pages. In both cases, paging is better than waiting.
-        if is_reconciling
-            && refusal.cause == RefusalCause::Rate
-            && (refusal.mentions(&["reconciliations"]) || self.catch_up.rate.taken() >= ATTEMPTS)
-        {
-            refusal.cause = RefusalCause::Permanent;
-        }
-
-        // A rate limit uses no attempt either. It has a back-off of its own, `rate`, unless the relay names a wait.
-        if refusal.cause == RefusalCause::Rate {
-            if refusal.is_about_subscriptions() {
-                // The relay allows no request beside a mirror's subscription, so the mirror closes that and polls.
-                self.yield_subscription(&refusal);
-            }
-            self.catch_up.not_before =
-                Instant::now() + refusal.wait.unwrap_or_else(|| self.catch_up.rate.pause());
-            self.last_refusal = Some(refusal.text);
-            return Ok(());
-        }
-
-        // Any other refusal uses an attempt. `pause` counts it and returns the back-off's next delay, without waiting.
-        let pause = self.catch_up.attempts.pause();
-        let attempts = self.catch_up.attempts.taken();
-        if refusal.cause == RefusalCause::Auth && attempts < most && self.authenticate().await? {
-            return Ok(());
-        }
-        // A `NOTICE` may be about something else, so it counts as a refusal only when it comes again.
-        if refusal.is_notice && attempts == 1 {
-            return Ok(());
-        }
-        // A transient refusal is retried after a pause, but a `NOTICE` only up to the second attempt.
-        if refusal.cause == RefusalCause::Transient && attempts < most && !(refusal.is_notice && attempts > 2)
-        {
-            self.catch_up.not_before = Instant::now() + pause;
-            return Ok(());
-        }
-
-        // Retrying will not help. For the user's sake, `explain` adds to the text how authentication went.
-        self.status.needs_key |= refusal.asks_for_key();
-        refusal.text = self.peer.explain(&refusal);
-        self.give_up(task, is_fetching, &refusal);
-        Ok(())
-    }
-
+impl State {
     /// Ends the reconciliation, unless only a fetch has failed, which leaves it valid.
     fn end_comparison_unless(&mut self, is_fetching: bool) {
         if !is_fetching {
@@ -295,6 +201,91 @@ impl Synchronisation<'_> {
             && refusal.mentions(&["limit", "result"])
             && !refusal.mentions(&["author", "kind", "ids", "tag", "values", "message"])
     }
+}
+
+impl Synchronisation<'_> {
+    /// Prepares the next attempt after a step was refused or its connection was lost.
+    ///
+    /// After a refusal, the first remedy that applies is used: shrink the request, wait out a rate limit, authenticate,
+    /// retry, or `give_up`. `Ok` means that the catch-up can go on. A lost connection is returned as an error, because
+    /// the caller must reconnect.
+    pub(super) async fn recover(
+        &mut self,
+        task: &Task,
+        is_fetching: bool,
+        failure: Failure,
+    ) -> Result<(), Failure> {
+        let is_reconciling = !is_fetching && self.state.catch_up.reconciles(task);
+        let most = if is_reconciling {
+            RECONCILIATION_ATTEMPTS
+        } else {
+            ATTEMPTS
+        };
+        let mut refusal = match failure {
+            Failure::Refused(refusal) => refusal,
+            Failure::Lost(reason) => {
+                self.recover_from_loss(task, is_fetching, most, &reason);
+                return Err(Failure::Lost(reason));
+            }
+            other => return Err(other),
+        };
+        tracing::debug!(reason = refusal.text, "the relay refused a request");
+
+        // A request that was too large is repeated with a smaller size, which uses no attempt.
+        let was_under_way = self.state.catch_up.work.comparison.is_some();
+        if refusal.cause == RefusalCause::Size && self.state.blames_request(task, is_fetching, &refusal) {
+            let is_limit = !is_fetching && !was_under_way;
+            if self.state.catch_up.shrink(task, is_fetching, is_limit) {
+                self.state.end_comparison_unless(is_fetching);
+                return Ok(());
+            }
+        }
+        self.state.end_comparison_unless(is_fetching);
+
+        // Only one reconciliation is ever open, so a relay that complains of their number allows none. A
+        // persistent rate limit may not apply to pages. In both cases, paging is better than waiting.
+        if is_reconciling
+            && refusal.cause == RefusalCause::Rate
+            && (refusal.mentions(&["reconciliations"]) || self.state.catch_up.rate.taken() >= ATTEMPTS)
+        {
+            refusal.cause = RefusalCause::Permanent;
+        }
+
+        // A rate limit uses no attempt either. It has a back-off of its own, `rate`, unless the relay names a wait.
+        if refusal.cause == RefusalCause::Rate {
+            if refusal.is_about_subscriptions() {
+                // The relay allows no request beside a mirror's subscription, so the mirror closes that and polls.
+                self.state.yield_subscription(&refusal);
+            }
+            self.state.catch_up.not_before =
+                Instant::now() + refusal.wait.unwrap_or_else(|| self.state.catch_up.rate.pause());
+            self.state.last_refusal = Some(refusal.text);
+            return Ok(());
+        }
+
+        // Any other refusal uses an attempt. `pause` counts it and returns the back-off's next delay, without waiting.
+        let pause = self.state.catch_up.attempts.pause();
+        let attempts = self.state.catch_up.attempts.taken();
+        if refusal.cause == RefusalCause::Auth && attempts < most && self.authenticate().await? {
+            return Ok(());
+        }
+        // A `NOTICE` may be about something else, so it counts as a refusal only when it comes again.
+        if refusal.is_notice && attempts == 1 {
+            return Ok(());
+        }
+        // A transient refusal is retried after a pause, but a `NOTICE` only up to the second attempt.
+        if refusal.cause == RefusalCause::Transient && attempts < most && !(refusal.is_notice && attempts > 2)
+        {
+            self.state.catch_up.not_before = Instant::now() + pause;
+            return Ok(());
+        }
+
+        // Retrying will not help. For the user's sake, `explain` adds to the text how authentication went.
+        self.state.status.needs_key |= refusal.asks_for_key();
+        refusal.text = self.state.peer.explain(&refusal);
+        self.give_up(task, is_fetching, &refusal);
+        Ok(())
+    }
 
     /// Handles a lost connection. Some relays hang up instead of refusing, so this shrinks the next request if the last
     /// one may have been the cause. It gives the task up after `most` attempts, or sooner if the request was probably
@@ -302,26 +293,29 @@ impl Synchronisation<'_> {
     fn recover_from_loss(&mut self, task: &Task, is_fetching: bool, most: u32, reason: &str) {
         // True if the request was larger than any that the relay has answered. Unless it was a fetch or part of a
         // running reconciliation, its size comes from the filter.
-        let is_too_large = self.peer.may_be_too_large();
-        if is_too_large && self.following.is_some() && !is_fetching && self.catch_up.work.comparison.is_none()
+        let is_too_large = self.state.peer.may_be_too_large();
+        if is_too_large
+            && self.mode.is_continuous()
+            && !is_fetching
+            && self.state.catch_up.work.comparison.is_none()
         {
-            self.catch_up.limits.note_hang_up(&task.filter);
+            self.state.catch_up.limits.note_hang_up(&task.filter);
         }
 
         // A page shrinks even if its request was small, because the answer may have been too large.
-        let is_paging = !is_fetching && !self.catch_up.reconciles(task);
+        let is_paging = !is_fetching && !self.state.catch_up.reconciles(task);
         if is_too_large || is_paging {
-            self.catch_up.shrink(task, is_fetching, false);
+            self.state.catch_up.shrink(task, is_fetching, false);
         }
 
         // This call only counts the attempt.
-        self.catch_up.attempts.pause();
+        self.state.catch_up.attempts.pause();
         let max_attempts = if is_too_large && !is_fetching {
             RECONCILIATION_ATTEMPTS
         } else {
             most
         };
-        if self.catch_up.attempts.taken() >= max_attempts {
+        if self.state.catch_up.attempts.taken() >= max_attempts {
             let cause = if is_too_large {
                 RefusalCause::Size
             } else {
@@ -338,26 +332,26 @@ impl Synchronisation<'_> {
     /// 3. Abandon its downloads, and note a possible gap.
     fn give_up(&mut self, task: &Task, is_fetching: bool, refusal: &RelayRefusal) {
         let reason = &refusal.text;
-        let reconciles = self.catch_up.reconciles(task);
+        let reconciles = self.state.catch_up.reconciles(task);
 
         // The events that were found but not transferred are dropped with the task. `handled` keeps a pass from queuing
         // an event twice, so it is cleared to let later tasks find them again.
-        if !self.catch_up.work.needed.is_empty()
-            || !self.catch_up.work.asked.is_empty()
-            || !self.catch_up.work.pending_uploads.is_empty()
+        if !self.state.catch_up.work.needed.is_empty()
+            || !self.state.catch_up.work.asked.is_empty()
+            || !self.state.catch_up.work.pending_uploads.is_empty()
         {
-            self.catch_up.handled = Seen::default();
+            self.state.catch_up.handled = Seen::default();
         }
 
-        let narrowed = narrow(&task.filter, refusal, Some(self.clock.now()));
+        let narrowed = narrow(&task.filter, refusal, Some(self.options.clock.now()));
         // Consecutive narrowings are counted separately for pages (index 0) and for reconciliations (index 1).
-        let in_a_row = &mut self.catch_up.narrowed[usize::from(reconciles)];
+        let in_a_row = &mut self.state.catch_up.narrowed[usize::from(reconciles)];
         if let Some(narrowed) = narrowed.filter(|_| !is_fetching && *in_a_row < MAX_NARROWINGS) {
             *in_a_row += 1;
             if let Some(possible_gap) = narrowed.possible_gap.filter(|_| task.direction.downloads()) {
                 self.note_possible_gap(&possible_gap);
             }
-            self.replace_task(
+            self.state.replace_task(
                 narrowed
                     .filters
                     .into_iter()
@@ -366,8 +360,8 @@ impl Synchronisation<'_> {
             );
         } else if reconciles {
             // If the very first reconciliation fails, and not for lack of authentication, no further task tries one.
-            if self.catch_up.limits.reconciles.is_none() && refusal.cause != RefusalCause::Auth {
-                self.catch_up.limits.reconciles = Some(false);
+            if self.state.catch_up.limits.reconciles.is_none() && refusal.cause != RefusalCause::Auth {
+                self.state.catch_up.limits.reconciles = Some(false);
                 tracing::warn!(
                     reason,
                     "the relay does not reconcile (NIP-77), so its events are read page by page"
@@ -378,14 +372,16 @@ impl Synchronisation<'_> {
                     "a reconciliation failed, so its events are read page by page"
                 );
             }
-            self.replace_task(vec![Task {
+            self.state.replace_task(vec![Task {
                 by_pages: true,
                 ..task.with(task.filter.clone())
             }]);
         } else {
-            if let Some(client) = self.client.as_mut().filter(|_| task.direction.downloads()) {
+            if let Mode::Client(client) = &mut self.mode
+                && task.direction.downloads()
+            {
                 // If the subscription is refused too, all events are compared again once it opens.
-                client.checkpoint.was_locked_out |= self.subscription.refusal.is_some();
+                client.checkpoint.was_locked_out |= self.state.subscription.refusal.is_some();
                 tracing::debug!(filter = %task.filter, reason, "the relay did not serve a filter");
                 self.note_possible_gap(&format!("the relay did not serve some events: {reason}"));
             } else if task.direction.downloads() {
@@ -394,20 +390,20 @@ impl Synchronisation<'_> {
                     excerpt(&task.filter.to_string())
                 ));
                 // `served_any` is `Err` until the relay serves a request. If it never does, the run fails.
-                if self.catch_up.served_any.is_err() {
-                    self.catch_up.served_any =
+                if self.state.catch_up.served_any.is_err() {
+                    self.state.catch_up.served_any =
                         Err(Some(format!("the relay refused to send events: {reason}")));
                 }
             }
 
             // No further task follows from this one (`next` is empty). The relay's events are unknown, so a task that
             // uploads sends all stored matches: the set of events to skip is empty.
-            self.catch_up.work = TaskProgress {
+            self.state.catch_up.work = TaskProgress {
                 next: Some(Vec::new()),
                 has_failed: true,
                 ..TaskProgress::default()
             };
-            self.list_stored(task, task.filter.clone(), HashSet::new());
+            self.state.list_stored(task, task.filter.clone(), HashSet::new());
         }
     }
 }

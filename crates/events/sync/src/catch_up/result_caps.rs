@@ -1,13 +1,11 @@
 //! Decides whether a relay has returned all of its events of one second.
 //!
-//! The *catch-up* is the part of a synchronisation that fetches a relay's existing events. A relay may silently *cap*
-//! the number of events in an answer, so the catch-up asks again for the older rest of a range of time. That cannot
-//! work within one second, because filters have no finer times. If an answer has only events of one second, the cap may
-//! therefore have hidden some.
+//! A relay may silently cap the number of events in an answer, so the catch-up asks again for the older rest of a range
+//! of time. That cannot work within one second, because filters have no finer times. If an answer has only events of
+//! one second, the cap may therefore have hidden some.
 //!
 //! The cap is inferred from the sizes of other answers, and from `COUNT` (NIP-45). In doubt, the second counts as
-//! incomplete. `self.peer` is the connection to the relay, and `self.catch_up.limits` is what has been learned about
-//! it: its largest answer so far, and whether it supports `COUNT`.
+//! incomplete.
 
 use esker_nostr::Filter;
 
@@ -63,7 +61,8 @@ impl Synchronisation<'_> {
 
         // 1. The answer was not capped if the relay has given a larger one, earlier or for the same filter over all
         //    time.
-        if size < self.catch_up.limits.largest(method) || self.size(&always, size, method).await? > size {
+        if size < self.state.catch_up.limits.largest(method) || self.size(&always, size, method).await? > size
+        {
             return Ok(true);
         }
 
@@ -96,11 +95,11 @@ impl Synchronisation<'_> {
         // Wait until the downloaded events are stored, so that the local count includes them.
         self.store_arrived().await?;
         // The second is complete if the answer had as many events as the relay counts. With `Pages`, it is also enough
-        // that the local store has that many, except in a dry run (`only_compares`), which stores nothing.
+        // that the local store has that many, except in a dry run, which stores nothing.
         Ok(count <= size as u64
             || method == ListingMethod::Pages
                 && count <= self.store.count([exact].into()).await?
-                && !self.only_compares)
+                && !self.options.is_dry_run)
     }
 
     /// The number of events that the relay returns for a filter. Counting may stop once the number is above `most`, so
@@ -110,22 +109,24 @@ impl Synchronisation<'_> {
             ListingMethod::Reconciliation => self.size_of_set(filter, most).await?,
             ListingMethod::Pages => self.size_of_page(filter, most as u64 + 1).await?,
         };
-        self.catch_up.limits.note_size(method, size);
+        self.state.catch_up.limits.note_size(method, size);
         Ok(size)
     }
 
     /// The relay's own count of the events of a filter, if it can count (NIP-45).
     async fn count(&mut self, filter: &Filter) -> Result<Option<u64>, Failure> {
-        if !self.catch_up.limits.counts {
+        if !self.state.catch_up.limits.counts {
             return Ok(None);
         }
 
-        let id = self.peer.new_id();
-        self.peer
+        let id = self.state.peer.new_id();
+        self.state
+            .peer
             .send(vec![format!(r#"["COUNT","{id}",{filter}]"#)])
             .await?;
 
         match self
+            .state
             .peer
             .answer(Some(2 * SHORT_TIMEOUT), |answer| answer.request() == Some(&id))
             .await
@@ -137,7 +138,7 @@ impl Synchronisation<'_> {
             Err(Failure::Interrupted) => Err(Failure::Interrupted),
             // After any other outcome, the relay is not asked to count again.
             answer => {
-                self.catch_up.limits.counts = false;
+                self.state.catch_up.limits.counts = false;
                 match answer {
                     Ok(_) | Err(Failure::Refused(_)) => Ok(None),
                     Err(failure) => Err(failure),

@@ -1,11 +1,10 @@
 //! Finds the deletion requests (NIP-09) for the events that a client has stored (SYNC-03).
 //!
-//! A *client* is a `Synchronisation` that keeps an app's store in sync with one relay. A deletion request has neither
-//! the kind nor the hashtags of its target, so the client's download filters (`self.filters`) miss it. The client
+//! A deletion request has neither the kind nor the hashtags of its target, so the download filters miss it. The client
 //! therefore subscribes to the relay's new deletion requests, and discards those that delete nothing in its store.
 //!
-//! Older requests are fetched by *tasks*, each of which is a filter to work through. A *lookup* is a task that reads
-//! stored events, and is replaced by tasks that ask the relay for their deletion requests.
+//! Older requests are found by a *lookup*: a task that reads stored events, and is replaced by tasks that ask the relay
+//! for their deletion requests.
 //!
 //! Asking must not reveal private events to the relay. The store does not know where an event came from, so a lookup
 //! names an event only if this relay has recently sent it (`is_from_relay`). For any other event, it asks for all
@@ -13,13 +12,13 @@
 
 use std::collections::BTreeSet;
 
-use esker_events_api::{Address, Targets, sums::PRIVATE};
+use esker_events_api::{Address, EventStore, sums::PRIVATE};
 use esker_nostr::{Canonical, Event, EventFields as _, EventId, Filter, kind};
 
+use super::Client;
 use crate::{
-    Direction, Error, Synchronisation,
+    Direction, Error,
     catch_up::{Purpose, Task},
-    deletions::stored_targets,
 };
 
 /// The most ids, and the most addresses, that one lookup names.
@@ -68,119 +67,97 @@ pub(super) fn request_task(filter: Filter) -> Task {
     Task::new(filter, Direction::Down).with_purpose(Purpose::Deletions)
 }
 
-impl Synchronisation<'_> {
+impl Client {
     /// Plans a lookup for a newly stored event that did not come from this relay, if the client may have missed its
     /// deletion request.
-    pub(crate) fn note_arrival(&mut self, event: &Event) {
-        let is_from_relay = self.is_from_relay(event.id());
-        let Some(client) = &mut self.client else { return };
-        if is_from_relay
+    pub(crate) fn note_arrival(&mut self, downloads: &[Filter], event: &Event) {
+        if self.following.from_relay.has(event.id())
             || !is_deletable(event.kind())
-            || !self.filters.iter().any(|filter| filter.matches(event))
+            || !downloads.iter().any(|filter| filter.matches(event))
         {
             return;
         }
 
         let time = event.created_at();
         // `listening_since` is the time from which the client has seen all deletion requests for its filters.
-        let has_listened = client.listening_since.is_some_and(|since| since <= time);
+        let has_listened = self.listening_since.is_some_and(|since| since <= time);
         // The client may have missed the request if it was not listening yet when the event was created, or if it has
         // discarded a request of this owner. `discarded_authors` is a set of ids, so the public key is wrapped as one.
-        if !has_listened || client.discarded_authors.has(EventId(event.owner().0)) {
+        if !has_listened || self.discarded_authors.has(EventId(event.owner().0)) {
             // `unchecked` is the range of `created_at` that the next lookup covers.
-            let (oldest, newest) = client.checkpoint.unchecked.unwrap_or((time, time));
-            client.checkpoint.unchecked = Some((oldest.min(time), newest.max(time)));
+            let (oldest, newest) = self.checkpoint.unchecked.unwrap_or((time, time));
+            self.checkpoint.unchecked = Some((oldest.min(time), newest.max(time)));
         }
     }
 
-    /// Returns the tasks that replace a lookup: those that fetch the deletion requests for the newest stored events of
-    /// `filter`, and a new lookup for the older events. `since` is the earliest time for which the relay is asked by
-    /// owner.
-    pub(crate) async fn expand_lookup(&mut self, filter: &Filter, since: i64) -> Result<Vec<Task>, Error> {
-        // The query must see the downloads that are still being written.
-        self.store_arrived().await?;
-        let newest = filter.clone().limit(IDS_PER_LOOKUP as u64);
-        let mut events = self.store.query([newest].into()).await?;
+    /// Remembers the author of a discarded request, so that `note_arrival` plans a lookup if its target is stored later.
+    pub(crate) fn note_discarded(&self, request: &Event) {
+        self.discarded_authors.add(EventId(request.pubkey().0));
+    }
+}
 
-        let mut tasks = Vec::new();
-        if let Some(oldest) = events.get(IDS_PER_LOOKUP - 1) {
-            // The result is full, so the limit may have cut through its oldest second. This round takes all events of
-            // that second, and the next lookup continues before it.
-            let second = Canonical::new(oldest).created_at();
-            events = self.store.query([filter.clone().since(second)].into()).await?;
-            tasks.push(lookup_task(&filter.clone().until(second - 1), since));
+/// Returns the tasks that replace a lookup: those that fetch the deletion requests for the newest stored events of
+/// `filter`, and a new lookup for the older events. `since` is the earliest time for which the relay is asked by
+/// owner.
+pub(crate) async fn expand_lookup(
+    store: &dyn EventStore,
+    filter: &Filter,
+    since: i64,
+    is_from_relay: impl Fn(EventId) -> bool,
+) -> Result<Vec<Task>, Error> {
+    let newest = filter.clone().limit(IDS_PER_LOOKUP as u64);
+    let mut events = store.query([newest].into()).await?;
+
+    let mut tasks = Vec::new();
+    if let Some(oldest) = events.get(IDS_PER_LOOKUP - 1) {
+        // The result is full, so the limit may have cut through its oldest second. This round takes all events of
+        // that second, and the next lookup continues before it.
+        let second = Canonical::new(oldest).created_at();
+        events = store.query([filter.clone().since(second)].into()).await?;
+        tasks.push(lookup_task(&filter.clone().until(second - 1), since));
+    }
+
+    // Sort the events into those that may be named (`ids` and `addresses`), and those that are covered through
+    // their owners (`authors`). `oldest` is the earliest `created_at` of the second group.
+    let filter_text = filter.to_string();
+    let mut authors = BTreeSet::new();
+    let mut oldest = i64::MAX;
+    let mut ids = Vec::new();
+    let mut addresses = Vec::new();
+    let events = events.into_iter().flat_map(Event::from_canonical);
+    for event in events.filter(|event| is_deletable(event.kind())) {
+        if !is_from_relay(event.id()) {
+            // Even the owner of a draft or an encrypted message is a secret, unless the filter names that public
+            // key, so that the relay knows it already.
+            let is_secret = DRAFTS.contains(&event.kind()) || PRIVATE.contains(&event.kind());
+            if !is_secret || filter_text.contains(&event.owner().to_string()) {
+                authors.insert(event.owner());
+                oldest = oldest.min(event.created_at());
+            }
+            continue;
         }
 
-        // Sort the events into those that may be named (`ids` and `addresses`), and those that are covered through
-        // their owners (`authors`). `oldest` is the earliest `created_at` of the second group.
-        let filter_text = filter.to_string();
-        let mut authors = BTreeSet::new();
-        let mut oldest = i64::MAX;
-        let mut ids = Vec::new();
-        let mut addresses = Vec::new();
-        let events = events.into_iter().flat_map(Event::from_canonical);
-        for event in events.filter(|event| is_deletable(event.kind())) {
-            if !self.is_from_relay(event.id()) {
-                // Even the owner of a draft or an encrypted message is a secret, unless the filter names that public
-                // key, so that the relay knows it already.
-                let is_secret = DRAFTS.contains(&event.kind()) || PRIVATE.contains(&event.kind());
-                if !is_secret || filter_text.contains(&event.owner().to_string()) {
-                    authors.insert(event.owner());
-                    oldest = oldest.min(event.created_at());
-                }
-                continue;
-            }
-
-            ids.push(event.id().to_string());
-            addresses.extend(Address::of(&event).map(|address| address.to_string()));
-            if kind::is_replaceable(event.kind()) {
-                // A request may write the address `KIND:PUBKEY:` without its last colon (STORE-D02).
-                addresses.push(format!("{}:{}", event.kind(), event.pubkey()));
-            }
+        ids.push(event.id().to_string());
+        addresses.extend(Address::of(&event).map(|address| address.to_string()));
+        if kind::is_replaceable(event.kind()) {
+            // A request may write the address `KIND:PUBKEY:` without its last colon (STORE-D02).
+            addresses.push(format!("{}:{}", event.kind(), event.pubkey()));
         }
+    }
 
-        // A deletion request is no older than its target, so the search begins at `oldest`. Rounding down to whole days
-        // hides that event's time from the relay. One more day allows for wrong clocks.
-        let since = since.max((oldest / DAY - 1) * DAY).max(0);
-        if !authors.is_empty() {
+    // A deletion request is no older than its target, so the search begins at `oldest`. Rounding down to whole days
+    // hides that event's time from the relay. One more day allows for wrong clocks.
+    let since = since.max((oldest / DAY - 1) * DAY).max(0);
+    if !authors.is_empty() {
+        let requests = Filter::default().kinds([kind::DELETION]);
+        tasks.push(request_task(requests.authors(authors).since(since)));
+    }
+
+    for (tag, values, most) in [('e', ids, IDS_PER_LOOKUP), ('a', addresses, ADDRESSES_PER_LOOKUP)] {
+        for chunk in values.chunks(most) {
             let requests = Filter::default().kinds([kind::DELETION]);
-            tasks.push(request_task(requests.authors(authors).since(since)));
+            tasks.push(request_task(requests.tag(tag, chunk.iter().map(String::as_str))));
         }
-
-        for (tag, values, most) in [('e', ids, IDS_PER_LOOKUP), ('a', addresses, ADDRESSES_PER_LOOKUP)] {
-            for chunk in values.chunks(most) {
-                let requests = Filter::default().kinds([kind::DELETION]);
-                tasks.push(request_task(requests.tag(tag, chunk.iter().map(String::as_str))));
-            }
-        }
-        Ok(tasks)
     }
-
-    /// Returns `true` if a client should discard a deletion request, because it matches none of the download filters
-    /// and deletes no stored event.
-    ///
-    /// The author of a discarded request is remembered, so that `note_arrival` plans a lookup if the target is stored
-    /// later.
-    pub(crate) async fn is_unrelated_deletion(&mut self, event: &Event) -> Result<bool, Error> {
-        if self.client.is_none()
-            || event.kind() != kind::DELETION
-            || self.filters.iter().any(|filter| filter.matches(event))
-        {
-            return Ok(false);
-        }
-
-        let targets = Targets::of(event);
-        let mut stored = stored_targets(&*self.store, event, &targets).await?;
-        if stored.is_empty() && !self.receiver.is_idle() {
-            // The target may be among the events that have just arrived.
-            self.store_arrived().await?;
-            stored = stored_targets(&*self.store, event, &targets).await?;
-        }
-        if let Some(client) = &self.client
-            && stored.is_empty()
-        {
-            client.discarded_authors.add(EventId(event.pubkey().0));
-        }
-        Ok(stored.is_empty())
-    }
+    Ok(tasks)
 }

@@ -1,9 +1,5 @@
 //! Tells an app what became of the events that it waits for (SYNC-13).
 //!
-//! A *mirror* is a `Synchronisation` that keeps the app's store in sync with a relay. Its field `client` is set if an
-//! app controls it. The *outbox* is the mirror's queue of uploads. A *call* is one call of
-//! `ClientMirror::wait_for_delivery`, and calls are numbered.
-//!
 //! An event counts as delivered only if the relay has accepted it, or has itself sent it. Any other awaited event that
 //! may be uploaded enters the outbox, even if the mirror's saved position says that it was transferred.
 //!
@@ -16,11 +12,12 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use esker_events_api::Error as StoreError;
+use esker_events_api::{Error as StoreError, EventStore};
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 use tokio::sync::{Notify, oneshot};
 
-use crate::{Error, Seen, Synchronisation};
+use super::Client;
+use crate::{Error, Seen, outbox::Outbox};
 
 /// The most awaited events that are read from the store at once.
 const EVENTS_PER_QUERY: usize = 100;
@@ -37,8 +34,7 @@ pub enum Delivery {
     Excluded,
     /// The store does not have the event. It was never inserted, or is replaced, deleted, expired or ephemeral.
     NotStored,
-    /// There is no result, because the time ran out, the mirror has ended, or the relay's URL is invalid. The
-    /// upload is not cancelled.
+    /// There is no result, because the time ran out or the mirror has ended. The upload is not cancelled.
     Pending,
 }
 
@@ -67,7 +63,6 @@ struct Waiter {
 }
 
 /// The events for which the calls up to some moment wait.
-#[derive(Default)]
 pub(crate) struct AwaitedDeliveries {
     ids: Vec<EventId>,
     /// The number of the latest call when the list was taken.
@@ -127,38 +122,36 @@ impl Deliveries {
     }
 }
 
-impl Synchronisation<'_> {
+impl Client {
     /// Passes the relay's answer for an event to the calls that wait for it.
     pub(crate) fn report_delivery(&self, id: EventId, delivery: &Delivery) {
-        if let Some(client) = &self.client {
-            // The relay's answer holds for all calls, however late they began.
-            client.deliveries.settle(id, delivery, u64::MAX);
-        }
+        // The relay's answer holds for all calls, however late they began.
+        self.deliveries.settle(id, delivery, u64::MAX);
     }
 
     /// Lists the events for which calls are waiting now.
     pub(crate) fn awaited_deliveries(&self) -> AwaitedDeliveries {
-        let state = self.client.as_ref().map(|client| client.deliveries.lock());
-        state.map_or_else(AwaitedDeliveries::default, |state| AwaitedDeliveries {
+        let state = self.deliveries.lock();
+        AwaitedDeliveries {
             ids: state.waiters.keys().copied().collect(),
             last_call: state.calls,
-        })
+        }
     }
 
     /// Puts each awaited event into the outbox, or reports why it is not sent. This also covers the events that
     /// have left the outbox without an answer.
-    pub(crate) async fn queue_awaited(&mut self, mut awaited: AwaitedDeliveries) -> Result<(), Error> {
-        let Some(client) = &self.client else { return Ok(()) };
-        // Events in the outbox only need to wait, unless the URL is invalid and no answer can ever come.
-        let may_be_answered = !self.has_invalid_url();
-        if may_be_answered {
-            awaited.ids.retain(|id| self.outbox.get(*id).is_none());
-        }
+    pub(crate) async fn queue_awaited(
+        &self,
+        store: &dyn EventStore,
+        outbox: &mut Outbox,
+        mut awaited: AwaitedDeliveries,
+    ) -> Result<(), Error> {
+        awaited.ids.retain(|id| outbox.get(*id).is_none());
 
         for ids in awaited.ids.chunks(EVENTS_PER_QUERY) {
             let filter = Filter::default().ids(ids.iter().copied());
             let mut stored = HashMap::new();
-            for json in self.store.query([filter].into()).await? {
+            for json in store.query([filter].into()).await? {
                 let event =
                     Event::from_canonical(json).map_err(|error| StoreError::Engine(Box::new(error)))?;
                 stored.insert(event.id(), event);
@@ -168,19 +161,16 @@ impl Synchronisation<'_> {
                 let delivery = match stored.get(id) {
                     None => Delivery::NotStored,
                     // The relay has recently sent this event, so it has it.
-                    Some(_) if self.is_from_relay(*id) => Delivery::Accepted,
-                    Some(event) if client.uploads.iter().any(|filter| filter.matches(event)) => {
-                        self.outbox.add(*id);
-                        if may_be_answered {
-                            continue;
-                        }
-                        Delivery::Pending
+                    Some(_) if self.following.from_relay.has(*id) => Delivery::Accepted,
+                    Some(event) if self.uploads.iter().any(|filter| filter.matches(event)) => {
+                        outbox.add(*id);
+                        continue;
                     }
                     Some(_) => Delivery::Excluded,
                 };
                 // A call that began after the list was made keeps waiting, because the app may have inserted the event,
                 // or changed its filters, just before that call.
-                client.deliveries.settle(*id, &delivery, awaited.last_call);
+                self.deliveries.settle(*id, &delivery, awaited.last_call);
             }
         }
         Ok(())

@@ -2,9 +2,6 @@
 //!
 //! A mirror is a background task that keeps the app's store in sync with one relay. The handle sends it settings
 //! through one watch channel, and receives its status through another.
-//!
-//! A mirror's *checkpoint* is its saved progress. A *full comparison* compares all matching events of the store and the
-//! relay, and so finds those that the checkpoint has passed over.
 
 use std::{
     fmt, mem,
@@ -20,7 +17,7 @@ use tokio::{sync::watch, task::JoinSet, time::sleep};
 use super::{
     Client, ReplacedDownloads, Settings, delivery::Deliveries, reconnection::ReconnectRequests, sets,
 };
-use crate::{Delivery, Direction, Error, Phase, Status, Synchronisation, connection::check_url};
+use crate::{Delivery, Direction, Error, Phase, Status, Synchronisation, connection::check_url, mode::Mode};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_hours(24);
 const MIN_INTERVAL: Duration = Duration::from_mins(1);
@@ -39,7 +36,7 @@ pub struct ClientMirrorBuilder {
 
 /// Prepares a client's mirror with the relay, store, clock and keys of a synchronisation.
 pub fn client_mirror(mut synchronisation: Synchronisation<'static>, indexes: Indexes) -> ClientMirrorBuilder {
-    synchronisation.direction = Direction::Both;
+    synchronisation.options.direction = Direction::Both;
     ClientMirrorBuilder {
         synchronisation,
         indexes,
@@ -93,24 +90,19 @@ impl ClientMirrorBuilder {
     ///
     /// Panics outside a tokio runtime.
     pub fn try_start(self) -> Result<ClientMirror, Error> {
-        check_url(&self.synchronisation.peer.url)?;
+        check_url(&self.synchronisation.state.peer.url)?;
         Ok(self.start())
     }
 
     /// Like [`try_start`](Self::try_start), but reports an invalid URL only in the mirror's status.
-    ///
-    /// # Panics
-    ///
-    /// Panics outside a tokio runtime.
     pub fn start(self) -> ClientMirror {
         let (settings, changes) = watch::channel(self.settings);
         let (reporter, status) = watch::channel(Status::default());
         let mut synchronisation = self.synchronisation.reporting_to(reporter.clone());
-        synchronisation.peer.reconnect_requests = ReconnectRequests::new(changes.clone());
-        let client = Client::new(self.name, self.interval, changes);
+        synchronisation.state.peer.reconnect_requests = ReconnectRequests::new(changes.clone());
+        let client = Client::new(synchronisation.observe_store(), self.name, self.interval, changes);
         let replaced_downloads = Arc::clone(&client.replaced_downloads);
         let deliveries = Arc::clone(&client.deliveries);
-        synchronisation.client = Some(Box::new(client));
 
         let reporter = Arc::new(reporter);
         let mut mirror = ClientMirror {
@@ -129,8 +121,7 @@ impl ClientMirrorBuilder {
             tokio::select! {
                 biased;
                 () = closed => {}
-                // The filters come from the settings, so none are passed here.
-                _ = Box::pin(synchronisation.follow(Vec::new())) => {}
+                _ = Box::pin(synchronisation.run_forever(Mode::Client(Box::new(client)))) => {}
             }
         });
         mirror

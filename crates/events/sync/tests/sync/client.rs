@@ -142,7 +142,7 @@ async fn reaches(mirror: &mut ClientMirror, is_wanted: impl Fn(&Status) -> bool)
 }
 
 async fn up_to_date(builder: ClientMirrorBuilder) -> ClientMirror {
-    let mut mirror = builder.start();
+    let mut mirror = builder.try_start().unwrap();
     reaches(&mut mirror, Status::is_up_to_date).await;
     mirror
 }
@@ -172,7 +172,8 @@ async fn sync_01_each_direction_has_its_own_filters() {
                 builder(&pair)
                     .download([notes_by([2])])
                     .upload([notes_by([1])])
-                    .start()
+                    .try_start()
+                    .unwrap()
             });
             sleep(MINUTE).await;
             assert_eq!(&pair.here().await & &pair.there(), ids(&transferred));
@@ -185,7 +186,11 @@ async fn sync_01_an_empty_list_and_a_search_transfer_nothing() {
     let search = notes_by([1]).search("granite");
     for (filters, is_complete) in [(vec![], true), (vec![notes_by([])], true), (vec![search], false)] {
         let pair = without_nip_77();
-        let mirror = builder(&pair).download(filters.clone()).upload(filters).start();
+        let mirror = builder(&pair)
+            .download(filters.clone())
+            .upload(filters)
+            .try_start()
+            .unwrap();
         for round in [0, 2] {
             pair.add_here(&notes(round..round + 1)).await;
             pair.add_there(&notes(round + 1..round + 2));
@@ -228,7 +233,7 @@ async fn sync_02_a_waiting_event_is_not_sent_once_its_filter_is_gone() {
 
         if restarts {
             mirror.stop().await;
-            mirror = builder(&pair).upload([notes_by([1])]).start();
+            mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
         } else {
             mirror.set_uploads([notes_by([1])]);
         }
@@ -250,7 +255,7 @@ async fn sync_02_an_unfinished_download_stops_with_its_filter_and_completes_when
         script.request_rate = Some(Rate::per_minute(8));
     });
     pair.add_there(&notes(0..100));
-    let mut mirror = builder(&pair).download([notes_by([1])]).start();
+    let mut mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
     sleep(MINUTE / 2).await;
     let partial = pair.counts().await;
     assert!((2..100).contains(&partial.0));
@@ -327,7 +332,7 @@ async fn sync_02_generated_changes_and_crashes_lose_nothing_and_leak_nothing() {
             pair.add_there(&theirs);
             pair.add_here(&ours).await;
 
-            let mut mirror = builder(&pair).start();
+            let mut mirror = builder(&pair).try_start().unwrap();
             let mut sent_before_start = 0;
             for step in 0..10 {
                 let downloads = random_filters(&mut random);
@@ -338,7 +343,7 @@ async fn sync_02_generated_changes_and_crashes_lose_nothing_and_leak_nothing() {
                     sleep(ms(1_000)).await;
                     sent_before_start = uploaded(&pair).len();
                     pair.clock.advance(HOUR / 2);
-                    mirror = builder(&pair).start();
+                    mirror = builder(&pair).try_start().unwrap();
                 }
                 mirror.set_downloads(downloads.clone());
                 mirror.set_uploads(uploads.clone());
@@ -442,7 +447,7 @@ async fn sync_03_a_feed_stays_live_if_the_subscription_for_deletions_is_refused(
     let pair = Pair::new(script(|script| {
         script.faults = [(2, Fault::Refuse("blocked: name an author or a tag".into()))].into();
     }));
-    let mut mirror = builder(&pair).download([geology()]).start();
+    let mut mirror = builder(&pair).download([geology()]).try_start().unwrap();
     sleep(MINUTE).await;
     assert!(mirror.status().to_string().contains("arrive late"), "{mirror:?}");
 
@@ -578,7 +583,7 @@ async fn sync_06_an_interrupted_history_continues_where_it_was() {
         script.request_rate = Some(Rate::per_minute(12));
     });
     pair.add_there(&notes(0..100));
-    let mirror = builder(&pair).download([notes_by([1])]).start();
+    let mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
     sleep(MINUTE / 2).await;
     mirror.stop().await;
     let first_run = served(&pair);
@@ -658,7 +663,7 @@ async fn sync_07_a_refusal_is_retried_after_an_hour() {
         script.refusals = [("0".into(), "blocked: no".into())].into();
     }));
     pair.add_here(&notes(0..1)).await;
-    let mirror = builder(&pair).upload([notes_by([1])]).start();
+    let mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
     for (pause, is_delivered) in [(0, false), (HOUR - 300, false), (300, true)] {
         pair.clock.advance(pause);
         sleep(MINUTE).await;
@@ -685,7 +690,7 @@ async fn sync_03_feeds_and_deletions_arrive_within_a_relays_limits() {
             deletion(2, NOW - HOUR, &cached[0]),
             deletion(2, NOW - HOUR - 1, &cached[1]),
         ]);
-        let mut mirror = builder(&pair).download([geology()]).start();
+        let mut mirror = builder(&pair).download([geology()]).try_start().unwrap();
         reaches(&mut mirror, |status| status.figures.stored == 2).await;
 
         let now = pair.clock.now();
@@ -719,7 +724,7 @@ async fn sync_06_an_interrupted_upload_with_an_indivisible_filter_is_completed()
     pair.add_there(&stored[..39]);
 
     let filter = Filter::parse(br#"{"&t":["geology"]}"#).unwrap();
-    let mirror = builder(&pair).upload([filter.clone()]).start();
+    let mirror = builder(&pair).upload([filter.clone()]).try_start().unwrap();
     sleep(MINUTE / 2).await;
     mirror.stop().await;
     assert_eq!(pair.counts().await, (40, 39));
@@ -733,7 +738,7 @@ async fn interrupt(pair: &Pair, mirror: &mut ClientMirror, restart: Option<Clien
     pair.relay.set_down(true);
     pair.relay.set_down(false);
     if let Some(builder) = restart {
-        *mirror = builder.start();
+        *mirror = builder.try_start().unwrap();
     }
     sleep(3 * MINUTE).await;
 }
@@ -812,7 +817,7 @@ async fn sync_09_a_refused_upload_is_retried_on_each_connection() {
             .change(|script| script.refusals = [("0".into(), "blocked: no".into())].into());
         pair.add_here(&notes(0..1)).await;
         let app = || builder(&pair).upload([notes_by([1])]);
-        let mut mirror = app().start();
+        let mut mirror = app().try_start().unwrap();
         sleep(2 * MINUTE).await;
 
         for attempts in 2..7 {
@@ -839,7 +844,7 @@ async fn sync_09_an_upload_that_costs_the_connection_is_not_retried_endlessly() 
         script.most_bytes = Some((2_000, Oversize::Disconnect));
     }));
     pair.add_here(&[event(1, 1, NOW, &"x".repeat(3_000))]).await;
-    let mut mirror = builder(&pair).upload([notes_by([1])]).start();
+    let mut mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
     sleep(10 * MINUTE).await;
     assert_eq!(mirror.next_status().await.unwrap().refused_events(), 1);
     assert!(timeout(10 * MINUTE, mirror.next_status()).await.is_err());
@@ -851,7 +856,7 @@ async fn sync_09_a_demand_for_authentication_is_shown_once_and_ends_with_it() {
         let pair = Pair::new(script(|script| script.auth = Auth::OnRefusal));
         pair.add_there(&notes(0..3));
         let app = || builder(&pair).download([notes_by([1])]);
-        let mut mirror = app().start();
+        let mut mirror = app().try_start().unwrap();
         sleep(3 * MINUTE).await;
         let line = mirror.status().to_string();
         assert_eq!(line.matches("auth-required").count(), 1, "{line}");

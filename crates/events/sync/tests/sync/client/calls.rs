@@ -100,7 +100,7 @@ async fn sync_13_only_the_relay_can_confirm_an_event_of_an_earlier_run() {
         .await;
     pair.relay.remove(|time| time == written[0].created_at());
 
-    let mirror = builder(&pair).upload([notes_by([1])]).start();
+    let mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
     assert_eq!(results(&mirror, &written).await, [Accepted, Accepted]);
     assert_eq!(pair.there(), ids(&written));
 }
@@ -109,7 +109,7 @@ async fn sync_13_only_the_relay_can_confirm_an_event_of_an_earlier_run() {
 async fn sync_13_a_call_outlasts_being_offline_until_its_timeout_or_the_end_of_the_mirror() {
     let pair = distant();
     pair.relay.set_down(true);
-    let mirror = builder(&pair).upload([notes_by([1, 2])]).start();
+    let mirror = builder(&pair).upload([notes_by([1, 2])]).try_start().unwrap();
     let events = [
         event(1, 1, NOW, "kept"),
         event(1, 1, NOW - 1, "deleted"),
@@ -161,7 +161,7 @@ async fn sync_13_an_idle_mirror_answers_each_call_at_once_however_many_events_it
 async fn sync_13_one_timeout_ends_the_whole_call_and_keeps_the_results_so_far() {
     let pair = distant();
     pair.relay.set_down(true);
-    let mirror = builder(&pair).upload([notes_by([1])]).start();
+    let mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
     let events = notes(0..20);
     pair.add_here(&events[..2]).await;
 
@@ -254,7 +254,7 @@ async fn sync_14_a_call_ends_a_back_off_a_hanging_attempt_and_a_dead_connection(
 async fn sync_14_the_back_off_starts_again_after_a_call() {
     let pair = Pair::new(script(|_| {}));
     pair.relay.set_down(true);
-    let mirror = builder(&pair).start();
+    let mirror = builder(&pair).try_start().unwrap();
     sleep(5 * MINUTE).await;
 
     mirror.reconnect_now();
@@ -273,7 +273,8 @@ async fn sync_14_calls_at_any_moment_lose_nothing_and_count_against_no_event() {
     let mut mirror = builder(&pair)
         .download([notes_by([1])])
         .upload([notes_by([2])])
-        .start();
+        .try_start()
+        .unwrap();
 
     for pause in 0..30 {
         for _ in 0..4 {
@@ -326,42 +327,14 @@ async fn sync_16_only_a_websocket_url_starts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sync_16_a_mirror_that_was_started_anyway_reports_its_url_once() {
+async fn sync_16_a_backup_mirror_reports_an_invalid_url_once() {
     let (log, _collecting) = esker_testing::log::Log::of_thread();
     let pair = distant();
     let synchronisation = Synchronisation::with("relay.test", Arc::clone(&pair.store), Direction::Both);
-    let mirror = client_mirror(synchronisation, Indexes::default()).start();
+    let mirror = crate::support::Mirror::start(synchronisation, notes_by([1]));
 
-    for reports in 1..=2 {
-        sleep(10 * MINUTE).await;
-        assert!(
-            mirror.status().to_string().contains("must begin with"),
-            "{mirror:?}"
-        );
-        assert_eq!(
-            log.text().matches("cannot connect").count(),
-            reports,
-            "{}",
-            log.text()
-        );
-        mirror.reconnect_now();
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn sync_16_a_call_does_not_wait_for_a_relay_whose_url_is_invalid() {
-    let pair = distant();
-    let synchronisation = Synchronisation::with("relay.test", Arc::clone(&pair.store), Direction::Both);
-    let builder = client_mirror(synchronisation, Indexes::default());
-    let mirror = builder.upload([notes_by([1])]).start();
-    let events = [event(1, 1, NOW, ""), event(2, 1, NOW, ""), event(3, 1, NOW, "")];
-    pair.add_here(&events[..2]).await;
-
-    // The first call begins before the mirror has examined its URL.
-    for _ in 0..2 {
-        let began = Instant::now();
-        assert_eq!(results(&mirror, &events).await, [Pending, Excluded, NotStored]);
-        assert_eq!(began.elapsed(), Duration::ZERO);
-    }
-    assert_eq!(mirror.status().waiting, 1);
+    sleep(10 * MINUTE).await;
+    let status = mirror.status();
+    assert!(status.to_string().contains("must begin with"), "{status}");
+    assert_eq!(log.text().matches("cannot connect").count(), 1, "{}", log.text());
 }

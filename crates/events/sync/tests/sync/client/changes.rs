@@ -83,7 +83,8 @@ async fn sync_11_generated_changes_neither_stall_nor_repeat_the_other_transfers(
         let mut mirror = builder(&pair)
             .download([feed.clone()])
             .upload([notes_by([2])])
-            .start();
+            .try_start()
+            .unwrap();
 
         let (mut changes, mut written) = (0, Vec::new());
         while count(&pair, notes_by([1]).until(NOW - 1)).await < HISTORY || uploaded(&pair).is_empty() {
@@ -137,7 +138,7 @@ async fn sync_11_a_change_costs_an_unchanged_filter_no_request() {
                     limit,
                     ..notes_by([1])
                 };
-                let mut mirror = builder(&pair).download([feed.clone()]).start();
+                let mut mirror = builder(&pair).download([feed.clone()]).try_start().unwrap();
 
                 // Each profile replaces the previous one, whose task is unfinished.
                 for author in (10..20).filter(|_| has_changes) {
@@ -226,7 +227,7 @@ async fn sync_11_a_changed_filter_keeps_its_old_subscription_while_the_rate_is_l
 async fn sync_11_frequent_changes_are_combined_and_leave_half_of_the_time_to_transfers() {
     let pair = distant(Reconciliation::Unknown);
     pair.add_there(&notes(0..200));
-    let mut mirror = builder(&pair).download([notes_by([1])]).start();
+    let mut mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
     reaches(&mut mirror, |status| status.figures.stored > 10).await;
     let before = requests(&pair).len();
 
@@ -245,7 +246,10 @@ async fn sync_11_frequent_changes_are_combined_and_leave_half_of_the_time_to_tra
 async fn sync_11_a_polled_relay_gets_subscriptions_again_once_the_filters_fit() {
     let pair = distant(Reconciliation::Unknown);
     pair.relay.change(|script| script.most_subscriptions = Some(3));
-    let mut mirror = builder(&pair).download([notes_by([1]), profiles([10])]).start();
+    let mut mirror = builder(&pair)
+        .download([notes_by([1]), profiles([10])])
+        .try_start()
+        .unwrap();
     sleep(10 * MINUTE).await;
     assert!(mirror.status().to_string().contains("polled"), "{mirror:?}");
 
@@ -261,7 +265,7 @@ async fn sync_11_a_polled_relay_gets_subscriptions_again_once_the_filters_fit() 
 async fn sync_11_a_relay_without_a_spare_subscription_is_polled_again_and_again() {
     let pair = distant(Reconciliation::Unknown);
     pair.relay.change(|script| script.most_subscriptions = Some(2));
-    let _mirror = builder(&pair).download([notes_by([1])]).start();
+    let _mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
     for expected in 1..=3 {
         sleep(3 * MINUTE).await;
         pair.add_there(&[event(1, 1, pair.clock.now(), "")]);
@@ -276,7 +280,7 @@ async fn sync_12_a_first_page_asks_for_no_more_than_the_relay_allows() {
     pair.relay.change(|script| script.most_limit = Some(100));
     pair.add_there(&notes(0..100));
     pair.add_there(&[event(10, 0, NOW - DAY, ""), event(11, 0, NOW - 2 * DAY, "")]);
-    let mut mirror = builder(&pair).download([notes_by([1])]).start();
+    let mut mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
     reaches(&mut mirror, |status| status.figures.stored > 10).await;
 
     mirror.set_downloads([notes_by([1]), profiles([10, 11])]);
@@ -294,7 +298,7 @@ async fn sync_12_an_addition_gets_its_first_page_during_a_long_history_and_the_r
         pair.add_there(&added);
         pair.add_there(&[deletion(2, NOW - DAY, &added[14])]);
 
-        let mut mirror = builder(&pair).download([notes_by([1])]).start();
+        let mut mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
         reaches(&mut mirror, |status| status.figures.stored > 10).await;
         mirror.set_downloads([notes_by([1]), geology()]);
 
@@ -317,7 +321,7 @@ async fn sync_12_an_addition_gets_its_first_page_during_a_long_history_and_the_r
 async fn sync_12_several_additions_get_their_first_pages_in_their_order_before_the_history_ends() {
     let pair = distant(Reconciliation::Unknown);
     pair.add_there(&notes(0..100));
-    let mut mirror = builder(&pair).download([notes_by([1])]).start();
+    let mut mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
     reaches(&mut mirror, |status| status.figures.stored > 10).await;
     let before = requests(&pair).len();
 
@@ -358,7 +362,7 @@ async fn sync_12_a_first_page_that_fails_loses_nothing() {
             pair.relay.change(|script| script.faults.clone_from(&faults));
             pair.add_there(&notes(0..80));
             pair.add_there(&added);
-            let mut mirror = builder(&pair).download([notes_by([1])]).start();
+            let mut mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
             sleep(ms(2_500)).await;
             mirror.set_downloads([notes_by([1]), reactions.clone()]);
             reaches(&mut mirror, Status::is_up_to_date).await;

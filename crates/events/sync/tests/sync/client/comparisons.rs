@@ -82,7 +82,7 @@ async fn sync_07_a_comparison_waits_until_the_mirror_has_caught_up() {
         script.cap = Some(10);
     });
     pair.add_there(&notes(0..60));
-    let mut mirror = builder(&pair).download([notes_by([1])]).start();
+    let mut mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
     reaches(&mut mirror, |status| status.figures.stored > 10).await;
     mirror.compare_now();
     reaches(&mut mirror, Status::is_up_to_date).await;
@@ -99,7 +99,7 @@ async fn sync_07_a_comparison_waits_until_the_mirror_has_caught_up() {
 async fn sync_07_the_pause_before_a_retry_doubles() {
     let pair = refusing("0", "blocked: no");
     pair.add_here(&notes(0..1)).await;
-    let mut mirror = with_canary(&pair).upload([notes_by([1])]).start();
+    let mut mirror = with_canary(&pair).upload([notes_by([1])]).try_start().unwrap();
     assert_eq!(hours_between_comparisons(&pair, 7 * 60 + 10).await, [1, 2, 4]);
 
     // A comparison that begins with nothing left out resets the pause.
@@ -117,7 +117,7 @@ async fn sync_07_the_pause_before_a_retry_doubles() {
 async fn sync_07_no_early_comparison_follows_a_refusal_that_has_ended() {
     let pair = refusing("0", "blocked: no");
     pair.add_here(&notes(0..1)).await;
-    let mut mirror = with_canary(&pair).upload([notes_by([1])]).start();
+    let mut mirror = with_canary(&pair).upload([notes_by([1])]).try_start().unwrap();
     sleep(2 * MINUTE).await;
     assert!(has_compared(&pair).await);
 
@@ -132,7 +132,7 @@ async fn sync_07_a_restart_does_not_forget_that_events_were_left_out() {
     let pair = Pair::new(script(|script| script.withheld_kind = Some(1)));
     pair.add_there(&notes(0..3));
     let app = || builder(&pair).download([notes_by([1])]);
-    let mut mirror = app().start();
+    let mut mirror = app().try_start().unwrap();
     sleep(MINUTE).await;
 
     // Nor does a late answer, which repeats the work since the restart.
@@ -164,7 +164,10 @@ async fn sync_07_each_way_of_leaving_out_a_download_makes_a_comparison_due_after
         reactions.push(event(1, 7, NOW - HOUR, "newest"));
         pair.add_there(&reactions);
 
-        let mut mirror = with_canary(&pair).download([notes_by([1]).kinds([7])]).start();
+        let mut mirror = with_canary(&pair)
+            .download([notes_by([1]).kinds([7])])
+            .try_start()
+            .unwrap();
         let expected: &[u32] = if trouble == "none" { &[] } else { &[1] };
         assert_eq!(hours_between_comparisons(&pair, 65).await, expected, "{trouble}");
 
@@ -184,7 +187,7 @@ async fn sync_09_a_thousand_refused_uploads_are_sent_again() {
         .map(|n| author.unsigned::<&str>(1, NOW - n, &[], ""))
         .collect();
     pair.add_here(&written).await;
-    let mut mirror = builder(&pair).upload([notes_by([1])]).start();
+    let mut mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
     sleep(2 * MINUTE).await;
     assert_eq!(uploaded(&pair).len(), 1_001);
 
@@ -197,7 +200,7 @@ async fn sync_09_a_thousand_refused_uploads_are_sent_again() {
 async fn sync_09_retries_pause_after_three_connections_of_under_a_minute() {
     let pair = refusing("0", "blocked: no");
     pair.add_here(&notes(0..1)).await;
-    let mirror = builder(&pair).upload([notes_by([1])]).start();
+    let mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
 
     // The seconds of each connection include the short back-off before it.
     let connections = [
@@ -231,7 +234,7 @@ async fn sync_09_an_upload_that_is_obsolete_or_no_longer_wanted_is_not_retried()
         .change(|script| drop(script.refusals.insert("spam".into(), "blocked: no".into())));
     let written = [event(1, 1, NOW, "old"), event(2, 1, NOW, "spam")];
     pair.add_here(&written).await;
-    let mut mirror = builder(&pair).upload([notes_by([1, 2])]).start();
+    let mut mirror = builder(&pair).upload([notes_by([1, 2])]).try_start().unwrap();
     sleep(MINUTE).await;
     assert_eq!(mirror.status().refused_events(), 1);
 

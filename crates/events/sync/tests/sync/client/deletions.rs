@@ -145,7 +145,7 @@ async fn sync_03_an_old_request_is_looked_up_for_an_added_filter_and_in_a_full_c
             "comparison" => mirror.compare_now(),
             _ => {
                 mirror.stop().await;
-                mirror = builder(&pair).download([notes_by(1..=2)]).start();
+                mirror = builder(&pair).download([notes_by(1..=2)]).try_start().unwrap();
             }
         }
         reaches(&mut mirror, Status::is_up_to_date).await;
@@ -223,7 +223,7 @@ async fn sync_03_without_its_subscription_a_deletion_arrives_after_a_gap_or_a_co
         pair.relay.change(|script| script.faults = [(2, refusal)].into());
         let note = tagged(1, NOW - DAY, "granite");
         pair.add_there(slice::from_ref(&note));
-        let mirror = builder(&pair).download([geology()]).start();
+        let mirror = builder(&pair).download([geology()]).try_start().unwrap();
         sleep(MINUTE).await;
 
         let request = deletion(2, NOW - HOUR, &note);

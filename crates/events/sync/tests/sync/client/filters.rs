@@ -40,7 +40,7 @@ async fn sync_01_a_search_in_either_list_is_ignored_and_reported_until_it_is_dro
         pair.add_there(&[event(1, 1, NOW, "theirs"), event(2, 1, NOW, "theirs")]);
         pair.add_here(&[event(1, 1, NOW, "ours"), event(2, 1, NOW, "ours")])
             .await;
-        let mirror = builder(&pair).start();
+        let mirror = builder(&pair).try_start().unwrap();
         let set = |filters: Vec<Filter>| {
             if is_download {
                 mirror.set_downloads(filters);
@@ -72,7 +72,7 @@ async fn sync_01_an_event_that_the_relay_adds_to_its_answers_is_not_stored() {
         pair.relay.change(|script| script.nonsense = extras.collect());
         pair.add_there(&notes(0..3));
 
-        let _mirror = builder(&pair).download([notes_by([1])]).start();
+        let _mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
         sleep(MINUTE).await;
         assert_eq!(pair.here().await, ids(&notes(0..3)));
     }
@@ -114,7 +114,7 @@ async fn sync_02_an_unfinished_download_is_narrowed_to_the_filters_that_remain()
             pair.add_there(&history);
         }
         let count = async |author| pair.store.count([notes_by([author])].into()).await.unwrap();
-        let mut mirror = builder(&pair).download([notes_by(1..=3)]).start();
+        let mut mirror = builder(&pair).download([notes_by(1..=3)]).try_start().unwrap();
         sleep(MINUTE / 2).await;
         let dropped = count(2).await;
         assert!((1..20).contains(&dropped));
@@ -122,7 +122,7 @@ async fn sync_02_an_unfinished_download_is_narrowed_to_the_filters_that_remain()
         let remaining = [notes_by([1]), notes_by([3])];
         if restarts {
             mirror.stop().await;
-            mirror = builder(&pair).download(remaining).start();
+            mirror = builder(&pair).download(remaining).try_start().unwrap();
         } else {
             mirror.set_downloads(remaining);
         }
@@ -167,7 +167,7 @@ async fn sync_02_the_requests_of_a_gap_end_with_the_last_filter() {
 async fn sync_02_a_change_does_not_hide_that_the_mirror_is_offline() {
     let pair = without_nip_77();
     pair.relay.set_down(true);
-    let mirror = builder(&pair).start();
+    let mirror = builder(&pair).try_start().unwrap();
     sleep(MINUTE).await;
 
     mirror.set_downloads([notes_by([1])]);

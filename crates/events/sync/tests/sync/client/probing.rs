@@ -20,7 +20,7 @@ async fn sync_15_pages_begin_two_seconds_after_an_ignored_request_at_each_start(
     for start in 1..=2 {
         let new: Vec<_> = (0..5).map(|n| event(1, 1, pair.clock.now() - n, "")).collect();
         pair.add_there(&new);
-        let mirror = builder(&pair).download([notes_by([1])]).start();
+        let mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
         sleep(ms(1_900)).await;
         assert_eq!(pair.counts().await, (5 * start - 4, 5 * start));
         sleep(ms(200)).await;
@@ -39,7 +39,7 @@ async fn sync_15_pages_begin_two_seconds_after_an_ignored_request_at_each_start(
 async fn sync_15_a_full_comparison_asks_again_whether_the_relay_reconciles() {
     let pair = Pair::new(script(|script| script.reconciliation = Reconciliation::Ignored));
     pair.add_there(&notes(0..5));
-    let mirror = builder(&pair).download([notes_by([1])]).start();
+    let mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
     sleep(2 * MINUTE).await;
     assert_eq!(served(&pair), 5);
 
@@ -70,7 +70,7 @@ async fn sync_15_a_late_answer_finds_what_pages_cannot() {
         let hidden = crowded.iter().min_by_key(|event| super::ids([*event])).unwrap();
         pair.add_there(&[deletion(1, NOW - DAY, hidden)]);
 
-        let mirror = builder(&pair).download([notes_by([1])]).start();
+        let mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
         if reconnects {
             sleep(ms(5_000)).await;
             mirror.reconnect_now();

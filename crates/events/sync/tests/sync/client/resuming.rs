@@ -72,7 +72,7 @@ async fn sync_05_each_filter_of_a_change_gets_the_history_of_what_it_adds() {
         let skipped = requests(&pair).len();
         if restarts {
             mirror.stop().await;
-            mirror = builder(&pair).download(after.clone()).start();
+            mirror = builder(&pair).download(after.clone()).try_start().unwrap();
         } else {
             mirror.set_downloads(after.clone());
         }
@@ -197,7 +197,7 @@ async fn sync_06_an_interrupted_history_with_a_limit_is_completed() {
     });
     pair.add_there(&notes(0..50));
     let newest = notes_by([1]).limit(40);
-    let mirror = builder(&pair).download([newest.clone()]).start();
+    let mirror = builder(&pair).download([newest.clone()]).try_start().unwrap();
     sleep(MINUTE / 2).await;
     mirror.stop().await;
     assert!((5..40).contains(&pair.here().await.len()));
