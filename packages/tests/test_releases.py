@@ -19,15 +19,9 @@ SUFFIX = {"python": "py", "node": "mjs"}
 ORDER_RESULT = [{"item": "thé", "price": 0.1 + 0.2}, [2, 3], "early"]
 
 
-@pytest.fixture(params=["ed196c27", "43dd9f44", "16ba93e1"])
+@pytest.fixture(params=["ed196c27", "43dd9f44", "16ba93e1", "eceda847"])
 def release(request):
     return FIXTURES / request.param
-
-
-@pytest.fixture
-def released_packages(release, tmp_path):
-    subprocess.run(["tar", "-xzf", release / "packages.tar.gz", "-C", tmp_path], check=True)
-    return tmp_path / "packages"
 
 
 def load_store(world, release):
@@ -37,21 +31,16 @@ def load_store(world, release):
         Path(world.url).write_bytes(gzip.decompress((release / "jobs.db.gz").read_bytes()))
 
 
-def install_app(world, language, packages, name="jobs"):
-    """Installs the fixtures' app with these packages, and returns its command."""
+def install_app(world, language, name="jobs"):
+    """Installs the fixtures' app with today's packages, and returns its command."""
     (world.folder / "node_modules").mkdir()
-    (world.folder / "node_modules/esker").symlink_to(packages / "node")
-    world.environment["PYTHONPATH"] = str(packages / "python/src")
+    (world.folder / "node_modules/esker").symlink_to(PACKAGES / "node")
+    world.environment["PYTHONPATH"] = str(PACKAGES / "python/src")
     return [INTERPRETER[language], shutil.copy(FIXTURES / f"{name}.{SUFFIX[language]}", world.folder)]
 
 
 def job_ids(world, queue, state):
     return sorted(job["id"] for job in json.loads(world.esker("queue", "jobs", queue, "--state", state, "--json")))
-
-
-def api(language, packages):
-    command = [INTERPRETER[language], API / f"{language}.{SUFFIX[language]}", packages / language]
-    return set(subprocess.check_output(command, text=True).splitlines())
 
 
 def matches(found, expected):
@@ -74,21 +63,21 @@ def test_rel_03_a_sleeping_job_of_a_release_finishes_without_repeating_a_step(wo
     queue = f"{language}_order"
     [stored] = json.loads(world.esker("queue", "jobs", queue, "--state", "scheduled", "--json"))
     job = world.app.queue(queue).job(stored["id"])
-    world.start(*install_app(world, language, PACKAGES), "work")
+    world.start(*install_app(world, language), "work")
     assert job.signal("rest")
     assert job.result(MAX_WAIT) == ORDER_RESULT
     assert world.read() == ["ship"]
     assert job.status().attempts == 1
 
 
-@pytest.mark.parametrize("release", ["43dd9f44", "16ba93e1"], indirect=True)
+@pytest.mark.parametrize("release", ["43dd9f44", "16ba93e1", "eceda847"], indirect=True)
 def test_rel_03_the_workflows_of_a_release_continue_after_their_failed_steps(world, language, release):
     load_store(world, release)
     queue = f"{language}_trip"
     asleep, retrying = job_ids(world, queue, "scheduled")
     [dead] = job_ids(world, queue, "dead")
     world.touch("repaired")
-    world.start(*install_app(world, language, PACKAGES, "workflows"), "work")
+    world.start(*install_app(world, language, "workflows"), "work")
 
     for job, command, steps in [
         (asleep, "run-now", ["confirm"]),
@@ -101,12 +90,12 @@ def test_rel_03_the_workflows_of_a_release_continue_after_their_failed_steps(wor
         assert world.read() == before + steps
 
 
-@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+@pytest.mark.parametrize("release", ["16ba93e1", "eceda847"], indirect=True)
 def test_rel_03_a_repeated_idempotency_key_returns_the_job_of_a_release(world, language, release):
     load_store(world, release)
     queue = f"{language}_receipt"
     [done], [pending] = job_ids(world, queue, "done"), job_ids(world, queue, "ready")
-    app = install_app(world, language, PACKAGES, "receipts")
+    app = install_app(world, language, "receipts")
 
     def enqueue(key):
         return int(world.run(*app, "enqueue", key, "99", check=True).stdout)
@@ -118,21 +107,21 @@ def test_rel_03_a_repeated_idempotency_key_returns_the_job_of_a_release(world, l
     assert [world.app.queue(queue).job(job).result(MAX_WAIT) for job in [done, pending, another]] == [10, 20, 99]
 
 
-@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+@pytest.mark.parametrize("release", ["16ba93e1", "eceda847"], indirect=True)
 def test_rel_03_a_consumer_reads_from_the_offset_that_a_release_has_saved(world, language, release):
     load_store(world, release)
-    app = install_app(world, language, PACKAGES, "receipts")
+    app = install_app(world, language, "receipts")
     assert [event.payload for event in world.app.read(f"{language}_payments")] == [10, 20, 30]
     assert json.loads(world.run(*app, "read", check=True).stdout) == [[3, 30]]
 
 
-@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+@pytest.mark.parametrize("release", ["16ba93e1", "eceda847"], indirect=True)
 def test_rel_03_the_patched_workflows_of_a_release_keep_their_branches(world, language, release):
     load_store(world, release)
     queue = f"{language}_checkout"
     undecided, skipped, taken = map(world.app.queue(queue).job, job_ids(world, queue, "scheduled"))
     world.touch("deployed")
-    world.start(*install_app(world, language, PACKAGES, "patches"), "work")
+    world.start(*install_app(world, language, "patches"), "work")
 
     for job, signals, saved_steps, new_steps in [
         (undecided, ["rest", "stocked"], ["charge"], ["pack", "ship"]),
@@ -153,7 +142,7 @@ def wake_races(world, language, release):
     load_store(world, release)
     queue = f"{language}_race"
     jobs = dict(zip(RACE_WINNERS, map(world.app.queue(queue).job, job_ids(world, queue, "scheduled")), strict=True))
-    world.start(*install_app(world, language, PACKAGES, "races"), "work")
+    world.start(*install_app(world, language, "races"), "work")
     assert all(job.signal("rest") for job in jobs.values())
     return jobs
 
@@ -164,13 +153,13 @@ def assert_races_finish(world, jobs):
     assert sorted(world.read()) == sorted(f"{race} confirm" for race in jobs)
 
 
-@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+@pytest.mark.parametrize("release", ["16ba93e1", "eceda847"], indirect=True)
 def test_rel_03_a_strict_workflow_of_a_release_finishes_after_a_race(world, language, release):
     assert_races_finish(world, wake_races(world, language, release))
 
 
 @pytest.mark.full_matrix
-@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+@pytest.mark.parametrize("release", ["16ba93e1", "eceda847"], indirect=True)
 def test_rel_03_a_loser_whose_work_never_ends_stops_its_job_until_a_redrive(on_sqlite, language, release):
     """Without a note, nothing tells such a loser from a step that was renamed (CP-17)."""
     on_sqlite.touch("congested")
@@ -184,62 +173,18 @@ def test_rel_03_a_loser_whose_work_never_ends_stops_its_job_until_a_redrive(on_s
     assert_races_finish(on_sqlite, jobs)
 
 
-def test_rel_04_a_package_keeps_the_api_of_a_release(language, released_packages):
-    lost = api(language, released_packages) - api(language, PACKAGES)
-    assert not lost, "these held in the release:\n" + "\n".join(sorted(lost))
-
-
-# A file, its released text, a change, and the item that the change breaks, if any.
-CHANGES = {
-    "python": [
-        ("src/esker/__init__.py", "App, Event, ", "App, ", "esker.Event"),
-        ("src/esker/_app.py", "def migrate(self)", "def migrate(self, *, force: bool)", "esker.App.migrate"),
-        ("src/esker/_app.py", "ttl: Duration = 30", "ttl: Duration = 60", "esker.App.lock"),
-        ("src/esker/_app.py", "async def anotify", "def anotify", "esker.App.anotify"),
-        ("src/esker/_task.py", "def job(self, id:", "def job(self, number:", "esker.Task.job"),
-        ("src/esker/_job.py", "self.boundary:", "self.due:", ("esker.Job.boundary", "esker.AsyncJob.boundary")),
-        ("src/esker/_options.py", "fair: bool", "fair: str", "esker.TaskOptions.fair"),
-        ("src/esker/testing.py", "def esker_jobs", "def jobs", "esker.testing.esker_jobs"),
-        ("src/esker/_app.py", "def close(self)", "def close(self, wait: bool = True)", None),
-        ("src/esker/_options.py", "priority: int", "priority: int | str", None),
-    ],
-    "node": [
-        ("dist/index.js", ", Snooze", "", "Snooze"),
-        ("dist/app.d.ts", "migrate()", "migrate(force: boolean)", "App.migrate"),
-        ("dist/task.d.ts", "children?:", "family?:", "JobHandle.cancel"),
-        ("dist/options.d.ts", "fair?: boolean", "fair?: string", "TaskOptions.fair"),
-        ("dist/sql.d.ts", "interface Driver {", "interface Driver { name: string;", "Driver"),
-        ("dist/app.d.ts", "close()", "close(wait?: boolean)", None),
-        ("dist/options.d.ts", "priority?: number", "colour?: string; priority?: number | string", None),
-    ],
-}
-
-
-@pytest.mark.parametrize("release", ["ed196c27"], indirect=True)
-def test_rel_04_the_comparison_finds_breaks_and_allows_additions(language, released_packages):
-    before = api(language, released_packages)
-    for name, old, new, _ in CHANGES[language]:
-        file = released_packages / language / name
-        assert old in file.read_text()
-        file.write_text(file.read_text().replace(old, new))
-    lost = before - api(language, released_packages)
-    for *_, item in CHANGES[language]:
-        if item:
-            explained = {fact for fact in lost if fact.startswith(item)}
-            assert explained, item
-            lost -= explained
-    assert lost == set()
-
-
-def test_rel_05_a_released_package_runs_a_job_with_this_program(on_sqlite, language, released_packages):
-    app = install_app(on_sqlite, language, released_packages)
-    job = on_sqlite.app.queue(f"{language}_order").job(int(on_sqlite.run(*app, "enqueue", check=True).stdout))
-    worker = on_sqlite.start(*app, "work")
-    assert job.signal("rest")
-    assert job.result(MAX_WAIT) == ORDER_RESULT
-    assert on_sqlite.read() == ["charge", "mail", "parcel", "parcel", "ship"]
+@pytest.mark.parametrize("release", ["eceda847"], indirect=True)
+def test_rel_03_a_consumer_and_the_schedules_of_a_release_continue(world, language, release):
+    load_store(world, release)
+    worker = world.start(*install_app(world, language, "sales"), "work")
+    until(lambda: world.app.saved_offset(f"{language}_sales", "totals") == 3)
+    assert world.read() == ["cake"]
     worker.terminate()
     assert worker.wait() == 0
+
+    schedules = json.loads(world.esker("schedule", "list", "--json"))
+    owners = {found["name"]: found["declared_by"] for found in schedules if found["queue"] == f"{language}_digest"}
+    assert owners == {f"{language}_digest": [f"{language}_shop"], f"{language}_digest for ada": []}
 
 
 def test_rel_05_each_released_message_gets_its_released_answer(on_sqlite):

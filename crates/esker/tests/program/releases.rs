@@ -6,8 +6,9 @@ mod mirror;
 mod requests;
 mod schema;
 mod steps;
+mod worker;
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use esker_coord::{DeadPage, JobState, NewJob, QueueOptions, Repeat, Store};
 use esker_nostr::{Event, EventFields as _, Keys, kind, testing::unsigned};
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 use crate::support::{Client, Folder, Relay, lines, note, tests_folder};
 
 const CENTURY: i64 = 100 * 365 * 86_400;
+const LONG_WAIT: Duration = Duration::from_secs(CENTURY.unsigned_abs());
 
 fn fixture(name: &str) -> Vec<u8> {
     let bytes = fs::read(tests_folder().join("fixtures").join(name)).unwrap();
@@ -367,31 +369,71 @@ async fn rel_03_the_postgres_store_of_16ba93e1_opens_whole() {
 }
 
 #[tokio::test]
-async fn rel_03_the_sqlite_store_of_16ba93e1_keeps_idempotency_keys_offsets_and_patches() {
-    let released = Released::on_sqlite("16ba93e1");
-    requests::check(&released.url).await;
+async fn rel_03_the_sqlite_store_of_eceda847_opens_whole() {
+    let released = Released::on_sqlite("eceda847");
+    released.check_all("eceda847", "sqlite").await;
+    community::check_hidden_events(&released.folder).await;
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn rel_03_the_postgres_store_of_16ba93e1_keeps_idempotency_keys_offsets_and_patches() {
-    let released = Released::on_postgres("16ba93e1").await;
-    requests::check(&released.url).await;
+async fn rel_03_the_postgres_store_of_eceda847_opens_whole() {
+    let mut released = Released::on_postgres("eceda847").await;
+    released.offsets_jump = true;
+    released.check_all("eceda847", "postgres").await;
+    community::check_hidden_events(&released.folder).await;
 }
 
 #[tokio::test]
-async fn rel_03_a_client_mirror_of_16ba93e1_resumes_on_sqlite() {
-    let folder = Folder::new();
-    folder.write("client.db", fixture("16ba93e1/client.db.zst"));
-    mirror::check(&folder.path("client.db").display().to_string()).await;
+async fn rel_03_a_worker_continues_where_that_of_eceda847_stopped_on_sqlite() {
+    let released = Released::on_sqlite("eceda847");
+    worker::check(&released.url).await;
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn rel_03_a_client_mirror_of_16ba93e1_resumes_on_postgres() {
-    let database = restore("16ba93e1/client.sql.zst").await;
-    mirror::undo_restore(&database).await;
-    mirror::check(&database.url()).await;
+async fn rel_03_a_worker_continues_where_that_of_eceda847_stopped_on_postgres() {
+    let released = Released::on_postgres("eceda847").await;
+    worker::check(&released.url).await;
+}
+
+/// The releases whose fixtures have idempotency keys, patched jobs and a client's mirror.
+const SINCE_0_1_3: [&str; 2] = ["16ba93e1", "eceda847"];
+
+#[tokio::test]
+async fn rel_03_a_sqlite_store_keeps_idempotency_keys_offsets_and_patches() {
+    for release in SINCE_0_1_3 {
+        let released = Released::on_sqlite(release);
+        requests::check(&released.url).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn rel_03_a_postgres_store_keeps_idempotency_keys_offsets_and_patches() {
+    for release in SINCE_0_1_3 {
+        let released = Released::on_postgres(release).await;
+        requests::check(&released.url).await;
+    }
+}
+
+#[tokio::test]
+async fn rel_03_a_client_mirror_resumes_on_sqlite() {
+    for release in SINCE_0_1_3 {
+        let folder = Folder::new();
+        folder.write("client.db", fixture(&format!("{release}/client.db.zst")));
+        mirror::check(&folder.path("client.db").display().to_string()).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn rel_03_a_client_mirror_resumes_on_postgres() {
+    for release in SINCE_0_1_3 {
+        let database = restore(&format!("{release}/client.sql.zst")).await;
+        mirror::undo_restore(&database).await;
+        mirror::check(&database.url()).await;
+    }
 }
 
 #[tokio::test]

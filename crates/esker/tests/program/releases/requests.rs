@@ -1,10 +1,8 @@
 //! The idempotency keys, the offsets and the patched jobs that `fixtures/coordination.rs` wrote.
 
-use std::time::Duration;
-
 use esker_coord::{Attempt, JobError, JobState, NewJob, QueueOptions, Store};
 
-use super::CENTURY;
+use super::LONG_WAIT;
 
 /// The id of the first job in the queue `receipts`. The later jobs follow without a gap.
 const FIRST_ID: i64 = 14;
@@ -60,8 +58,7 @@ async fn check_patches(store: &Store) {
             job.step("check", again).await?;
         }
         job.step("charge", again).await?;
-        job.sleep("rest", Duration::from_secs(CENTURY.unsigned_abs()))
-            .await
+        job.sleep("rest", LONG_WAIT).await
     };
     for id in [FIRST_ID + 3, FIRST_ID + 4] {
         assert!(checkouts.signal(id, "rest", &true).await.unwrap());

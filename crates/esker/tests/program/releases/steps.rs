@@ -1,10 +1,8 @@
 //! The queue settings and the sleeping jobs that `fixtures/coordination.rs` wrote.
 
-use std::time::Duration;
-
 use esker_coord::{Attempt, JobError, JobState, Joined, QueueOptions, Rate, Store};
 
-use super::CENTURY;
+use super::{CENTURY, LONG_WAIT};
 
 pub(super) async fn check(store: &Store) {
     let flows = store.queue("flows", QueueOptions::default()).unwrap();
@@ -13,21 +11,10 @@ pub(super) async fn check(store: &Store) {
         let again = async || Err::<String, _>(JobError::fail("a saved step ran again"));
         assert_eq!(job.step("charge", again).await?, "receipt");
         match job.payload.as_bytes() {
-            b"sleeps" => {
-                job.sleep("rest", Duration::from_secs(CENTURY.unsigned_abs()))
-                    .await?
-            }
+            b"sleeps" => job.sleep("rest", LONG_WAIT).await?,
             b"waits" => {
-                assert_eq!(
-                    job.wait("approval", Duration::from_secs(CENTURY.unsigned_abs()))
-                        .await?,
-                    Some(true)
-                );
-                assert_eq!(
-                    job.wait("early", Duration::from_secs(CENTURY.unsigned_abs()))
-                        .await?,
-                    Some(7)
-                );
+                assert_eq!(job.wait("approval", LONG_WAIT).await?, Some(true));
+                assert_eq!(job.wait("early", LONG_WAIT).await?, Some(7));
             }
             _ => {
                 job.spawn("parts", &parts, ["spawned again"]).await?;
