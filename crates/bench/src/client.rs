@@ -1,11 +1,13 @@
 //! A WebSocket client with little overhead, as it shares the machine with the measured relay. It speaks plain `ws://`,
 //! masks with zeros, and reads uncompressed frames in place.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use esker_events_api::Clock;
+use esker_external::internal::{Connector, send};
 use esker_nostr::{Keys, kind};
+use hyper::Request;
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -97,7 +99,7 @@ impl Socket {
             "GET /{path} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
              Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n{headers}\r\n"
         );
-        let mut stream = send(url, &request).await?;
+        let mut stream = begin_handshake(url, &request).await?;
 
         let mut incoming = Vec::new();
         let end = loop {
@@ -322,24 +324,25 @@ pub(crate) fn write_frame(out: &mut Vec<u8>, first: u8, parts: &[&[u8]]) {
 /// Sends a GET request for a path beside the relay's URL, and returns the status of the response.
 pub(crate) async fn get(url: &str, path: &str) -> anyhow::Result<u16> {
     let host = Address::of(url)?.host;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    let mut response = Vec::new();
-    in_time(url, send(url, &request).await?.read_to_end(&mut response)).await?;
-    String::from_utf8_lossy(&response)
-        .split(' ')
-        .nth(1)
-        .and_then(|status| status.parse().ok())
-        .with_context(|| format!("{url}: the response to GET {path} has no status"))
+    let request = Request::get(format!("http://{host}{path}")).body(Vec::new())?;
+    let connecting = Connector::default().connect(url).await;
+    let connection = connecting.with_context(|| format!("cannot connect to {url}"))?;
+    let response = async {
+        send(connection, request, Some(usize::MAX))
+            .await
+            .map_err(io::Error::other)
+    };
+    Ok(in_time(url, response).await?.status().as_u16())
 }
 
 /// Waits for a response, with a timeout. The operating system accepts connections even for a relay that hangs.
-async fn in_time(url: &str, read: impl Future<Output = std::io::Result<usize>>) -> anyhow::Result<usize> {
+async fn in_time<T>(url: &str, read: impl Future<Output = io::Result<T>>) -> anyhow::Result<T> {
     let read = tokio::time::timeout(ANSWER_TIMEOUT, read).await;
     Ok(read.with_context(|| format!("{url} did not respond in time"))??)
 }
 
-/// Connects to the host of a URL and sends a request.
-async fn send(url: &str, request: &str) -> anyhow::Result<TcpStream> {
+/// Connects to the host of a URL, and sends the request to upgrade to WebSocket.
+async fn begin_handshake(url: &str, request: &str) -> anyhow::Result<TcpStream> {
     let Address { host, port, .. } = Address::of(url)?;
     let address = format!("{host}{port}");
     let mut stream = TcpStream::connect(&address)

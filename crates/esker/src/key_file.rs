@@ -1,11 +1,9 @@
 //! A secret key in a file, with which `sync` and mirrors authenticate.
 
-use std::{fs::File, io::Read as _};
+use std::path::Path;
 
 use esker_nostr::{Keys, nip19};
-
-/// More than any key needs, even in UTF-16.
-const BYTES_MAX: u64 = 4096;
+use esker_support::encoding;
 
 /// Reads a file with one key: `nsec1…`, or 64 hexadecimal digits. The error never quotes the file's content.
 pub(crate) fn read(path: &str) -> Result<Keys, String> {
@@ -16,13 +14,8 @@ pub(crate) fn read(path: &str) -> Result<Keys, String> {
         );
     }
 
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|error| format!("cannot read the key file {path}: {error}"))?;
-
-    // This drops the byte order marks and the zeros of the encodings that Windows writes.
-    bytes.retain(|byte| byte.is_ascii() && *byte != 0);
-    let text = String::from_utf8_lossy(&bytes);
+    let text = encoding::read_file(Path::new(path))
+        .map_err(|error| format!("cannot read the key file {path}: {error}"))?;
     let text = text.trim().trim_matches('"');
     let text = text.strip_prefix("nostr:").unwrap_or(text);
     nip19::secret_key(text).ok_or_else(|| {
@@ -71,6 +64,16 @@ mod tests {
         for bytes in texts.map(String::into_bytes).into_iter().chain([utf_16]) {
             assert_eq!(read_bytes(&bytes).as_deref(), Ok(public));
         }
+    }
+
+    #[test]
+    fn relay_46_a_key_file_in_another_encoding_is_refused_with_the_cause() {
+        let unmarked: Vec<u8> = NSEC.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let error = read_bytes(&unmarked).unwrap_err();
+        assert!(
+            error.contains("byte order mark; save the file as UTF-8"),
+            "{error}"
+        );
     }
 
     #[test]

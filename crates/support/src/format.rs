@@ -51,45 +51,19 @@ pub fn duration(seconds: i64) -> String {
 }
 
 /// Unix seconds as a date and time in UTC. Times outside the years 1 to 9999 stay numbers.
+#[cfg(feature = "dates")]
 pub fn time(seconds: i64) -> String {
-    let days = seconds.div_euclid(86_400);
-    // These are 0001-01-01 and 9999-12-31, in days since 1970.
-    if !(-719_162..=2_932_896).contains(&days) {
-        return if seconds == i64::MAX {
-            "never".to_owned()
-        } else {
-            seconds.to_string()
-        };
+    let epoch = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0);
+    match epoch.checked_add(jiff::SignedDuration::from_secs(seconds)) {
+        Ok(time) if time.year() >= 1 => time.strftime("%Y-%m-%d %H:%M:%S").to_string(),
+        _ if seconds == i64::MAX => "never".to_owned(),
+        _ => seconds.to_string(),
     }
-
-    // This is Howard Hinnant's `civil_from_days`. An era is 400 years, and years begin in March, so that the
-    // leap day is the last day of a year.
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
-    };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-
-    let second = seconds.rem_euclid(86_400);
-    format!(
-        "{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}",
-        second / 3600,
-        second / 60 % 60,
-        second % 60
-    )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{bytes, duration, number, time};
+    use super::{bytes, duration, number};
 
     #[test]
     fn numbers_and_sizes_are_readable() {
@@ -104,12 +78,20 @@ mod tests {
     }
 
     #[test]
+    #[cfg(feature = "dates")]
     fn unix_seconds_become_dates() {
+        use super::time;
+
         assert_eq!(time(0), "1970-01-01 00:00:00");
         assert_eq!(time(951_782_399), "2000-02-28 23:59:59");
         assert_eq!(time(951_782_400), "2000-02-29 00:00:00");
         assert_eq!(time(1_690_301_795), "2023-07-25 16:16:35");
         assert_eq!(time(-1), "1969-12-31 23:59:59");
+        assert_eq!(time(-62_135_596_800), "0001-01-01 00:00:00");
+        assert_eq!(time(-62_135_596_801), "-62135596801");
+        assert_eq!(time(253_402_300_799), "9999-12-31 23:59:59");
+        assert_eq!(time(253_402_300_800), "253402300800");
+        assert_eq!(time(i64::MIN), "-9223372036854775808");
         assert_eq!(time(i64::MAX), "never");
         assert_eq!(time(i64::MAX - 1), "9223372036854775806");
     }

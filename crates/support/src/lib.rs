@@ -3,7 +3,7 @@
 
 #[cfg(feature = "data-files")]
 pub mod content;
-#[cfg(feature = "data-files")]
+#[cfg(feature = "terminal")]
 pub mod encoding;
 pub mod files;
 #[cfg(feature = "findings")]

@@ -12,6 +12,7 @@ use liblzma::write::XzEncoder;
 
 use crate::{
     content::{self, Compression, Format},
+    encoding::decoded,
     whole::WholeFile,
 };
 
@@ -85,7 +86,7 @@ pub fn is_database(path: &Path) -> io::Result<bool> {
     Ok(head == DATABASE || head.starts_with(LOG) || path.as_os_str().as_encoded_bytes().ends_with(b"-shm"))
 }
 
-/// Opens a file for reading. `wrap` gets the reader of the bytes before they are decompressed.
+/// Opens a file to read its text. `wrap` gets the reader of the bytes before they are decompressed.
 pub fn open<R: Read + Send + 'static>(
     path: &Path,
     wrap: impl FnOnce(Box<dyn Read + Send>) -> R,
@@ -96,8 +97,8 @@ pub fn open<R: Read + Send + 'static>(
         Box::new(File::open(path)?)
     });
     Ok(match content::recognise(raw)? {
-        (Format::Compressed(compression), input) => Box::new(compression.decoder(input)?),
-        (_, input) => Box::new(input),
+        (Format::Compressed(compression), input) => Box::new(decoded(compression.decoder(input)?)),
+        (_, input) => Box::new(decoded(input)),
     })
 }
 

@@ -8,6 +8,7 @@ use std::{
 };
 
 use esker_coord::Payload;
+use esker_support::encoding::as_text;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -72,8 +73,12 @@ pub(crate) fn argument(text: String) -> io::Result<Payload> {
 
 /// Sends the lines of standard input in batches. An error follows the batch with the lines before it.
 fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool) {
-    let mut input = LineReader::new(io::stdin().lock());
-    let mut has_warned = false;
+    let mut input = match LineReader::new(io::stdin().lock()) {
+        Ok(input) => input,
+        Err(error) => return drop(batches.blocking_send(Err(error))),
+    };
+    let mut has_warned_of_blank = false;
+    let mut has_warned_of_encoding = false;
 
     loop {
         let mut batch = Vec::new();
@@ -85,13 +90,21 @@ fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool
                 Err(error) => break Some(Err(error)),
             };
 
-            if input.line_number() == 1 {
-                warn_of_unusual_format(payload.as_bytes());
+            // Payloads may be any bytes, so the signs of a text file in another format only cause a warning.
+            match as_text(payload.as_bytes()) {
+                Err(cause) if !has_warned_of_encoding => {
+                    has_warned_of_encoding = true;
+                    tracing::warn!("line {} is stored as bytes: {cause}", input.line_number());
+                }
+                Ok(text) if input.line_number() == 1 && text.contains('\r') => tracing::warn!(
+                    r"line 1 contains a carriage return, which does not end a line; if it should, convert the input with `tr '\r' '\n'`"
+                ),
+                _ => {}
             }
 
             let is_blank = payload.as_bytes().trim_ascii().is_empty();
-            if is_blank && !skip_blank && !has_warned {
-                has_warned = true;
+            if is_blank && !skip_blank && !has_warned_of_blank {
+                has_warned_of_blank = true;
                 tracing::warn!(
                     "line {} is blank, and each blank line becomes a payload; pass --skip-blank to skip them",
                     input.line_number()
@@ -139,17 +152,6 @@ pub(crate) fn text(payload: &Payload) -> String {
     match str::from_utf8(payload.as_bytes()) {
         Ok(text) => printable(text),
         Err(_) => format!("0x{}", const_hex::encode(payload.as_bytes())),
-    }
-}
-
-/// Payloads may be any bytes, so the signs of a text file in another format only cause a warning.
-fn warn_of_unusual_format(first_line: &[u8]) {
-    if first_line.contains(&0) || str::from_utf8(first_line).is_err() {
-        tracing::warn!("line 1 is not UTF-8 text, and is stored as bytes; save a text file as UTF-8");
-    } else if first_line.contains(&b'\r') {
-        tracing::warn!(
-            r"line 1 contains a carriage return, which does not end a line; if it should, convert the input with `tr '\r' '\n'`"
-        );
     }
 }
 

@@ -337,9 +337,9 @@ async fn cj_31_a_serialised_job_has_the_fields_of_show() {
 }
 
 #[test]
-fn ci_14_only_the_first_line_is_checked_and_only_ascii_white_space_is_blank() {
+fn ci_14_only_the_first_line_is_checked_for_carriage_returns_and_only_ascii_white_space_is_blank() {
     for (input, code, jobs, error) in [
-        (&b"a\n\xff\0\rb\n\xc2\xa0\n\x0c\n"[..], 0, 3, None),
+        (&b"a\nb\rc\n\xc2\xa0\n\x0c\n"[..], 0, 3, None),
         (b"\0\0\xfe\xff\0\0\0a", 1, 0, Some("UTF-32")),
     ] {
         let folder = tempdir().unwrap();

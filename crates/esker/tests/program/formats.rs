@@ -90,25 +90,88 @@ fn store_k08_export_writes_what_the_name_asks_for_and_import_needs_no_name() {
     }
 }
 
+fn windows_text() -> String {
+    let values = events().map(|event| serde_json::from_slice::<Value>(event.json()).unwrap());
+    serde_json::to_string_pretty(&values)
+        .unwrap()
+        .replace('\n', "\r\n")
+}
+
+/// The text in both byte orders.
+fn utf16(text: &str) -> [Vec<u8>; 2] {
+    [u16::to_le_bytes, u16::to_be_bytes].map(|order| text.encode_utf16().flat_map(order).collect())
+}
+
+fn utf32(text: &str) -> [Vec<u8>; 2] {
+    [u32::to_le_bytes, u32::to_be_bytes].map(|order| text.chars().map(u32::from).flat_map(order).collect())
+}
+
+fn windows_1252(text: &str) -> Vec<u8> {
+    text.chars()
+        .map(|letter| u8::try_from(letter).unwrap_or(0x92))
+        .collect()
+}
+
 #[test]
 fn store_k08_import_reads_the_encodings_of_windows() {
-    let values = events().map(|event| serde_json::from_slice::<Value>(event.json()).unwrap());
-    let text = serde_json::to_string_pretty(&values)
-        .unwrap()
-        .replace('\n', "\r\n");
-    for text in [format!("\u{feff}{text}"), text.clone()] {
-        imports("UTF-8", text.as_bytes());
-        for order in [u16::to_le_bytes, u16::to_be_bytes] {
-            imports("UTF-16", &text.encode_utf16().flat_map(order).collect::<Vec<_>>());
+    let text = windows_text();
+    let marked = format!("\u{feff}{text}");
+    imports("UTF-8", text.as_bytes());
+    imports("UTF-8 with a mark", marked.as_bytes());
+    for bytes in utf16(&marked) {
+        imports("UTF-16", &bytes);
+    }
+}
+
+#[test]
+fn store_k08_import_names_any_other_encoding_as_the_cause() {
+    let refuses = |bytes: &[u8], cause: &str, stored: &[Event]| {
+        let folder = Folder::new();
+        let done = folder.pipe(&["import", "-"], bytes);
+
+        assert!(done.code != Some(0) && done.stderr.contains(cause), "{done:?}");
+        assert_eq!(folder.run(&["export"]).stdout.as_bytes(), lines(stored));
+    };
+
+    for text in [windows_text(), String::from_utf8(lines(&events())).unwrap()] {
+        refuses(
+            &windows_1252(&text),
+            "not UTF-8; save the file as UTF-8",
+            &events()[1..],
+        );
+        for bytes in utf16(&text) {
+            refuses(&bytes, "without a byte order mark; save the file as UTF-8", &[]);
+        }
+        for bytes in utf32(&format!("\u{feff}{text}")) {
+            refuses(&bytes, "it is UTF-32 text", &[]);
         }
     }
-    imports(
-        "Windows-1252",
-        &text
-            .chars()
-            .map(|letter| u8::try_from(letter).unwrap_or(0x92))
-            .collect::<Vec<_>>(),
-    );
+}
+
+#[test]
+fn a_configuration_in_another_encoding_is_refused_with_its_line_and_the_cause() {
+    let text = "[relay]\r\nname = 'Zoë'\r\n";
+    let marked = format!("\u{feff}{text}");
+    let [unmarked, _] = utf16(text);
+    let [mut cut_off, _] = utf16(&marked);
+    cut_off.pop();
+    let [wide, _] = utf32(&marked);
+
+    for (bytes, cause) in [
+        (windows_1252(text), "line 2: the text is not UTF-8"),
+        (unmarked, "line 1: the text has zero bytes"),
+        (cut_off, "line 2: the input begins as UTF-16, but is damaged"),
+        (wide, "line 1: the text has zero bytes, like UTF-32"),
+    ] {
+        let folder = Folder::new();
+        folder.write("esker.toml", &bytes);
+        let done = folder.run(&["export", "--config", "esker.toml"]);
+        assert_eq!(done.code, Some(2), "{done:?}");
+        assert!(
+            done.stderr.contains(cause) && done.stderr.contains("save the file as UTF-8"),
+            "{done:?}"
+        );
+    }
 }
 
 #[test]

@@ -70,14 +70,23 @@ fn ci_14_a_file_with_only_carriage_returns_is_one_payload_with_a_warning() {
 
 #[test]
 fn ci_14_a_file_in_an_unknown_encoding_is_kept_with_a_warning() {
-    for (input, has_warning) in [
-        (&b"th\xe9"[..], true),
-        (b"a\0\r\0", true),
-        ("thé".as_bytes(), false),
+    for (input, warning) in [
+        (
+            &b"th\xe9"[..],
+            Some("line 1 is stored as bytes: the text is not UTF-8"),
+        ),
+        (
+            b"tea\nth\xe9\ncaf\xe9",
+            Some("line 2 is stored as bytes: the text is not UTF-8"),
+        ),
+        (b"a\0\r\0", Some("UTF-16 without a byte order mark")),
+        ("thé \u{fffd}".as_bytes(), None),
     ] {
         let (done, payloads) = enqueue("--lines", input);
-        assert_eq!(payloads, [input]);
-        assert_eq!(done.stderr.contains("not UTF-8"), has_warning, "{done:?}");
+        assert_eq!(payloads.join(&b'\n'), input);
+        let warnings = done.stderr.matches("save the file as UTF-8").count();
+        assert_eq!(warnings, usize::from(warning.is_some()), "{done:?}");
+        assert!(done.stderr.contains(warning.unwrap_or_default()), "{done:?}");
     }
 }
 

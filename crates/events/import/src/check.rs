@@ -12,7 +12,7 @@ use std::{
 
 use esker_events_api::EventStore;
 use esker_nostr::{Event, EventFields as _, EventId};
-use esker_support::encoding::from_windows_1252;
+use esker_support::encoding::as_text;
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::oneshot};
 
@@ -129,13 +129,10 @@ async fn are_stored(store: &dyn EventStore, ids: Vec<EventId>, verify: bool) -> 
     }
 }
 
-/// Parses an event. Text that is not UTF-8 is tried as Windows-1252, and the event's id shows whether that was right.
+/// Parses an event. A wrong encoding is reported in place of the errors that it causes.
 fn parse(text: &[u8]) -> Result<Event, String> {
-    Event::parse(text).or_else(|error| match str::from_utf8(text) {
-        Ok(_) => Err(error.to_string()),
-        Err(_) => Event::parse(from_windows_1252(text).as_bytes()).map_err(|_| {
-            "invalid: the text is not UTF-8; if it has another encoding, convert it with `iconv -t UTF-8`"
-                .to_owned()
-        }),
+    Event::parse(text).map_err(|error| match as_text(text) {
+        Ok(_) => error.to_string(),
+        Err(cause) => format!("invalid: {cause}"),
     })
 }

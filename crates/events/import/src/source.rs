@@ -173,7 +173,7 @@ impl Unpacker<'_> {
                 database::read(&copy, sink)
             }
             Format::Unsupported(what) => Err(SourceError::Unsupported(what)),
-            _ => Ok(splitter::split(encoding::decoded(input)?, sink)?),
+            _ => Ok(splitter::split(encoding::decoded(input), sink)?),
         }
     }
 

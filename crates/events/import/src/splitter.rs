@@ -22,6 +22,7 @@ use std::{
     ops::Range,
 };
 
+use esker_support::encoding::EncodingError;
 use serde::{Deserialize, de::IgnoredAny};
 
 use self::window::{ENTRY_MAX, Parsed, Window};
@@ -372,9 +373,15 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     /// Reports malformed text at the next byte, and begins to [`recover`](Self::recover).
     fn damage(&mut self, reason: &str) -> io::Result<()> {
         let line = self.window.line();
+        // Each ASCII character of UTF-16 or UTF-32 has a zero among its first two bytes.
+        let has_zero = self.window.ahead(2, self.sink)?.contains(&0);
         self.damaged = Some(line);
         self.window.skip(1);
-        self.report(line, reason)
+        if has_zero {
+            self.report(line, &EncodingError::ZeroBytes.to_string())
+        } else {
+            self.report(line, reason)
+        }
     }
 
     /// Skips some damaged text. `byte` is the next byte, and `line` is the line on which the damage began.

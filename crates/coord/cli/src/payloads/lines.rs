@@ -1,11 +1,9 @@
 //! Splits the input of `--lines` into payloads, without line endings and byte order marks (CI-14).
-//!
-//! Esker's decoder for files of Nostr events is not reused. It waits for four bytes, which delays a short first line.
-//! It also guesses encodings and replaces invalid text, which would corrupt payloads.
 
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::io::{self, BufRead as _, BufReader, Cursor, Read};
 
 use esker_coord::Payload;
+use esker_support::encoding::{EncodingError, check_conversion, decoded, is_converted};
 
 use super::MAX_BYTES;
 
@@ -21,45 +19,36 @@ enum LineError {
     Io(#[from] io::Error),
     #[error("a payload is longer than {MAX_BYTES} bytes")]
     TooLong,
-    #[error("the input begins as UTF-16, but this line is not valid UTF-16; save the file as UTF-8")]
-    InvalidUtf16,
-    #[error("the input is UTF-32; convert it with `iconv -f UTF-32 -t UTF-8`")]
-    Utf32,
-}
-
-#[derive(Clone, Copy)]
-enum Encoding {
-    /// UTF-8 or any other bytes, which are not decoded.
-    Bytes,
-    /// UTF-16, which Windows PowerShell writes. The function reads a code unit in the input's byte order.
-    Utf16(fn([u8; 2]) -> u16),
-}
-
-impl Encoding {
-    fn detect(first_line: &[u8]) -> Result<Self, LineError> {
-        match first_line {
-            [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(LineError::Utf32),
-            [0xff, 0xfe, ..] => Ok(Self::Utf16(u16::from_le_bytes)),
-            [0xfe, 0xff, ..] => Ok(Self::Utf16(u16::from_be_bytes)),
-            _ => Ok(Self::Bytes),
-        }
-    }
+    #[error(transparent)]
+    Encoding(#[from] EncodingError),
 }
 
 /// Reads one payload from each line. It never waits for input beyond the end of that line.
-pub(super) struct LineReader<R> {
-    input: BufReader<R>,
-    encoding: Encoding,
+pub(super) struct LineReader {
+    input: BufReader<Box<dyn Read>>,
+    /// The first bytes of the input, before decoding.
+    start: Vec<u8>,
     line_number: u64,
 }
 
-impl<R: Read> LineReader<R> {
-    pub(super) fn new(input: R) -> Self {
-        Self {
+impl LineReader {
+    pub(super) fn new(input: impl Read + 'static) -> io::Result<Self> {
+        let mut input = BufReader::new(input);
+        let mut start = Vec::new();
+        (&mut input).take(4).read_until(b'\n', &mut start)?;
+        let input = Cursor::new([&start, input.buffer()].concat()).chain(input.into_inner());
+
+        // The decoder waits for three bytes, which would hold back a short first line.
+        let input: Box<dyn Read> = if is_converted(&start) {
+            Box::new(decoded(input))
+        } else {
+            Box::new(input)
+        };
+        Ok(Self {
             input: BufReader::new(input),
-            encoding: Encoding::Bytes,
+            start,
             line_number: 0,
-        }
+        })
     }
 
     /// The number of the line that was read last, starting at 1.
@@ -69,14 +58,7 @@ impl<R: Read> LineReader<R> {
 
     /// Returns `true` if the next line can be read without waiting.
     pub(super) fn has_buffered_line(&self) -> bool {
-        let buffer = self.input.buffer();
-        match self.encoding {
-            Encoding::Bytes => buffer.contains(&b'\n'),
-            Encoding::Utf16(code_unit) => {
-                let (pairs, _) = buffer.as_chunks();
-                pairs.iter().any(|pair| code_unit(*pair) == u16::from(b'\n'))
-            }
-        }
+        self.input.buffer().contains(&b'\n')
     }
 
     /// Returns the next line's payload, or `None` at the end of the input.
@@ -87,20 +69,11 @@ impl<R: Read> LineReader<R> {
     }
 
     fn read_line(&mut self) -> Result<Option<Payload>, LineError> {
-        let mut input = (&mut self.input).take(MAX_LINE_BYTES);
         let mut line = Vec::new();
-        input.read_until(b'\n', &mut line)?;
-
-        if self.line_number == 1 {
-            self.encoding = Encoding::detect(&line)?;
-        }
-        if let Encoding::Utf16(code_unit) = self.encoding {
-            complete_utf16_line(&mut input, &mut line, code_unit)?;
-            if input.limit() == 0 {
-                return Err(LineError::TooLong);
-            }
-            line = decode_utf16(&line, code_unit)?.into_bytes();
-        }
+        (&mut self.input)
+            .take(MAX_LINE_BYTES)
+            .read_until(b'\n', &mut line)?;
+        check_conversion(&self.start, &line)?;
 
         // Files that were joined with `cat` have marks on later lines too.
         if line.starts_with(BYTE_ORDER_MARK) {
@@ -117,34 +90,4 @@ impl<R: Read> LineReader<R> {
         }
         Ok(Some(Payload::new(line)))
     }
-}
-
-/// Reads on until `line` ends with a line feed. In UTF-16, the byte `\n` can also be half of another character.
-fn complete_utf16_line(
-    input: &mut impl io::BufRead,
-    line: &mut Vec<u8>,
-    code_unit: fn([u8; 2]) -> u16,
-) -> io::Result<()> {
-    loop {
-        // `read_until` may have stopped in the middle of a two-byte code unit.
-        if line.len() % 2 == 1 {
-            input.by_ref().take(1).read_to_end(line)?;
-        }
-
-        let is_complete = line
-            .last_chunk()
-            .is_none_or(|pair| code_unit(*pair) == u16::from(b'\n'));
-        if is_complete || input.read_until(b'\n', line)? == 0 {
-            return Ok(());
-        }
-    }
-}
-
-fn decode_utf16(bytes: &[u8], code_unit: fn([u8; 2]) -> u16) -> Result<String, LineError> {
-    let (pairs, []) = bytes.as_chunks() else {
-        return Err(LineError::InvalidUtf16);
-    };
-    char::decode_utf16(pairs.iter().copied().map(code_unit))
-        .collect::<Result<_, _>>()
-        .map_err(|_| LineError::InvalidUtf16)
 }
