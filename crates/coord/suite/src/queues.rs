@@ -94,7 +94,9 @@ pub async fn cx_05_times_of_jobs_saturate(world: World) {
     assert_eq!((stored.run_at, stored.expires_at), (i64::MAX, Some(i64::MAX)));
     let past = important("past", i64::MAX).start(Start::At(i64::MIN));
     let past = queue.enqueue(past).await.unwrap();
-    let never = queue.enqueue(expiring("never", i64::MIN)).await.unwrap();
+    let never = world
+        .enqueue_expiring(&queue, NewJob::new("never"), i64::MIN)
+        .await;
     assert_eq!(job(&queue, past).await.run_at, i64::MIN);
     let claimed = queue.claim_batch("w", i64::MAX).await.unwrap();
     assert_eq!(ids(&claimed), [past]);

@@ -95,7 +95,7 @@ fn cj_45_a_plain_worker_logs_each_failure_under_its_name() {
     let text = log.text();
     let messages: Vec<_> = text
         .lines()
-        .map(|line| line.split_once("failures: ").unwrap().1)
+        .map(|line| line.split_once("outcomes: ").unwrap().1)
         .collect();
     let expected = [
         r#"a job has failed, and will be retried queue=mails job=1 attempt=1 error="down""#,
