@@ -194,10 +194,3 @@ def test_work_22_esker_connects_with_the_service_and_the_role_of_the_site(on_pos
         assert on_postgres.sql("SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 'esker'") == [(role,)]
     finally:
         on_postgres.sql(f'DROP OWNED BY "{role}" CASCADE; DROP ROLE "{role}"')
-
-
-def test_work_22_a_store_of_the_login_role_still_opens_with_assume_role(on_postgres):
-    on_postgres.app.migrate()
-    on_postgres.environment["DATABASE"] = json.dumps({"OPTIONS": {"assume_role": "pg_monitor"}})
-    shell(on_postgres, "app = echo.get_backend().app()\napp.migrate()\napp.queue('q').enqueue()")
-    assert on_postgres.sql("SELECT queue FROM esker.jobs") == [("q",)]

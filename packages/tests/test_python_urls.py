@@ -33,12 +33,16 @@ def test_work_19_each_spelling_of_a_file_names_that_file(tmp_path, monkeypatch):
         assert locate("file:./dev.db") == locate(existing)
 
 
-def test_work_19_a_store_with_the_literal_name_keeps_its_jobs(tmp_path, monkeypatch):
+def test_work_19_a_store_with_the_literal_name_is_refused_with_its_spelling(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with closing(esker.App("./file:dev.db")) as before, closing(esker.App("dev.db")) as other:
         job = before.queue("mail").enqueue()
         assert other.queue("mail").job(job.id).status() is None
-    with closing(esker.App("file:dev.db")) as after:
+    (tmp_path / ":memory:").touch()
+    for name in ("file:dev.db", ":memory:"):
+        with pytest.raises(ValueError, match=f"write `./{name}`"):
+            locate(name)
+    with closing(esker.App("./file:dev.db")) as after:
         assert after.queue("mail").job(job.id).status().state == "pending"
 
 

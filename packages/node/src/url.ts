@@ -72,8 +72,10 @@ function translateTls(parameters: string[]): string[] {
 
 function locateFile(url: string): Location {
   const [place, parameters] = splitQuery(url);
-  // A store may have a name such as `file:dev.db`, because earlier releases took that for a path.
-  if (url.startsWith('file:') && !exists(url)) {
+  if ((url.startsWith('file:') || url === ':memory:') && exists(url)) {
+    throw new TypeError(`\`${url}\` is the name of a file, but is not read as a path; write \`./${url}\``);
+  }
+  if (url.startsWith('file:')) {
     return file(place.startsWith('file://') ? fileURLToPath(place) : prismaPath(decodeURIComponent(place.slice('file:'.length))), parameters);
   }
   // As in SQLAlchemy, an absolute path makes four slashes.
@@ -92,7 +94,7 @@ function prismaPath(path: string): string {
 }
 
 function file(path: string, parameters: string[]): Location {
-  if (path === '' || (path === ':memory:' && !exists(path))) {
+  if (path === '' || path === ':memory:') {
     throw new TypeError('give a SQLite file such as `app.db`: workers cannot open an in-memory database');
   }
   // Workers may change their folder.

@@ -61,12 +61,13 @@ test('WORK-19 SQLite URLs name the file that the app opens', () => {
   }
 });
 
-test('WORK-19 a file with the literal name of a URL is kept, but not created', async () => {
+test('WORK-19 a file with the literal name of a URL is refused with its spelling, and not created', async () => {
   assert.equal(await enqueue('file:new.db'), 1);
   assert.deepEqual(['new.db', 'file:new.db'].map(existsSync), [true, false]);
   assert.equal(await enqueue('./file:kept.db'), 1);
   writeFileSync('kept.db', '');
-  assert.equal(await enqueue('file:kept.db'), 2);
+  assert.throws(() => locate('file:kept.db'), { message: /write `.\/file:kept.db`/ });
+  assert.equal(await enqueue('./file:kept.db'), 2);
 });
 
 test('WORK-19 schema=public names a store only if one is there', async (context) => {

@@ -141,6 +141,19 @@ mod tests {
         }
     }
 
+    #[cfg(unix)]
+    #[test]
+    fn cx_02_a_file_whose_name_reads_as_a_url_is_refused_with_its_spelling() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("50%25.db?readers=2");
+        std::fs::write(&path, "").unwrap();
+        let path = path.to_str().unwrap();
+
+        let refused = Location::of(path).unwrap_err().to_string();
+        let spelling = refused.rsplit('`').nth(1).unwrap();
+        assert_eq!(Location::of(spelling).unwrap(), file(path, ""), "{refused}");
+    }
+
     #[test]
     fn cx_02_a_wrong_url_is_refused_with_a_hint() {
         for (url, hint) in [

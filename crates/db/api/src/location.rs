@@ -20,10 +20,20 @@ pub enum Location {
 impl Location {
     /// Parses a URL or a path. The error says what is wrong, without repeating a password.
     pub fn of(text: &str) -> Result<Self, String> {
+        Self::of_url_or_path(text).map_err(|reason| {
+            if !Path::new(text).is_file() {
+                return reason;
+            }
+            // The general advice would lead to another file, and so to an empty store.
+            let path = Path::new(".").join(text).display().to_string();
+            let escaped = path.replace('%', "%25").replace('?', "%3F");
+            format!("`{text}` is the name of a file, but is not read as a path; write `sqlite:{escaped}`")
+        })
+    }
+
+    fn of_url_or_path(text: &str) -> Result<Self, String> {
         match Self::of_url(text) {
             Ok(Some(location)) => Ok(location),
-            // An existing file is accepted even if its name looks like a malformed URL.
-            _ if Path::new(text).is_file() => Self::file(text, ""),
             // These are valid file names, but the user has more likely meant a URL.
             Ok(None) if text.split_once('?').is_some_and(|(_, rest)| rest.contains('=')) => Err(
                 "a plain path cannot have options; write `sqlite:path.db?name=value` (there, write a `?` in a file name as `%3F`)".into(),

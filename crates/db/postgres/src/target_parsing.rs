@@ -186,10 +186,7 @@ fn common_config(info: &Conninfo, options: &Options) -> Result<Config, Error> {
 
     // By default, the system notices a dead peer after two hours. These settings reduce that to half a
     // minute, whether or not data is in flight.
-    config.tcp_user_timeout(
-        info.duration("tcp_user_timeout", user_timeout)?
-            .unwrap_or(Duration::from_secs(30)),
-    );
+    config.tcp_user_timeout(user_timeout(info)?.unwrap_or(Duration::from_secs(30)));
     config.keepalives(info.get("keepalives") != Some("0"));
     // Linux refuses values outside of these ranges, which would look like a server that is down.
     let second = Duration::from_secs(1);
@@ -218,14 +215,15 @@ fn common_config(info: &Conninfo, options: &Options) -> Result<Config, Error> {
     Ok(config)
 }
 
-/// Interprets `tcp_user_timeout`. libpq counts milliseconds, but URLs written for earlier releases of Esker
-/// count seconds. A value below 1000 therefore means seconds.
-fn user_timeout(value: u32) -> Duration {
-    if value < 1000 {
-        Duration::from_secs(value.into())
-    } else {
-        Duration::from_millis(value.into())
+/// Reads `tcp_user_timeout`, whose plain number counts milliseconds. A small one more likely means seconds, and as
+/// milliseconds would end healthy connections.
+fn user_timeout(info: &Conninfo) -> Result<Option<Duration>, Error> {
+    if let Ok(Some(number @ ..1000)) = info.number("tcp_user_timeout") {
+        return Err(Error::Url(format!(
+            "has a tcp_user_timeout below 1000 without a unit; write `{number}s` or `{number}ms`"
+        )));
     }
+    info.duration("tcp_user_timeout", |millis| Duration::from_millis(millis.into()))
 }
 
 #[cfg(test)]
@@ -293,7 +291,11 @@ mod tests {
                 .unwrap()
         };
         assert_eq!(of("postgres://db/app"), Duration::from_secs(30));
-        assert_eq!(of("postgres://db/app?tcp_user_timeout=7"), Duration::from_secs(7));
+        assert_eq!(
+            of("postgres://db/app?tcp_user_timeout=7s"),
+            Duration::from_secs(7)
+        );
+        assert!(reason("postgres://db/app?tcp_user_timeout=999").contains("write `999s` or `999ms`"));
         assert_eq!(
             of("postgres://db/app?tcp_user_timeout=7000"),
             Duration::from_secs(7)

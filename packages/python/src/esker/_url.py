@@ -87,13 +87,14 @@ def _translate_tls(given: list[str]) -> list[str]:
 
 def _split_sqlite(url: str) -> tuple[str, str]:
     """Returns the path and the query."""
+    if (url.startswith("file:") or url == ":memory:") and os.path.isfile(url):
+        raise ValueError(f"`{url}` is the name of a file, but is not read as a path; write `./{url}`")
     location, _, query = url.partition("?")
     if sqlalchemy := re.fullmatch(r"sqlite(?:\+(?:pysqlite|aiosqlite))?:///(.*)", location):
         path = sqlalchemy[1]
         is_uri = path.startswith("file:") and "uri=true" in query.lower().split("&")
         path = _path_of_file_uri(path) if is_uri else unquote(path)
-    # Earlier releases took `file:dev.db` for the name of a file, which may have jobs.
-    elif url.startswith("file:") and not os.path.isfile(url):
+    elif url.startswith("file:"):
         path = _path_of_file_uri(location)
         # Before version 7, Prisma resolves a relative path from the folder of its schema.
         if not os.path.exists(path) and os.path.isfile(beside_schema := os.path.join("prisma", path)):
@@ -105,7 +106,7 @@ def _split_sqlite(url: str) -> tuple[str, str]:
     else:
         path = url
         query = ""
-    if not path or (path == ":memory:" and not os.path.isfile(path)) or "mode=memory" in query.split("&"):
+    if not path or path == ":memory:" or "mode=memory" in query.split("&"):
         raise ValueError(f"workers cannot open a database in memory; {INVALID_URL}")
     return path, query
 

@@ -2,7 +2,6 @@
 
 import os
 import re
-from contextlib import closing
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -27,10 +26,6 @@ UNSUPPORTED = {
 }
 UNSUPPORTED_VALUES = [("gssencmode", "require"), ("sslcertmode", "require")]
 
-OWNED_BY_LOGIN = """
-SELECT 1 FROM pg_tables WHERE schemaname = 'esker' AND tablename = 'jobs'
-    AND pg_has_role(tableowner, 'USAGE') AND NOT pg_has_role(%s, tableowner, 'USAGE')"""
-
 
 def unsupported(options: dict[str, Any]) -> set[str]:
     return {name for name, value in options.items() if name in UNSUPPORTED or (name, value) in UNSUPPORTED_VALUES}
@@ -46,22 +41,8 @@ def store_url(connection: Any) -> str:
     given = connection.get_connection_params()
     skipped = DRIVER_ARGUMENTS | unsupported(given)
     query = {name: value for name, value in given.items() if name not in skipped and value is not None}
-    role = connection.settings_dict["OPTIONS"].get("assume_role")
-    if role and not _is_owned_by_login(connection, role):
+    if role := connection.settings_dict["OPTIONS"].get("assume_role"):
         escaped = re.sub(r"[\\\s]", r"\\\g<0>", role)
         query["options"] = f"{query.get('options', os.environ.get('PGOPTIONS', ''))} -c role={escaped}".lstrip()
     database = quote(query.pop("dbname", ""), safe="")
     return f"postgres:///{database}?{urlencode(query, quote_via=quote)}"
-
-
-def _is_owned_by_login(connection: Any, role: str) -> bool:
-    """Earlier releases created the store without assuming the role, which therefore cannot upgrade it."""
-    driver = connection.Database
-    try:
-        # Django's own connection has assumed the role, and cannot be used in asynchronous code.
-        with closing(driver.connect(**connection.get_connection_params())) as login, login.cursor() as cursor:
-            cursor.execute(OWNED_BY_LOGIN, [role])
-            return cursor.fetchone() is not None
-    except driver.OperationalError:
-        # A worker must be able to replace its processes during an outage.
-        return False
