@@ -33,7 +33,7 @@
 //!
 //! The SQL functions that a module's statements call are in the `.sql` files beside it.
 //!
-//! - `schema.rs`: the tables, their upgrades and the list of functions. `schema/current.sql` shows the result.
+//! - `schema.rs`: the list of functions and upgrades. `schema/tables.sql` has the tables.
 //! - `queues/exchange.rs`: a worker's acknowledgements and claims in one statement.
 //! - `single_row.rs`: shorter statements for a batch of one.
 //! - `queues/bookmarks.rs`: claims and polls while an old snapshot blocks the vacuum.

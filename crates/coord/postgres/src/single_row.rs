@@ -90,7 +90,7 @@ pub(crate) async fn enqueue(database: &Database, queue: &Name, job: &FullJob) ->
     Ok(rows.first().map(|row| row.get(0)))
 }
 
-const CLAIM: &str = "SELECT {schema}.claim_first($1, $2, $3, $4)";
+const CLAIM: &str = "SELECT {schema}.claim_one($1, $2, $3, $4)";
 
 /// Claims the first job of a queue. Returns `None` if that job is not free or has crashed a worker, if the queue has
 /// settings, or if the general statement must first deal with something overdue, such as an expired claim.

@@ -41,11 +41,11 @@
 //! A *claim* is a worker's temporary hold on a job. *Effects* are the jobs, events and notifications that commit with a
 //! transaction. Jobs with the same *serial key* run in order. A *journal* is a stream of a queue's state changes.
 //!
-//! - `schema.rs`: the tables and their upgrades. `schema/current.sql` shows the result.
+//! - `schema.rs`: the list of views and upgrades. `schema/tables.sql` has the tables.
 //! - `queues/state.rs`: the states of a job in SQL.
 //! - `queues/exchange.rs`: a worker's acknowledgements and claims in one commit.
 //! - `transactions/joined.rs`: effects in a transaction of the application.
-//! - `schema/plain.sql`, `queues/enqueue.sql`, `queues/ack.sql` and `workflows/steps.sql`: the SQL interface for other programs.
+//! - `queues/enqueue.sql`, `queues/ack.sql`, `streams/*.sql` and `workflows/steps.sql`: the SQL interface for other programs.
 //! - `queues/keys.sql` and `queues/journal.sql`: triggers that maintain unique and serial keys, and write journals.
 
 mod admin;

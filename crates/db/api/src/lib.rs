@@ -10,7 +10,6 @@ mod backoff;
 mod blocking;
 mod clock;
 mod counter;
-mod deprecated;
 mod duration;
 pub mod location;
 mod outcome;
@@ -27,10 +26,10 @@ pub use counter::Counter;
 pub use outcome::Outcome;
 pub use panic::panic_message;
 pub use time::{LONGEST_SLEEP, sleep};
+pub use versions::WorkerRegistry;
 pub use wake::{Channel, Closed, RECONNECTED, RESERVED, Wake, WakeHub, WakeReceiver};
 
 /// Parts that Esker's other crates share with this one. They may change in any release.
-#[doc(hidden)]
 pub mod internal {
     pub use crate::{
         duration::{parse_duration, parse_seconds},
@@ -40,7 +39,7 @@ pub mod internal {
 
     /// The versions of tables.
     pub mod versions {
-        pub use crate::versions::{Need, Versions, oldest_user, rows, scripts, version};
+        pub use crate::versions::{Need, Versions, row, scripts, version};
     }
 }
 

@@ -1,20 +1,10 @@
-//! The versions of a component's tables, and which programs can use them (DB-28).
-//!
-//! An upgrade is *additive* if programs of the version before can ignore it, and otherwise *breaking*. The table of
-//! versions has a row for each component, with the oldest version whose programs can use its tables. After additive
-//! upgrades, a second row, `COMPONENT newest`, has the version that the tables really have.
+//! The versions of a store's tables (DB-28).
 //!
 //! A *component* is a part of Esker with its own tables, such as events or coordination. Its `upgrades` are SQL
-//! scripts: the first leads from version 1 to 2, the second from 2 to 3. A program's version is the one to which its
-//! upgrades lead.
-//!
-//! For example, after one breaking and two additive upgrades, the rows are `events` = 2 and `events newest` = 4. A
-//! program of version 2 or 3 uses these tables as they are, and one of version 1 refuses them.
+//! scripts: the first leads from version 1 to 2, the second from 2 to 3. A program uses only tables of the version to
+//! which its upgrades lead.
 
-use std::collections::BTreeMap;
-
-/// An upgrade whose script begins with this line only adds what programs of the version before can ignore.
-const ADDITIVE: &str = "-- additive";
+use std::{cmp::Ordering, collections::BTreeMap};
 
 /// The rows of a store's table of versions: each row's name, and its version.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -22,7 +12,6 @@ pub struct Versions(BTreeMap<String, i64>);
 
 /// What a program must do before it can use a component's tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Need {
     /// The program can use the tables as they are.
     Nothing,
@@ -30,6 +19,21 @@ pub enum Need {
     Upgrade(i64),
     /// The tables have this version, which only a newer program can use.
     NewerProgram(i64),
+}
+
+/// The table in which a component's workers announce themselves. An upgrade is refused while one is alive (DB-67).
+#[derive(Debug, Clone, Copy)]
+pub struct WorkerRegistry {
+    /// The first version that has this table.
+    pub since: i64,
+    /// A query that describes each live worker in a row of text. It must work on every version from `since` on.
+    pub live: &'static str,
+}
+
+impl WorkerRegistry {
+    /// The start of the message that refuses an upgrade. The list of workers follows it.
+    pub const REFUSAL: &str = "the store must be upgraded, but an older version of Esker is still working on it; \
+        stop these workers and start again";
 }
 
 impl FromIterator<(String, i64)> for Versions {
@@ -41,25 +45,20 @@ impl FromIterator<(String, i64)> for Versions {
 impl Versions {
     /// The version of a component's tables, or 0 if there are none.
     pub fn of(&self, component: &str) -> i64 {
-        // A breaking upgrade rewrites only the first row, so the row `COMPONENT newest` may have a lower version.
-        self.0.get(component).map_or(0, |oldest| {
-            self.0
-                .get(&newest_row(component))
-                .map_or(*oldest, |newest| *newest.max(oldest))
-        })
+        // Releases up to 0.1.4 recorded some upgrades only in a second row.
+        let newest = self.0.get(&format!("{component} newest"));
+        self.0
+            .get(component)
+            .map_or(0, |version| *version.max(newest.unwrap_or(version)))
     }
 
     /// What a program with these upgrades must do.
     pub fn need(&self, component: &str, upgrades: &[&str]) -> Need {
         let found = self.of(component);
-        let known = version(upgrades);
-        let oldest_user = self.0.get(component).unwrap_or(&0);
-        if !(0..=known).contains(oldest_user) {
-            Need::NewerProgram(found)
-        } else if found < known {
-            Need::Upgrade(found)
-        } else {
-            Need::Nothing
+        match found.cmp(&version(upgrades)) {
+            Ordering::Equal => Need::Nothing,
+            Ordering::Less if found >= 0 => Need::Upgrade(found),
+            _ => Need::NewerProgram(found),
         }
     }
 }
@@ -69,28 +68,9 @@ pub fn version(upgrades: &[&str]) -> i64 {
     i64::try_from(upgrades.len()).map_or(i64::MAX, |upgrades| upgrades + 1)
 }
 
-/// The oldest version whose programs can use the tables after these upgrades. That is the version to which the last
-/// breaking upgrade leads, or 1 if there is none.
-pub fn oldest_user(upgrades: &[&str]) -> i64 {
-    let breaking = upgrades
-        .iter()
-        .rposition(|script| !script.trim_start().starts_with(ADDITIVE));
-    version(&upgrades[..breaking.map_or(0, |last| last + 1)])
-}
-
-/// The rows that record a component's version, as values in SQL.
-pub fn rows(component: &str, upgrades: &[&str]) -> String {
-    let oldest = oldest_user(upgrades);
-    let newest = version(upgrades);
-    let row = |name: &str, version| format!("('{}', {version})", name.replace('\'', "''"));
-    if oldest == newest {
-        return row(component, oldest);
-    }
-    format!(
-        "{}, {}",
-        row(component, oldest),
-        row(&newest_row(component), newest)
-    )
+/// The row that records a component's version, as values in SQL.
+pub fn row(component: &str, version: i64) -> String {
+    format!("('{}', {version})", component.replace('\'', "''"))
 }
 
 /// The scripts that lead from the version `from` to the current one. From version 0 that is only `tables`, the script
@@ -102,38 +82,27 @@ pub fn scripts<'s>(tables: &'s str, upgrades: &[&'s str], from: i64) -> Vec<&'s 
     }
 }
 
-/// The name of a component's second row.
-fn newest_row(component: &str) -> String {
-    format!("{component} newest")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn stored(own: i64, newest: i64) -> Versions {
+        Versions::from_iter([("c".to_owned(), own), ("c newest".to_owned(), newest)])
+    }
+
     #[test]
-    fn db_28_only_programs_from_before_a_breaking_upgrade_are_refused() {
-        let upgrades = ["breaks", "\n-- additive", "-- additive", "breaks"];
-        assert_eq!(
-            [0, 1, 2, 3, 4].map(|count| oldest_user(&upgrades[..count])),
-            [1, 2, 2, 2, 5]
-        );
-        assert_eq!(rows("c", &upgrades[..3]), "('c', 2), ('c newest', 4)");
-        let stored = Versions::from_iter([("c".to_owned(), 2), ("c newest".to_owned(), 4)]);
-        let needs = [0, 1, 3, 4].map(|count| stored.need("c", &upgrades[..count]));
+    fn db_28_a_program_uses_only_tables_of_its_own_version() {
+        let needs = [0, 2, 3, 4].map(|upgrades| stored(2, 4).need("c", &[""; 4][..upgrades]));
         assert_eq!(
             needs,
             [
                 Need::NewerProgram(4),
-                Need::Nothing,
+                Need::NewerProgram(4),
                 Need::Nothing,
                 Need::Upgrade(4)
             ]
         );
-        // A breaking upgrade leaves the second row behind.
-        assert_eq!(
-            Versions::from_iter([("c".to_owned(), 5), ("c newest".to_owned(), 4)]).of("c"),
-            5
-        );
+        assert_eq!(stored(5, 4).of("c"), 5);
+        assert_eq!(stored(5, 4).need("other", &[]), Need::Upgrade(0));
     }
 }

@@ -78,7 +78,6 @@ pub enum Error {
     /// hang too.
     #[error("no synchronous standby has confirmed a commit within {after:?}")]
     #[non_exhaustive]
-    #[doc(hidden)]
     NoStandby {
         /// The time that was allowed.
         after: Duration,
@@ -112,7 +111,6 @@ pub enum Error {
          a process with `SELECT pg_terminate_backend(PROCESS)`"
     )]
     #[non_exhaustive]
-    #[doc(hidden)]
     UpgradeBlocked {
         /// The schema.
         schema: String,

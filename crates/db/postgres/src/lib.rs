@@ -20,6 +20,7 @@
 //!     functions: "",
 //!     indexes: &[],
 //!     unrecorded: None,
+//!     workers: None,
 //! };
 //! let database = Database::open("postgres://app@localhost/app", Options::default(), &[notes]).await?;
 //! let mut transaction = database.begin().await?;
@@ -87,7 +88,7 @@ pub use batch::{Batcher, Call};
 pub use connections::Parameter;
 pub use database::Database;
 pub use error::Error;
-pub use esker_db_api::{Channel, Clock, Outcome, WakeReceiver};
+pub use esker_db_api::{Channel, Clock, Outcome, WakeReceiver, WorkerRegistry};
 pub use indexes::DeferredIndex;
 pub use listener::WakeMode;
 pub use options::Options;
@@ -97,7 +98,6 @@ pub use stats::Stats;
 pub use transaction::HeldTransaction;
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.
-#[doc(hidden)]
 pub mod internal {
     pub use crate::{
         advice::{MIGRATE_ADVICE, grant_advice},

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use esker_db_api::internal::versions::{self, Versions};
+use esker_db_api::internal::versions::Versions;
 use tokio_postgres::types::Type;
 
 use crate::{
@@ -80,9 +80,10 @@ impl Migrator {
         // For each missing or old component: create or upgrade its tables, index them, and record its new version.
         let mut statements = Vec::new();
         for (schema, from) in schema::pending(&self.options.schema, found, schemas)? {
+            statements.extend(schema.refuse_live_workers(from));
             statements.extend(schema.scripts(from).into_iter().map(str::to_owned));
             statements.push(schema.create_indexes());
-            statements.push(schema::record(&versions::rows(schema.component, schema.upgrades)));
+            statements.push(schema.record_version());
         }
         if statements.is_empty() {
             return Ok(String::new());

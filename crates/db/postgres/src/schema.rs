@@ -14,11 +14,15 @@
 //!
 //! - All components are brought up to date in one transaction, so a failed upgrade changes nothing.
 //! - An advisory lock lets one process upgrade at a time. It reads the versions again once it has that lock.
+//! - An upgrade is refused while a registered worker is alive, before it locks any table.
 //! - An upgrade never waits long for a table lock. It rolls back and tries again (`lock_tries.rs`).
 
 use std::time::Duration;
 
-use esker_db_api::internal::versions::{self, Need, Versions};
+use esker_db_api::{
+    WorkerRegistry,
+    internal::versions::{self, Need, Versions},
+};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_postgres::{Row, error::SqlState, types::Type};
 
@@ -39,8 +43,7 @@ pub struct Schema {
     pub component: &'static str,
     /// The script that creates the current tables in a schema that has none of this component.
     pub tables: &'static str,
-    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3. One that begins
-    /// with `-- additive` lets programs of the version before keep running (DB-28), so it must keep the functions that they call.
+    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3.
     pub upgrades: &'static [&'static str],
     /// The script that creates the component's functions. It runs after the tables were created or upgraded, and must replace
     /// functions that exist. An upgrade drops the functions whose arguments or results have changed.
@@ -50,6 +53,8 @@ pub struct Schema {
     /// A query that detects this component's tables in a store from before versions were recorded. Such tables have
     /// version 1. Its parameter is the schema's name, and its result is a boolean.
     pub unrecorded: Option<&'static str>,
+    /// The registry of the component's workers.
+    pub workers: Option<WorkerRegistry>,
 }
 
 impl Schema {
@@ -67,6 +72,21 @@ impl Schema {
         .concat()
     }
 
+    /// A statement that fails if tables of the version `from` have a live worker, and names the workers (DB-67).
+    pub(crate) fn refuse_live_workers(&self, from: i64) -> Option<String> {
+        let live = self.workers.filter(|registry| from >= registry.since)?.live;
+        let refusal = WorkerRegistry::REFUSAL;
+        Some(format!(
+            "DO $$ DECLARE workers text := array_to_string(ARRAY(\n{live}), '; '); BEGIN\n\
+             IF workers <> '' THEN RAISE object_in_use USING MESSAGE = '{refusal}: ' || workers; END IF;\nEND $$;"
+        ))
+    }
+
+    /// The statement that records the current version.
+    pub(crate) fn record_version(&self) -> String {
+        record(self.component, self.version().into())
+    }
+
     /// The statements that create the deferred indexes at once, which blocks writers.
     pub(crate) fn create_indexes(&self) -> String {
         let create = |DeferredIndex { name, on }: &DeferredIndex| {
@@ -76,10 +96,11 @@ impl Schema {
     }
 }
 
-/// The statement that stores rows of the table of versions. `rows` is the SQL text that follows `VALUES`.
-pub(crate) fn record(rows: &str) -> String {
+/// The statement that records a component's version.
+fn record(component: &str, version: i64) -> String {
+    let row = versions::row(component, version);
     format!(
-        "INSERT INTO {{schema}}.schema VALUES {rows} ON CONFLICT (component) DO UPDATE SET version = excluded.version;"
+        "INSERT INTO {{schema}}.schema VALUES {row} ON CONFLICT (component) DO UPDATE SET version = excluded.version;"
     )
 }
 
@@ -134,7 +155,7 @@ pub(crate) fn pending<'s>(
                     known: schema.version(),
                 });
             }
-            _ => {}
+            Need::Nothing => {}
         }
     }
     Ok(outdated)
@@ -361,10 +382,8 @@ impl Migration<'_> {
                 return Err(Error::ForeignSchema(name.to_owned()));
             }
             self.execute(VERSIONS).await?;
-            // Record version 1, which is the version after no upgrades (`&[]`).
             for schema in unrecorded {
-                self.execute(&record(&versions::rows(schema.component, &[])))
-                    .await?;
+                self.execute(&record(schema.component, 1)).await?;
             }
         }
 
@@ -373,7 +392,13 @@ impl Migration<'_> {
                 self.execute(script).await?;
             }
         }
-        for (schema, from) in self.outdated().await? {
+        let outdated = self.outdated().await?;
+        for (schema, from) in &outdated {
+            if let Some(refusal) = schema.refuse_live_workers(*from) {
+                self.run_script(schema, &refusal).await?;
+            }
+        }
+        for (schema, from) in outdated {
             self.upgrade(schema, from).await?;
         }
         Ok(())
@@ -429,35 +454,17 @@ impl Migration<'_> {
     async fn upgrade(&self, schema: &Schema, from: i64) -> Result<(), Error> {
         let component = schema.component;
         for script in schema.scripts(from) {
-            let sql = self.connections.sql(script);
-            self.client
-                .batch_execute(&sql)
-                .await
-                .map_err(|cause| Error::Migration {
-                    schema: self.connections.schema().to_owned(),
-                    component,
-                    version: schema.version(),
-                    cause: cause.into(),
-                })?;
+            self.run_script(schema, script).await?;
         }
 
         // New tables are empty, so their deferred indexes cost nothing.
         if from == 0 {
             self.execute(&schema.create_indexes()).await?;
         }
-        self.execute(&record(&versions::rows(component, schema.upgrades)))
-            .await?;
+        self.execute(&schema.record_version()).await?;
 
-        // `oldest_user` is the oldest version whose programs can use the new tables.
-        let is_breaking = from < versions::oldest_user(schema.upgrades);
         let schema = self.connections.schema();
-        if from > 0 && !is_breaking {
-            tracing::info!(
-                schema,
-                component,
-                "the tables were upgraded; the version of Esker before can still use them"
-            );
-        } else if from > 0 {
+        if from > 0 {
             tracing::warn!(
                 schema,
                 component,
@@ -467,6 +474,17 @@ impl Migration<'_> {
             tracing::debug!(schema, component, "the tables were created");
         }
         Ok(())
+    }
+
+    /// Runs a script of a component, which its error names.
+    async fn run_script(&self, schema: &Schema, script: &str) -> Result<(), Error> {
+        let result = self.client.batch_execute(&self.connections.sql(script)).await;
+        result.map_err(|cause| Error::Migration {
+            schema: self.connections.schema().to_owned(),
+            component: schema.component,
+            version: schema.version(),
+            cause: cause.into(),
+        })
     }
 
     /// Runs a query with a yes-or-no answer about the schema whose name is its parameter.

@@ -12,11 +12,10 @@ use std::{
 
 use esker_db_sqlite::{Database, Error, Options, Schema};
 
-const ROWS: Schema = Schema {
-    component: "rows",
-    tables: "CREATE TABLE row (n INTEGER PRIMARY KEY, body BLOB NOT NULL) STRICT",
-    upgrades: &[],
-};
+const ROWS: Schema = Schema::new(
+    "rows",
+    "CREATE TABLE row (n INTEGER PRIMARY KEY, body BLOB NOT NULL) STRICT",
+);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -137,6 +137,9 @@ pub enum Error {
          process first"
     )]
     InUse(String),
+    /// The tables must be upgraded, but these workers of an older version are alive (DB-67).
+    #[error("{}: {}", esker_db_api::WorkerRegistry::REFUSAL, .0.join("; "))]
+    LiveWorkers(Vec<String>),
     /// The file must be rebuilt to become smaller, but other processes have it open.
     #[error(
         "{0} has the store open: stop that process and try again; this is only needed once, because an \
@@ -323,7 +326,6 @@ impl Error {
     }
 
     /// Returns `true` if SQLite found the file damaged.
-    #[doc(hidden)]
     pub fn is_damage(&self) -> bool {
         let (Self::Sqlite(cause) | Self::Commit(cause)) = self else {
             return false;

@@ -18,7 +18,6 @@
 //! flush through `Flushes`.
 
 use std::{
-    panic::AssertUnwindSafe,
     sync::{
         Arc, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
@@ -46,9 +45,8 @@ type SharedFlush = Arc<Mutex<dyn FnMut() -> Result<(), Error> + Send>>;
 pub(crate) struct Flushes {
     /// The last ticket that was taken. Tickets count up from 1.
     tickets: AtomicU64,
-    /// The highest ticket that a flush has covered. Without the wrapper, `Database` would not be
-    /// `UnwindSafe`.
-    covered: AssertUnwindSafe<watch::Sender<u64>>,
+    /// The highest ticket that a flush has covered.
+    covered: watch::Sender<u64>,
     /// The thread's queue and the number of entries in it. Empty if the handle flushes nothing.
     queue: OnceLock<(Weak<SyncSender<Callback>>, Arc<AtomicUsize>)>,
 }

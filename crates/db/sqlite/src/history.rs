@@ -37,9 +37,9 @@ use self::note::{NoteWriter, StoreVersion};
 use crate::{Database, Error, Savepoint, Schema, Snapshot, epoch, open::open_reader, shared::Shared};
 
 /// The table whose update is a jump. `AUTOINCREMENT` creates `sqlite_sequence`, which the store's version is read from.
-pub const SCHEMA: Schema = Schema {
-    component: "history",
-    tables: "CREATE TABLE esker_history (
+pub const SCHEMA: Schema = Schema::new(
+    "history",
+    "CREATE TABLE esker_history (
             one INTEGER PRIMARY KEY AUTOINCREMENT CHECK (one = 1),
             -- The same in all copies of the store.
             id INTEGER NOT NULL,
@@ -52,8 +52,7 @@ pub const SCHEMA: Schema = Schema {
             jumped_at INTEGER NOT NULL
         ) STRICT;
         INSERT INTO esker_history VALUES (1, random(), 0, 0, 100000000, 0);",
-    upgrades: &[],
-};
+);
 
 /// The fields of [`StoreVersion`]. Its count is the sum of three numbers that only grow: `ticks`, the newest wake, and
 /// the `AUTOINCREMENT` counters of Esker's tables.

@@ -16,7 +16,7 @@
 //! # use esker_db_sqlite::{Database, Error, Options, Schema};
 //! # use std::time::Duration;
 //! # async fn tour(folder: &std::path::Path) -> Result<(), Error> {
-//! let notes = Schema { component: "notes", tables: "CREATE TABLE note (text TEXT NOT NULL) STRICT", upgrades: &[] };
+//! let notes = Schema::new("notes", "CREATE TABLE note (text TEXT NOT NULL) STRICT");
 //! let database = Database::open(&folder.join("notes.db"), Options::default(), &[notes])?;
 //! database
 //!     .write(|savepoint| {
@@ -55,7 +55,6 @@ pub use rusqlite;
 // The handle.
 mod compact;
 mod database;
-mod deprecated;
 mod handle;
 mod held;
 mod read_only;
@@ -98,6 +97,7 @@ mod schema;
 mod scrub;
 mod space;
 mod system;
+mod views;
 mod wakes;
 mod wal;
 
@@ -110,16 +110,15 @@ mod work_queue;
 
 pub use database::{Database, WeakDatabase};
 pub use error::Error;
-pub use esker_db_api::{Channel, Clock, Outcome, RESERVED, WakeReceiver, block_on};
+pub use esker_db_api::{Channel, Clock, Outcome, RESERVED, WakeReceiver, WorkerRegistry, block_on};
 pub use held::HeldTransaction;
 pub use options::{Options, Synchronous, check_duration};
 pub use savepoint::Savepoint;
-pub use schema::Schema;
+pub use schema::{Schema, in_memory, script};
 pub use snapshot::Snapshot;
 pub use stats::Stats;
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.
-#[doc(hidden)]
 pub mod internal {
     pub use crate::{
         database::{
@@ -128,7 +127,7 @@ pub mod internal {
         files::{store_files, with_suffix},
         history::{SCHEMA as HISTORY, jump, note_path, store_id},
         read_only::{is_backup, open_for_reading, open_sparing_backup},
-        schema::{read_versions, script},
+        schema::read_versions,
         space::{Headroom, Priority, check_free_space},
         system::{Disk, disk, lock_holders::others as other_processes},
         url::ensure_migrated,

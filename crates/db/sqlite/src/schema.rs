@@ -2,21 +2,25 @@
 //!
 //! Each *component*, such as events or coordination, has its own [`Schema`], and its version in `esker_schema`.
 //!
-//! An upgrade is *additive* if programs of the version before can still use the tables, and *breaking* otherwise. To
-//! *adopt* a file is to add Esker's tables to a database that belongs to another program.
+//! To *adopt* a file is to add Esker's tables to a database that belongs to another program.
 //!
 //! # Invariants
 //!
 //! - All components are brought up to date in one transaction, so a failed upgrade changes nothing.
 //! - A file that is up to date is only read.
-//! - An upgrade that older programs cannot work with is refused while one of them is known to have the file open.
+//! - An upgrade is refused while another program is known to have the file open, or a registered worker is alive.
 
 use std::path::Path;
 
-use esker_db_api::internal::versions::{self, Need, Versions};
+use esker_db_api::{
+    WorkerRegistry,
+    internal::versions::{self, Need, Versions},
+};
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-use crate::{Error, checkpoint, epoch, history, integrity, pairing::stamp, system::lock_holders, wakes};
+use crate::{
+    Error, checkpoint, epoch, history, integrity, pairing::stamp, system::lock_holders, views, wakes,
+};
 
 /// `ESKR` in ASCII, the file's `application_id`.
 const APPLICATION_ID: i32 = 0x4553_4B52;
@@ -29,25 +33,69 @@ const VERSION_TABLE: &str = "CREATE TABLE IF NOT EXISTS esker_schema \
 pub struct Schema {
     /// The component's name, such as `events`.
     pub component: &'static str,
-    /// The script that creates the current tables in a file without this component.
+    /// The script that creates the current tables and indexes in a file without this component.
     pub tables: &'static str,
-    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3. One
-    /// that begins with `-- additive` lets programs of the version before keep running (DB-28).
+    /// The script that creates the views and triggers. It runs after the tables were created or upgraded. Each view
+    /// lists its columns.
+    pub views: &'static str,
+    /// A script with triggers that the component creates when it first needs them. An upgrade runs it if the file has
+    /// them.
+    pub optional_triggers: &'static str,
+    /// The scripts that bring older tables up to date. The first leads from version 1 to 2, the second from 2 to 3. No
+    /// trigger of this component exists while they run.
     pub upgrades: &'static [&'static str],
+    /// The registry of the component's workers.
+    pub workers: Option<WorkerRegistry>,
 }
 
 impl Schema {
+    /// The first version of a component that has only tables.
+    pub const fn new(component: &'static str, tables: &'static str) -> Self {
+        Self {
+            component,
+            tables,
+            views: "",
+            optional_triggers: "",
+            upgrades: &[],
+            workers: None,
+        }
+    }
+
     /// The version of the current tables.
     fn version(&self) -> i64 {
         versions::version(self.upgrades)
     }
 
-    /// The statement that records that version.
-    fn record_version(&self) -> String {
-        format!(
-            "INSERT OR REPLACE INTO esker_schema VALUES {};",
-            versions::rows(self.component, self.upgrades)
-        )
+    /// The scripts that create the component in this file if `from` is 0, and otherwise upgrade it from that version.
+    /// Each comes with the version that an error in it names.
+    fn scripts(&self, conn: &Connection, from: i64) -> rusqlite::Result<Vec<(i64, String)>> {
+        let row = versions::row(self.component, self.version());
+        let record = format!("INSERT OR REPLACE INTO esker_schema VALUES {row};");
+        let tables = versions::scripts(self.tables, self.upgrades, from);
+        let tables = (from..).zip(tables.into_iter().map(str::to_owned));
+        if from == 0 {
+            return Ok(tables.chain([(0, self.views.to_owned()), (0, record)]).collect());
+        }
+
+        let mut definitions = self.views.to_owned();
+        let mut exists = conn.prepare("SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND name = ?1")?;
+        for name in views::trigger_names(self.optional_triggers) {
+            if exists.exists([name])? {
+                definitions += self.optional_triggers;
+                break;
+            }
+        }
+        let drop = views::drop_all(&definitions);
+        let stubs = views::create_stubs(&definitions);
+        let before = (from, [&*drop, &stubs].concat());
+        let after = (from, [drop, definitions, record].join("\n"));
+        Ok([before].into_iter().chain(tables).chain([after]).collect())
+    }
+
+    /// The query for the live workers, if tables of the version `from` have a registry.
+    fn live_workers(&self, from: i64) -> Option<&'static str> {
+        let registry = self.workers.filter(|registry| from >= registry.since)?;
+        Some(registry.live)
     }
 }
 
@@ -111,21 +159,8 @@ pub(crate) fn migrate(
 
     let outdated = outdated(&tx, schemas)?;
     let is_upgrade = outdated.iter().any(|(_, version)| *version > 0);
-    // `oldest_user` is the oldest version whose programs can use the upgraded tables, so an upgrade from an earlier
-    // version is breaking. The range starts at 1, because version 0 means that the component is only being created.
-    let is_breaking = outdated
-        .iter()
-        .any(|(schema, version)| (1..versions::oldest_user(schema.upgrades)).contains(version));
-
-    // A program that has the old tables open would fail from now on.
-    if is_breaking && let Some(others) = lock_holders::other_programs(path) {
-        return Err(Error::InUse(others));
-    }
-    if is_breaking && !lock_holders::ARE_KNOWN {
-        tracing::warn!(
-            "upgrading the store; this system does not show who else has it open, so restart any older program \
-             that uses it"
-        );
+    if is_upgrade {
+        ensure_unused(&tx, path, &outdated)?;
     }
 
     if let Some(cause) = unresolvable(&tx)? {
@@ -161,10 +196,44 @@ pub(crate) fn migrate(
     let path = path.display();
     if is_new {
         tracing::info!(%path, adopted = adopt, "a new store was created");
-    } else if is_breaking {
-        tracing::warn!(%path, "the store was upgraded; older versions of Esker can no longer use it");
     } else if is_upgrade {
-        tracing::info!(%path, "the store was upgraded; the version of Esker before can still use it");
+        tracing::warn!(%path, "the store was upgraded; older versions of Esker can no longer use it");
+    }
+    Ok(())
+}
+
+/// Fails if an older program may be using the tables, which an upgrade would change under it (DB-07, DB-67).
+///
+/// The file's locks show every process, but only on Linux and within one container. The registry has only workers,
+/// but works everywhere.
+fn ensure_unused(conn: &Connection, path: &Path, outdated: &[(&Schema, i64)]) -> Result<(), Error> {
+    let others = lock_holders::other_programs(path);
+
+    let mut workers = Vec::new();
+    // The registry in a backup lists the workers of its original.
+    if !epoch::is_retired(conn)? {
+        for query in outdated
+            .iter()
+            .filter_map(|(schema, from)| schema.live_workers(*from))
+        {
+            for worker in conn.prepare(query)?.query_map([], |row| row.get(0))? {
+                workers.push(worker?);
+            }
+        }
+    }
+    if !workers.is_empty() {
+        workers.extend(others.map(|others| format!("the file is open in {others}")));
+        return Err(Error::LiveWorkers(workers));
+    }
+    if let Some(others) = others {
+        return Err(Error::InUse(others));
+    }
+
+    if !lock_holders::ARE_KNOWN {
+        tracing::warn!(
+            "upgrading the store; this system does not show who else has it open, so restart any older program \
+             that uses it"
+        );
     }
     Ok(())
 }
@@ -184,8 +253,24 @@ fn unresolvable(tx: &Transaction<'_>) -> rusqlite::Result<Option<rusqlite::Error
 }
 
 /// The components whose tables are missing or old, each with its version in the file, which is 0 for missing tables.
+/// Fails if the tables are newer than this build.
 fn outdated<'s>(conn: &Connection, schemas: &'s [Schema]) -> Result<Vec<(&'s Schema, i64)>, Error> {
-    pending(&read_versions(conn)?, schemas)
+    let versions = read_versions(conn)?;
+    let mut outdated = Vec::new();
+    for schema in schemas {
+        match versions.need(schema.component, schema.upgrades) {
+            Need::Upgrade(found) => outdated.push((schema, found)),
+            Need::NewerProgram(found) => {
+                return Err(Error::NewerSchema {
+                    component: schema.component.to_owned(),
+                    found,
+                    known: schema.version(),
+                });
+            }
+            Need::Nothing => {}
+        }
+    }
+    Ok(outdated)
 }
 
 /// Reads the rows of `esker_schema`. The result is empty if that table does not exist.
@@ -198,38 +283,15 @@ pub fn read_versions(conn: &Connection) -> rusqlite::Result<Versions> {
         .collect()
 }
 
-/// Like [`outdated`], for versions that were read already. Fails if the tables are newer than this build.
-fn pending<'s>(versions: &Versions, schemas: &'s [Schema]) -> Result<Vec<(&'s Schema, i64)>, Error> {
-    let mut outdated = Vec::new();
-    for schema in schemas {
-        match versions.need(schema.component, schema.upgrades) {
-            Need::Upgrade(found) => outdated.push((schema, found)),
-            Need::NewerProgram(found) => {
-                return Err(Error::NewerSchema {
-                    component: schema.component.to_owned(),
-                    found,
-                    known: schema.version(),
-                });
-            }
-            _ => {}
-        }
-    }
-    Ok(outdated)
-}
-
-/// Returns the SQL that brings a file with these versions up to date, for an application's own migrations (DB-29). It
-/// is empty if there is nothing to do.
-pub fn script(versions: &Versions, schemas: &[Schema]) -> Result<String, Error> {
+/// Returns the SQL that brings this file up to date, for an application's own migrations (DB-29). It is empty if there
+/// is nothing to do.
+pub fn script(conn: &Connection, schemas: &[Schema]) -> Result<String, Error> {
     // Every store also has this crate's own components: `wakes` notifies other processes, `history` detects restores.
     let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
     let mut statements = Vec::new();
-    for (schema, from) in pending(versions, &schemas)? {
-        statements.extend(
-            versions::scripts(schema.tables, schema.upgrades, from)
-                .into_iter()
-                .map(str::to_owned),
-        );
-        statements.push(schema.record_version());
+    for (schema, from) in outdated(conn, &schemas)? {
+        statements.extend(schema.live_workers(from).map(fail_unless_empty));
+        statements.extend(schema.scripts(conn, from)?.into_iter().map(|(_, script)| script));
     }
 
     if !statements.is_empty() {
@@ -238,21 +300,32 @@ pub fn script(versions: &Versions, schemas: &[Schema]) -> Result<String, Error> 
     Ok(statements.join("\n"))
 }
 
+/// Statements that fail if the query finds a live worker. Outside a trigger, only a constraint can raise an error.
+fn fail_unless_empty(live_workers: &str) -> String {
+    let refusal = WorkerRegistry::REFUSAL;
+    format!(
+        "CREATE TEMP TABLE esker_upgrade (workers CONSTRAINT \"{refusal}: see esker_workers\" CHECK (workers = 0));\n\
+         INSERT INTO esker_upgrade SELECT count(*) FROM (\n{live_workers});\nDROP TABLE esker_upgrade;"
+    )
+}
+
+/// Opens a database in memory with the tables of these components, for tests of single statements.
+pub fn in_memory(schemas: &[Schema]) -> Result<Connection, Error> {
+    let conn = Connection::open_in_memory()?;
+    conn.execute_batch(&script(&conn, schemas)?)?;
+    Ok(conn)
+}
+
 /// Creates the tables of one component if `from` is 0, and otherwise upgrades them from that version. Fails for tables
 /// that exist without a recorded version.
 fn upgrade(tx: &Transaction<'_>, schema: &Schema, from: i64) -> Result<(), Error> {
-    let Schema {
-        component,
-        tables,
-        upgrades,
-    } = *schema;
+    let component = schema.component;
     if from == 0 && has_tables(tx, schema)? {
         return Err(Error::NoVersion(component));
     }
 
-    let scripts = versions::scripts(tables, upgrades, from);
-    for (script, version) in scripts.iter().zip(from..) {
-        tx.execute_batch(script)
+    for (version, script) in schema.scripts(tx, from)? {
+        tx.execute_batch(&script)
             .map_err(|error| match Error::from(error) {
                 Error::Sqlite(cause) => Error::Migration {
                     component,
@@ -264,7 +337,6 @@ fn upgrade(tx: &Transaction<'_>, schema: &Schema, from: i64) -> Result<(), Error
     }
 
     let to = schema.version();
-    tx.execute_batch(&schema.record_version())?;
     tracing::debug!(component, from, to, "the database tables were brought up to date");
     Ok(())
 }

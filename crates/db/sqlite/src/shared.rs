@@ -8,7 +8,6 @@
 
 use std::{
     io,
-    panic::AssertUnwindSafe,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -47,7 +46,7 @@ pub(crate) struct Shared {
     /// The identities of the open files, which show whether one was replaced or removed.
     pub(crate) files: Files,
     /// The error that has stopped the handle permanently: a file was replaced, or could not be flushed.
-    fault: AssertUnwindSafe<OnceLock<Error>>,
+    fault: OnceLock<Error>,
     /// Lets readers wait until the commits so far are on the disk.
     pub(crate) flushes: Flushes,
     /// Tracks up to which row id the table of wakes is committed, and up to which it is on the disk.
@@ -78,7 +77,7 @@ impl Shared {
             counters,
             held: Mutex::new(None),
             files,
-            fault: AssertUnwindSafe::default(),
+            fault: OnceLock::new(),
             flushes: Flushes::default(),
             wakes: Watermark::default(),
             is_failing: AtomicBool::new(false),

@@ -13,29 +13,23 @@ use rusqlite::{Connection, params};
 
 use crate::Schema;
 
-/// The trigger that prunes the table: at every 256th insert, it deletes all but the newest 1024 rows (CW-07). As a
-/// trigger, it also runs for other programs' inserts. A watcher that is further behind assumes that every channel was
-/// woken.
-macro_rules! prune {
-    () => {
-        "CREATE TRIGGER esker_wakes_prune AFTER INSERT ON esker_wakes WHEN NEW.id % 256 = 0
-            BEGIN DELETE FROM esker_wakes WHERE id <= NEW.id - 1024; END;"
-    };
-}
-
 /// The table of wakes, which every store has.
+///
+/// At every 256th insert, its trigger deletes all but the newest 1024 rows (CW-07), also for other programs' inserts. A
+/// watcher that is further behind assumes that every channel was woken.
 pub const SCHEMA: Schema = Schema {
-    component: "wakes",
-    tables: concat!(
+    views: "CREATE TRIGGER esker_wakes_prune AFTER INSERT ON esker_wakes WHEN NEW.id % 256 = 0
+        BEGIN DELETE FROM esker_wakes WHERE id <= NEW.id - 1024; END;",
+    upgrades: &[""],
+    ..Schema::new(
+        "wakes",
         "CREATE TABLE esker_wakes (
             id INTEGER PRIMARY KEY,
             -- The handle that wrote the row. Its own watcher skips it.
             origin INTEGER NOT NULL,
             channel TEXT NOT NULL
         ) STRICT;",
-        prune!()
-    ),
-    upgrades: &[prune!()],
+    )
 };
 
 /// An id is never used twice, because the newest row is never deleted.
@@ -151,8 +145,7 @@ mod tests {
 
     #[test]
     fn cw_07_the_table_stays_small_and_ids_grow() {
-        let conn = Connection::open_in_memory().unwrap();
-        conn.execute_batch(SCHEMA.tables).unwrap();
+        let conn = crate::in_memory(&[]).unwrap();
         let mut most = 0;
         for commit in 1..2000 {
             let mut wakes = Wakes::default();
@@ -175,8 +168,7 @@ mod tests {
 
     #[test]
     fn cw_07_rows_are_deleted_and_read_by_their_key() {
-        let conn = Connection::open_in_memory().unwrap();
-        conn.execute_batch(SCHEMA.tables).unwrap();
+        let conn = crate::in_memory(&[]).unwrap();
         for statement in ["DELETE FROM esker_wakes WHERE id <= ?1", SINCE] {
             let explain = format!("EXPLAIN QUERY PLAN {statement}");
             let plan: String = conn.query_row(&explain, [0], |row| row.get(3)).unwrap();

@@ -8,11 +8,10 @@
 use esker_db_sqlite::{Database, Error, Options, Schema};
 use esker_testing::log::Log;
 
-const NOTES: Schema = Schema {
-    component: "notes",
-    tables: "CREATE TABLE note (n INTEGER PRIMARY KEY, body BLOB) STRICT",
-    upgrades: &[],
-};
+const NOTES: Schema = Schema::new(
+    "notes",
+    "CREATE TABLE note (n INTEGER PRIMARY KEY, body BLOB) STRICT",
+);
 
 async fn execute(db: &Database, sql: &'static str) -> Result<(), Error> {
     db.write(move |tx| Ok(tx.connection().execute(sql, []).map(drop)?))

@@ -21,11 +21,10 @@ mod processes {
     };
 
     const TEST: &str = "db_03_a_long_read_of_another_process_delays_no_write_and_is_named";
-    const NOTES: Schema = Schema {
-        component: "notes",
-        tables: "CREATE TABLE note (n INTEGER PRIMARY KEY, body BLOB) STRICT",
-        upgrades: &[],
-    };
+    const NOTES: Schema = Schema::new(
+        "notes",
+        "CREATE TABLE note (n INTEGER PRIMARY KEY, body BLOB) STRICT",
+    );
     /// The limit of the log, in pages.
     const LIMIT: u64 = 64;
 

@@ -1,27 +1,13 @@
-//! The tables of the event store.
+//! The schema of the event store on PostgreSQL.
 //!
-//! `tables` creates a new store: `tables.sql` has the tables of version 5, and the later upgrades follow it. `upgrades`
-//! brings an existing store up to date, with one entry for each step from version 1 on.
+//! To change a table, edit `tables.sql`, and make the same change in the upgrade that leads from the last release.
 
 use esker_db_postgres::Schema;
 
 /// The event store's tables, for a [`Database`](crate::Database) that other components share.
 pub const SCHEMA: Schema = Schema {
     component: "events",
-    tables: concat!(
-        include_str!("tables.sql"),
-        include_str!("upgrades/5_to_6.sql"),
-        include_str!("upgrades/6_to_7.sql"),
-        include_str!("upgrades/7_to_8.sql"),
-        include_str!("upgrades/8_to_9.sql"),
-        include_str!("upgrades/9_to_10.sql"),
-        include_str!("upgrades/10_to_11.sql"),
-        include_str!("upgrades/11_to_12.sql"),
-        include_str!("upgrades/12_to_13.sql"),
-        include_str!("upgrades/13_to_14.sql"),
-        include_str!("upgrades/14_to_15.sql"),
-        include_str!("upgrades/15_to_16.sql")
-    ),
+    tables: include_str!("tables.sql"),
     upgrades: &[
         // The first upgrade deletes rows of tags, which a published table allows only with a replica identity. So the
         // script that sets the identity runs here too.
@@ -47,6 +33,7 @@ pub const SCHEMA: Schema = Schema {
     functions: include_str!("functions.sql"),
     indexes: &[],
     unrecorded: None,
+    workers: None,
 };
 
 #[cfg(test)]

@@ -139,26 +139,22 @@ pub struct SettingOwners {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct Ownership {
     apps: BTreeSet<String>,
-    /// The declared value. Version 0.1.1 changes a setting without clearing its owners, so a declaration counts only
-    /// while this value equals the current one.
+    /// The declared value.
     value: Value,
 }
 
 impl SettingOwners {
     /// Reads the owners from a queue's stored options. If those are damaged, nothing has an owner.
-    pub fn from_options(options: Option<&str>, settings: &QueueSettings) -> Self {
+    pub fn from_options(options: Option<&str>) -> Self {
         let mut stored = members(options);
         let mut read = |name: &str| -> BTreeMap<Setting, Ownership> {
             serde_json::from_value(stored.remove(name).unwrap_or_default()).unwrap_or_default()
         };
 
-        let mut owned = read("owners");
-        owned.retain(|setting, declared| declared.value == setting.value(settings));
-
-        // Version 0.1.2 declares a setting without clearing its override.
-        let mut overridden = read("overridden");
-        overridden.retain(|setting, _| !owned.contains_key(setting));
-        Self { owned, overridden }
+        Self {
+            owned: read("owners"),
+            overridden: read("overridden"),
+        }
     }
 
     /// Returns the stored options `earlier` with `owners` and `overridden` replaced. An empty map is written as null.
@@ -244,24 +240,4 @@ pub struct Owners {
     pub queues: BTreeMap<String, (QueueSettings, SettingOwners)>,
     /// The options of each schedule.
     pub schedules: BTreeMap<String, JobExtras>,
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    #[test]
-    fn cd_06_a_setting_that_an_older_program_has_changed_has_no_owner() {
-        let mut gate = Gate::default();
-        let mut owners = SettingOwners::default();
-        let declared = SettingsChange::new()
-            .concurrency(2)
-            .rate_per(5, Duration::from_secs(1));
-        owners.apply(&mut gate, &SettingsEdit::Declare("shop".into(), declared));
-        gate.change(&SettingsChange::new().concurrency(3));
-        let read = SettingOwners::from_options(Some(&owners.to_options(None)), &gate.settings);
-        assert_eq!(read.of_app("shop"), [Setting::Rate]);
-    }
 }

@@ -4,8 +4,11 @@
 //! the queues, streams, locks and schedules. `events` has the Nostr events of a relay. Only the program `esker` can
 //! migrate those, and only there is `context.relay` set.
 
+use std::time::Duration;
+
 use esker_coord::Location;
 use esker_db_api::internal::versions::Versions;
+use esker_db_sqlite::rusqlite::Connection;
 use serde_json::{Map, json};
 
 use crate::{
@@ -62,7 +65,7 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
         versions(&context).await?
     };
     if args.sql {
-        print_script(&context, &before, &args.grant).await?;
+        print_script(&context, &before, &args).await?;
         return Ok(Exit::Done);
     }
 
@@ -105,8 +108,8 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
 }
 
 /// Prints the SQL that brings tables of these versions up to date, and grants them to the roles.
-async fn print_script(context: &Context, found: &Versions, roles: &[String]) -> anyhow::Result<()> {
-    let script = script(&context.location, found, roles).await?;
+async fn print_script(context: &Context, found: &Versions, args: &Migrate) -> anyhow::Result<()> {
+    let script = script(context, found, args).await?;
     let has_events = found.of("events") > 0;
     if has_events {
         eprintln!(
@@ -155,22 +158,29 @@ pub async fn versions(context: &Context) -> anyhow::Result<Versions> {
 
 #[cfg_attr(
     not(feature = "postgres"),
-    expect(clippy::unused_async, reason = "only PostgreSQL is asked")
+    expect(unused_variables, reason = "SQLite reads the versions from its file")
 )]
 /// Returns the SQL that upgrades `coord` from the `found` versions, and on PostgreSQL grants its tables to the roles.
-async fn script(location: &Location, found: &Versions, roles: &[String]) -> anyhow::Result<String> {
-    match location {
+async fn script(context: &Context, found: &Versions, args: &Migrate) -> anyhow::Result<String> {
+    match &context.location {
         #[cfg(feature = "postgres")]
         Location::Postgres(url) => {
             let migrator = esker_db_postgres::internal::Migrator::open(url).await?;
             let mut statements = vec![migrator.script(found, &[esker_coord::postgres::SCHEMA])?];
-            statements.extend(roles.iter().flat_map(|role| migrator.grants(role)));
+            statements.extend(args.grant.iter().flat_map(|role| migrator.grants(role)));
             Ok(statements.join("\n"))
         }
-        Location::Sqlite { .. } if roles.is_empty() => Ok(esker_db_sqlite::internal::script(
-            found,
-            &[esker_coord::sqlite::SCHEMA],
-        )?),
+        Location::Sqlite { path, options } => {
+            let script = |file: &Connection| esker_db_sqlite::script(file, &[esker_coord::sqlite::SCHEMA]);
+            if args.fresh || !path.exists() {
+                return Ok(script(&Connection::open_in_memory()?)?);
+            }
+            let database = store::open_whole(path, options, context.sqlite.clone())?;
+            let script = database.read(Duration::MAX, move |snapshot| script(snapshot.connection()));
+            let script = script.await;
+            database.close().await;
+            Ok(script?)
+        }
         _ => anyhow::bail!("this build has no PostgreSQL support"),
     }
 }

@@ -5,7 +5,7 @@
 -- `job_id_marks` has a mark at or above its id. On a subscriber, each mark that arrives moves the sequence.
 -- If the rows were copied without triggers, the sequence is still unused, and the first enqueue moves it.
 --
--- Triggers do this work, because older programs insert jobs with statements of their own.
+-- Triggers do this work, because several statements insert jobs.
 
 CREATE OR REPLACE FUNCTION {schema}.job_id_mark() RETURNS bigint LANGUAGE plpgsql STABLE
 SET enable_seqscan = off

@@ -9,7 +9,7 @@
 -- 1. A bookmark is true of all rows that its snapshot sees, whether they are locked or not. It does not
 --    depend on the clock, on wakes, or on which jobs its owner has claimed.
 -- 2. A transaction that inserts a row, or moves it in an index, stamps it with its id in `written_by`. A
---    default and a trigger do that, so it includes plain SQL and older programs. Deletions need no stamp.
+--    default and a trigger do that, so it includes plain SQL. Deletions need no stamp.
 -- 3. Before each use, `advance_bookmark` adds the rows of all transactions that the snapshot did not see.
 --    It is STABLE, so all its reads share one snapshot, which becomes that of the new bookmark.
 --
@@ -45,6 +45,24 @@ BEGIN
 EXCEPTION WHEN duplicate_object THEN
     -- An upgrade that changes these types drops them first.
     NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION {schema}.stamp_job() RETURNS trigger LANGUAGE plpgsql
+AS $$
+BEGIN
+    NEW.written_by := pg_current_xact_id();
+    RETURN NEW;
+END $$;
+DO $$
+BEGIN
+    IF {schema}.lacks_trigger('{schema}.jobs', 'jobs_stamp') THEN
+        -- Claims set the stamp themselves, which saves them the call.
+        CREATE TRIGGER jobs_stamp
+            BEFORE UPDATE OF id, queue, state, priority, run_at, turn, claim_expires_at, expires_at ON {schema}.jobs
+            FOR EACH ROW WHEN (NEW.written_by IS DISTINCT FROM pg_current_xact_id())
+            EXECUTE FUNCTION {schema}.stamp_job();
+        ALTER TABLE {schema}.jobs ENABLE ALWAYS TRIGGER jobs_stamp;
+    END IF;
 END $$;
 
 -- Advancing a bookmark searches each priority, so a queue with more than these gets none.
@@ -239,7 +257,7 @@ LANGUAGE sql IMMUTABLE
 AS $$ SELECT (mark.first_deadline < now_s OR mark.first_expiry <= now_s OR mark.first_unsettled IS NOT NULL)
     IS TRUE $$;
 
--- Locks the first ready jobs with at least the `lowest` priority, and returns them as `picked` in `claim`.
+-- Locks the first ready jobs with at least the `lowest` priority, and returns them as `picked` in `claim_many`.
 CREATE OR REPLACE FUNCTION {schema}.pick_from_bookmark(
     now_s bigint, queue_name text, mark {schema}.bookmark, wanted bigint, lowest bigint, isolate boolean
 ) RETURNS bigint[] LANGUAGE plpgsql

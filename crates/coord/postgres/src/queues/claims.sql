@@ -144,7 +144,7 @@ AS $$ SELECT ARRAY[job.id, octet_length(job.payload),
 --     that has ended the request, and its state is `last_attempt` or `suspect`;
 --   0: the row is a job that has died of an expiry, without its payload, and `rank` is its queue's first request;
 --   -2: `state` is a queue's new bookmark, and `rank` is the queue's first request.
-CREATE OR REPLACE FUNCTION {schema}.claim(
+CREATE OR REPLACE FUNCTION {schema}.claim_many(
     given_now bigint, request_queues text[], request_workers text[], request_tokens bigint[], request_counts bigint[],
     max_expired bigint, max_bytes bigint, request_isolates boolean[] DEFAULT NULL,
     request_min_priorities bigint[] DEFAULT NULL, request_max_risks int[] DEFAULT NULL,
@@ -329,10 +329,10 @@ BEGIN
     END LOOP;
 END $$;
 
--- As `claim`, for one job and without lists. It takes the first job of the index, and nothing if that job is not free or has
--- crashed, or if the queue has settings, or claims, jobs or keys that `claim` must change first.
+-- As `claim_many`, for one job and without lists. It takes the first job of the index, and nothing if that job is not free or has
+-- crashed, or if the queue has settings, or claims, jobs or keys that `claim_many` must change first.
 -- The job is one value, because the server takes 30 us to make columns of it.
-CREATE OR REPLACE FUNCTION {schema}.claim_first(given_now bigint, queue_name text, claim bigint, claimed_by text)
+CREATE OR REPLACE FUNCTION {schema}.claim_one(given_now bigint, queue_name text, claim bigint, claimed_by text)
 RETURNS record LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$

@@ -43,7 +43,7 @@ use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
 /// that branch looks cheaper than the generic one, and the server plans each claim of an idle worker again.
 const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL \
     FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE (SELECT cardinality($3) > 0) \
-    UNION ALL SELECT * FROM {schema}.claim($1, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
+    UNION ALL SELECT * FROM {schema}.claim_many($1, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
 
 // The positions of columns in the rows of `EXCHANGE`. The job's own columns follow `RANK`.
 const REQUEST: usize = 0;

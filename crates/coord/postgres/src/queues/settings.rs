@@ -40,7 +40,7 @@ pub(crate) async fn edit(
     let mut gate = rows.first().map(read).unwrap_or_default();
     // Column 10 is `options`. Its stored JSON is carried over, with the new owners and settings written into it.
     let earlier: Option<&str> = rows.first().and_then(|row| row.get(10));
-    let mut owners = SettingOwners::from_options(earlier, &gate.settings);
+    let mut owners = SettingOwners::from_options(earlier);
     owners.apply(&mut gate, edit);
     let options = settings_to_options(&gate.settings, Some(&owners.to_options(earlier)));
 
@@ -84,7 +84,7 @@ pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
     let mut all = Owners::default();
     for row in database.read(GATES, &[(&None::<&str>, Type::TEXT)]).await? {
         let settings = read(&row).settings;
-        let owners = SettingOwners::from_options(row.get(10), &settings);
+        let owners = SettingOwners::from_options(row.get(10));
         all.queues.insert(row.get(0), (settings, owners));
     }
 

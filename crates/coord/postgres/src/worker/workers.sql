@@ -23,7 +23,7 @@ BEGIN
             USING ERRCODE = 'invalid_transaction_state', HINT = 'Run SET default_transaction_isolation = ''read committed'' first.';
     END IF;
     RETURN QUERY SELECT c.id, claim, c.payload, c.attempts, c.max_attempts, c.claim_expires_at
-        FROM {schema}.claim(given_now, ARRAY[queue], ARRAY[worker], ARRAY[claim], ARRAY[max_jobs], 1000, 4194304) c
+        FROM {schema}.claim_many(given_now, ARRAY[queue], ARRAY[worker], ARRAY[claim], ARRAY[max_jobs], 1000, 4194304) c
         WHERE c.request > 0 ORDER BY c.rank;
 END $$;
 

@@ -136,19 +136,6 @@ BEGIN
         ON CONFLICT DO NOTHING;
 END $$;
 
--- Gives the job of a valid claim the option `attempts_per_step` (CP-11).
-CREATE OR REPLACE FUNCTION {schema}.count_attempts_per_step(
-    given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text
-) RETURNS void LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
-AS $$
-BEGIN
-    UPDATE {schema}.jobs j SET options = coalesce(j.options, '{}')::jsonb || '{"attempts_per_step": true}'
-        WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
-            AND j.claim_expires_at >= {schema}.clock(given_now)
-            AND (j.options::json ->> 'attempts_per_step')::boolean IS NOT TRUE;
-END $$;
-
 -- Does what `StepAction::Reopen` says.
 CREATE OR REPLACE FUNCTION {schema}.reopen_steps(job bigint, names text[]) RETURNS void LANGUAGE plpgsql
 AS $$

@@ -13,6 +13,7 @@ const NOTES: Schema = Schema {
     functions: "",
     indexes: &[],
     unrecorded: None,
+    workers: None,
 };
 
 #[tokio::test(flavor = "multi_thread")]

@@ -214,13 +214,13 @@ async fn cj_15_jobs_without_keys_and_journal_call_no_function_of_those() {
         .await
         .unwrap();
     let work = "BEGIN; SET track_functions = 'all'; SELECT esker.enqueue_job('q', 'x') FROM generate_series(1, 3); \
-        SELECT esker.claim_first(NULL, 'q', 7, 'w'), esker.ack_one(NULL, 'q', 1, 7, 'w'); \
-        SELECT esker.claim(NULL, '{q}', '{w}', '{7}', '{2}', 1000, 1000); SELECT esker.ack(NULL, '{q}', '{2}', '{7}', '{w}')";
+        SELECT esker.claim_one(NULL, 'q', 7, 'w'), esker.ack_one(NULL, 'q', 1, 7, 'w'); \
+        SELECT esker.claim_many(NULL, '{q}', '{w}', '{7}', '{2}', 1000, 1000); SELECT esker.ack(NULL, '{q}', '{2}', '{7}', '{w}')";
     client.batch_execute(work).await.unwrap();
     let called = "SELECT string_agg(funcname, ' ' ORDER BY funcname) FROM pg_stat_xact_user_functions \
         WHERE funcname ~ 'ack|claim|change|end|key|settle|stamp'";
     let called: String = client.query_one(called, &[]).await.unwrap().get(0);
-    assert_eq!(called, "ack ack_one claim claim_first");
+    assert_eq!(called, "ack ack_one claim_many claim_one");
     let triggers = "SELECT FROM pg_trigger WHERE tgrelid = 'esker.jobs'::regclass \
         AND tgname NOT IN ('jobs_resume_ids', 'jobs_mark_ids', 'jobs_stamp')";
     assert_eq!(client.execute(triggers, &[]).await.unwrap(), 0);

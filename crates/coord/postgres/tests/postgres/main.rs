@@ -9,7 +9,6 @@ mod clock;
 mod components;
 mod contract;
 mod counters;
-mod current_schema;
 mod dispatching;
 mod failing_over;
 mod faults;

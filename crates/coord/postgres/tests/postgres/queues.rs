@@ -95,14 +95,14 @@ async fn cq_08_jobs_that_cannot_be_claimed_cost_a_claim_nothing() {
     fill_with_a_key(&client, "full").await;
 
     for statement in [
-        "SELECT * FROM esker.claim(NULL, ARRAY['full'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)",
-        "SELECT * FROM esker.claim(NULL, ARRAY['full', 'other'], ARRAY['w', 'v'], ARRAY[1, 2], ARRAY[4, 4], 1000, 4194304)",
+        "SELECT * FROM esker.claim_many(NULL, ARRAY['full'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)",
+        "SELECT * FROM esker.claim_many(NULL, ARRAY['full', 'other'], ARRAY['w', 'v'], ARRAY[1, 2], ARRAY[4, 4], 1000, 4194304)",
         "SELECT * FROM esker.next_ready(NULL, 'full')",
         "SELECT esker.enqueue(NULL, ARRAY['full'], ARRAY[1], ARRAY[NULL]::bigint[], ARRAY[NULL]::bigint[], ARRAY[0], \
             ARRAY[NULL]::bigint[], ARRAY[3], ARRAY[300], ARRAY[5], ARRAY[NULL]::bigint[], ARRAY[NULL]::bigint[], \
             ARRAY['p'::bytea], NULL, ARRAY['skip'], NULL, ARRAY[0], NULL)",
         "INSERT INTO esker.unsettled_keys (queue, serial_key, serial_limit) VALUES ('full', 'hot', 2); \
-            SELECT * FROM esker.claim(NULL, ARRAY['full'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)",
+            SELECT * FROM esker.claim_many(NULL, ARRAY['full'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)",
     ] {
         let (scans, looked) = cost(&mut client, statement).await;
         assert_eq!(scans, 0, "{statement}");
@@ -133,11 +133,11 @@ async fn cq_08_plans_that_were_made_for_empty_tables_stay_right_when_they_fill()
     filler.batch_execute("VACUUM ANALYZE esker.jobs").await.unwrap();
 
     let claim =
-        "SELECT * FROM esker.claim(NULL, ARRAY['full'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)";
+        "SELECT * FROM esker.claim_many(NULL, ARRAY['full'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)";
     let change =
         "INSERT INTO esker.unsettled_keys (queue, serial_key, serial_limit) VALUES ('full', 'hot', 2);";
     let after_change = format!("{change} {claim}");
-    let of_one_job = "SELECT esker.claim_first(NULL, 'full', 7, 'w'), esker.heartbeat(NULL, 'full', 0, 7, 'w', 9), \
+    let of_one_job = "SELECT esker.claim_one(NULL, 'full', 7, 'w'), esker.heartbeat(NULL, 'full', 0, 7, 'w', 9), \
         esker.report(NULL, 'full', 0, 7, 'w', '1'), esker.ack_one(NULL, 'full', 0, 7, 'w'), \
         (SELECT count(*) FROM esker.live_job(0)), (SELECT count(*) FROM esker.dead_job(0))";
 
@@ -168,7 +168,7 @@ async fn cq_08_expired_claims_cost_a_claim_the_same_at_any_number() {
     for (queue, count) in [("few", 22_000), ("many", 88_000)] {
         fill_with_expired_claims(&client, queue, count).await;
         let claim = format!(
-            "SELECT * FROM esker.claim(NULL, ARRAY['{queue}'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)"
+            "SELECT * FROM esker.claim_many(NULL, ARRAY['{queue}'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)"
         );
         let (scans, looked) = cost(&mut client, &claim).await;
         assert_eq!(scans, 0);
@@ -217,7 +217,7 @@ async fn cq_08_earlier_claims_cost_a_claim_nothing() {
 
     let queue = store.queue("burst", QueueOptions::default()).unwrap();
     let claim =
-        "SELECT * FROM esker.claim(NULL, ARRAY['burst'], ARRAY['w'], ARRAY[1], ARRAY[1], 1000, 4194304)";
+        "SELECT * FROM esker.claim_many(NULL, ARRAY['burst'], ARRAY['w'], ARRAY[1], ARRAY[1], 1000, 4194304)";
     let fill = async |count: usize| {
         queue.enqueue_batch(vec!["job"; count]).await.unwrap();
     };
@@ -249,7 +249,7 @@ async fn cq_08_a_claim_that_finds_nothing_only_reads() {
     queue.enqueue("now").await.unwrap();
     assert!(queue.claim_one("holder").await.unwrap().is_some());
     let client = database.client().await;
-    let look = "BEGIN; SELECT * FROM esker.claim(NULL, ARRAY['idle', 'none'], ARRAY['w', 'w'], ARRAY[1, 1], \
+    let look = "BEGIN; SELECT * FROM esker.claim_many(NULL, ARRAY['idle', 'none'], ARRAY['w', 'w'], ARRAY[1, 1], \
         ARRAY[8, 8], 1000, 4194304)";
     client.batch_execute(look).await.unwrap();
     let wrote = client

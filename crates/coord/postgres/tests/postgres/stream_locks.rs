@@ -12,14 +12,6 @@ const OWN_LOCKS: &str =
 const WAITING_SESSIONS: &str = "SELECT count(*) FROM pg_stat_activity \
     WHERE datname = current_database() AND wait_event IN ('advisory', 'transactionid', 'tuple')";
 
-/// The statement with which version 0.1.3 publishes one event to the stream `$1`.
-const RELEASED_PUBLISH: &str = "WITH counted AS (UPDATE esker.streams SET last_offset = last_offset + 1 \
-        WHERE name = $1 AND (timeline <> (SELECT esker.timeline())) IS NOT TRUE \
-        AND (SELECT pg_try_advisory_xact_lock_shared(hashtextextended('\"esker\"' || chr(10) || $1, 0))) \
-        RETURNING last_offset) \
-    INSERT INTO esker.stream_events (stream, event_offset, created_at, payload) \
-    SELECT $1, last_offset, 0, '' FROM counted RETURNING event_offset";
-
 fn publish(function: &str, last: i32) -> String {
     format!("SELECT esker.{function}(n::text, 'x') FROM generate_series(1, {last}) n;")
 }
@@ -35,7 +27,7 @@ async fn begin(database: &Database, sql: &str) -> Client {
     client
 }
 
-/// Appends to the streams from `first` to `last` as a group commit of any version does, and returns those left out.
+/// Appends to the streams from `first` to `last` as a group commit does, and returns those left out.
 async fn skipped(client: &Client, first: i32, last: i32) -> Vec<i32> {
     let sql = "SELECT ARRAY(SELECT u.name::int FROM unnest(names, esker.publish(NULL, 'skip', names, counts, \
             '{}', '{}', '{}', '{}', '{}', NULL)) AS u (name, base) WHERE base IS NULL ORDER BY 1) \
@@ -112,23 +104,8 @@ async fn cs_23_publishers_of_held_streams_wait_in_order_and_delay_no_others() {
     transaction.publish_at_commit("97", "x").await.unwrap();
     let committing = tokio::spawn(transaction.commit());
 
-    let released = database.client().await;
-    assert!(
-        released
-            .query(RELEASED_PUBLISH, &[&"1"])
-            .await
-            .unwrap()
-            .is_empty()
-    );
-    waiting.push(tokio::spawn(async move {
-        released
-            .query_one(RELEASED_PUBLISH, &[&"96"])
-            .await
-            .unwrap()
-            .get(0)
-    }));
     poll_while!(
-        count(&observer, WAITING_SESSIONS).await < 4,
+        count(&observer, WAITING_SESSIONS).await < 3,
         tokio::task::yield_now().await
     );
 

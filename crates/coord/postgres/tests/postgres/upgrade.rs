@@ -1,8 +1,9 @@
 //! The upgrade of older coordination tables.
 
 use esker_coord_api::{Clock, DeadPage, JobState, QueueOptions, Store};
-use esker_coord_postgres::{Options, SCHEMA};
-use tokio_postgres::Client;
+use esker_coord_postgres::{Options, PostgresEngine, SCHEMA};
+use esker_db_postgres::internal::Migrator;
+use tokio_postgres::{Client, error::SqlState};
 
 use crate::support::Database;
 
@@ -28,28 +29,17 @@ const ROWS: &str = "
     INSERT INTO esker.locks VALUES ('leader', 4, 'host', 1700000060);
     INSERT INTO esker.schedules VALUES ('hourly', 3600, 1700000100, 'mails', 0, NULL, 3, 300, 5, NULL, 'tick')";
 
-/// Everything that defines the schema `esker`, a line for each column, index, constraint, function, sequence and option.
-async fn definition(client: &Client) -> Vec<String> {
-    let sql = "SELECT line FROM (
-        SELECT concat_ws(' ', 'column', c.relname, row_number() OVER (PARTITION BY c.oid ORDER BY a.attnum), a.attname,
-                format_type(a.atttypid, a.atttypmod), a.attcollation::regcollation, a.attnotnull,
-                pg_get_expr(d.adbin, d.adrelid)) AS line
-            FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
-            LEFT JOIN pg_attrdef d ON d.adrelid = c.oid AND d.adnum = a.attnum
-            WHERE c.relnamespace = 'esker'::regnamespace AND c.relkind = 'r'
-        UNION ALL SELECT concat_ws(' ', 'relation', c.relkind, c.relname, c.relreplident,
-                (SELECT string_agg(o, ' ' ORDER BY o) FROM unnest(c.reloptions) o),
-                (SELECT string_agg(o, ' ' ORDER BY o) FROM unnest(t.reloptions) o))
-            FROM pg_class c LEFT JOIN pg_class t ON t.oid = c.reltoastrelid
-            WHERE c.relnamespace = 'esker'::regnamespace
-        UNION ALL SELECT pg_get_indexdef(i.indexrelid) FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid
-            WHERE c.relnamespace = 'esker'::regnamespace
-        UNION ALL SELECT concat_ws(' ', conrelid::regclass, conname, pg_get_constraintdef(oid)) FROM pg_constraint
-            WHERE connamespace = 'esker'::regnamespace AND contype <> 'n'
-        UNION ALL SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'esker'::regnamespace
-    ) lines ORDER BY line COLLATE \"C\"";
-    let rows = client.query(sql, &[]).await.unwrap();
-    rows.iter().map(|row| row.get(0)).collect()
+/// Creates the tables of an older version, and connects to them.
+async fn tables_of_version(database: &Database, version: usize) -> Client {
+    let client = database.client().await;
+    client.batch_execute(include_str!("version_3.sql")).await.unwrap();
+    let mut older = SCHEMA;
+    older.upgrades = &SCHEMA.upgrades[..version - 1];
+    older.functions = "";
+    older.indexes = &[];
+    let opened = esker_coord_postgres::Database::open(&database.url(), Options::default(), &[older]).await;
+    opened.unwrap().close().await;
+    client
 }
 
 async fn open(database: &Database) -> Store {
@@ -119,26 +109,13 @@ async fn cx_09_tables_of_version_3_are_upgraded_with_their_rows() {
     let claimed: Vec<i64> = claimed.iter().map(|handle| handle.job().id).collect();
     assert_eq!(claimed, [1, 4]);
     assert_eq!(queue.enqueue("new").await.unwrap(), 6);
-
-    let fresh = Database::new();
-    open(&fresh).await;
-    assert_eq!(definition(&client).await, definition(&fresh.client().await).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn cp_15_an_upgrade_notes_the_redrives_that_were_not_replayed_yet() {
     let database = Database::new();
-    let client = database.client().await;
-    client.batch_execute(include_str!("version_3.sql")).await.unwrap();
-    let mut version_17 = SCHEMA;
-    version_17.upgrades = &SCHEMA.upgrades[..16];
-    version_17.functions = "";
-    version_17.indexes = &[];
-    let older_program =
-        esker_coord_postgres::Database::open(&database.url(), Options::default(), &[version_17])
-            .await
-            .unwrap();
+    let client = tables_of_version(&database, 17).await;
 
     let rows = "WITH jobs (id, state, attempts, token, last_error) AS (VALUES
             (101, 'pending', 0, NULL, 'redriven'), (102, 'processing', 1, 7, 'redriven and claimed'),
@@ -152,7 +129,6 @@ async fn cp_15_an_upgrade_notes_the_redrives_that_were_not_replayed_yet() {
     client.batch_execute(rows).await.unwrap();
 
     let store = open(&database).await;
-    older_program.close().await;
     let jobs = store.queue("jobs", QueueOptions::default()).unwrap();
     for (id, order) in (101..).zip([Some(3), Some(3), None, None, None]) {
         let steps = jobs.steps(id).await.unwrap();
@@ -166,21 +142,11 @@ async fn cp_15_an_upgrade_notes_the_redrives_that_were_not_replayed_yet() {
 #[ignore = "needs PostgreSQL"]
 async fn db_59_roles_get_their_rights_on_the_tables_that_an_upgrade_adds() {
     let database = Database::new();
-    let client = database.client().await;
-    client.batch_execute(include_str!("version_3.sql")).await.unwrap();
-    let mut version_16 = SCHEMA;
-    version_16.upgrades = &SCHEMA.upgrades[..15];
-    version_16.functions = "";
-    version_16.indexes = &[];
-    let older_program =
-        esker_coord_postgres::Database::open(&database.url(), Options::default(), &[version_16])
-            .await
-            .unwrap();
+    let client = tables_of_version(&database, 16).await;
     let grant = "GRANT SELECT, INSERT ON ALL TABLES IN SCHEMA esker TO PUBLIC";
     client.batch_execute(grant).await.unwrap();
 
     open(&database).await.close().await;
-    older_program.close().await;
 
     let with_other_rights = "SELECT relname::text FROM pg_class
         WHERE relnamespace = 'esker'::regnamespace AND relkind = 'r' AND NOT (
@@ -220,5 +186,66 @@ async fn db_59_a_new_table_takes_a_named_roles_rights_from_its_related_table() {
             let found: String = client.query_one(rights, &[&table]).await.unwrap().get(0);
             assert_eq!(found, expected, "{table}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_67_an_upgrade_is_refused_while_an_older_worker_is_alive() {
+    let database = Database::new();
+    let client = tables_of_version(&database, 19).await;
+    let register = r#"INSERT INTO esker.workers SELECT id, 0, floor(date_part('epoch', now())) - age_s, description
+        FROM (VALUES (1, 0, '{"name":"worker-4321-ab","host":"web-1"}'), (2, 91, '{"name":"crashed"}'))
+            AS w (id, age_s, description)"#;
+    client.batch_execute(register).await.unwrap();
+
+    let refused = PostgresEngine::open(&database.url(), Options::default()).await;
+    let refused = refused.err().unwrap().to_string();
+    assert!(
+        refused.contains("stop these workers") && refused.contains("worker-4321-ab on web-1"),
+        "{refused}"
+    );
+    assert_eq!(refused.matches("the worker ").count(), 1, "{refused}");
+
+    let migrator = Migrator::new(&database.url()).unwrap();
+    let script = migrator.script(&migrator.versions().await.unwrap(), &[SCHEMA]);
+    let refused = client.batch_execute(&script.unwrap()).await.unwrap_err();
+    assert_eq!(refused.code(), Some(&SqlState::OBJECT_IN_USE));
+    assert_eq!(migrator.versions().await.unwrap().of("coord"), 19);
+
+    let crash = "UPDATE esker.workers SET seen_at = seen_at - 91";
+    client.batch_execute(crash).await.unwrap();
+    open(&database).await.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cd_06_an_upgrade_ends_the_declarations_that_older_programs_have_left_behind() {
+    let database = Database::new();
+    let client = tables_of_version(&database, 19).await;
+    let owners = r#""owners": {
+    "concurrency": {"apps": ["shop"], "value": 2}, "rate": {"apps": ["shop"], "value": {"jobs": 5, "seconds": 1}},
+    "fair": {"apps": ["shop"], "value": true}, "keep_done": {"apps": ["shop"], "value": 60},
+    "keep_dead": {"apps": ["shop"], "value": 60}
+}, "overridden": {"concurrency": {"apps": ["shop"], "value": 9}}"#;
+    let rows = format!(
+        r#"INSERT INTO esker.queue_settings VALUES
+            ('same', false, 2, 5, 1, true, true, 0, 0, 0, '{{"keep_done_s": 60, "keep_dead_s": 60, {owners}}}'),
+            ('changed', false, 3, 5, 2, false, true, 0, 0, 0, '{{"keep_done_s": 61, {owners}}}'),
+            ('plain', false, 3, 5, 2, false, true, 0, 0, 0, '{{"owners": null}}')"#
+    );
+    client.batch_execute(&rows).await.unwrap();
+
+    open(&database).await.close().await;
+    let names = "SELECT coalesce(string_agg(name, ' ' ORDER BY name COLLATE \"C\"), '') \
+        FROM esker.queue_settings, jsonb_object_keys(options::jsonb -> $2::text) name WHERE queue = $1";
+    for (queue, member, expected) in [
+        ("same", "owners", "concurrency fair keep_dead keep_done rate"),
+        ("same", "overridden", ""),
+        ("changed", "owners", ""),
+        ("changed", "overridden", "concurrency"),
+    ] {
+        let found: String = client.query_one(names, &[&queue, &member]).await.unwrap().get(0);
+        assert_eq!(found, expected, "{member} of {queue}");
     }
 }

@@ -1,4 +1,4 @@
--- The views that end a claimed job (CJ-04, CJ-11). What schema/plain.sql says of its views holds for these too.
+-- The views that end a claimed job (CJ-04, CJ-11).
 
 CREATE VIEW esker_ack_job (id, token, acked_at) AS SELECT NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_ack_job_insert INSTEAD OF INSERT ON esker_ack_job
@@ -17,6 +17,9 @@ BEGIN
     INSERT INTO esker_end_steps
         SELECT NEW.id, 'done', ifnull(NEW.acked_at, CAST(strftime('%s', 'now') AS INTEGER))
         WHERE EXISTS (SELECT 1 FROM esker_job_steps);
+    UPDATE esker_idempotency_keys
+        SET has_ended = true, due_at = CAST(ifnull(NEW.acked_at, strftime('%s', 'now')) + ttl_s AS INTEGER)
+        WHERE job_id = NEW.id AND NOT has_ended;
     DELETE FROM esker_jobs WHERE id = NEW.id;
     DELETE FROM esker_job_payloads WHERE job_id = NEW.id;
     UPDATE esker_job_keys SET waits = 2 WHERE job_id = NEW.id;

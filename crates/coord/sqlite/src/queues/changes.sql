@@ -1,5 +1,3 @@
--- Every file has this view, so that an upgrade can replace it. Only the triggers of journal.sql are optional.
-
 -- Adds a change of a job to the journal of its queue.
 CREATE VIEW esker_add_change (queue_id, job_id, change) AS SELECT NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_add_change_insert INSTEAD OF INSERT ON esker_add_change

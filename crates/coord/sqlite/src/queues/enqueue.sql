@@ -1,8 +1,6 @@
+-- The views that enqueue a job (CJ-04).
 
--- The options of a new job in plain SQL, as of version 15. Stores of versions 12 to 14 have an older view, which this
--- one replaces because SQLite cannot add a column to a view. idempotency.sql has the view's other trigger.
-
-DROP VIEW IF EXISTS esker_enqueue_job;
+-- Checks a job, and rounds its numbers. idempotency.sql has the view's other trigger.
 CREATE VIEW esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts,
     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat,
     serial_key, serial_limit, trace_context, tenant, tenant_limit, attempts_per_step, options,
@@ -62,31 +60,58 @@ BEGIN
             || iif(NEW.attempts_per_step, ',"attempts_per_step":true', ''), 2) || '}', '{}')));
 END;
 
-DROP TRIGGER esker_add_to_batch_insert;
-CREATE TRIGGER esker_add_to_batch_insert INSTEAD OF INSERT ON esker_add_to_batch
+-- Stores a job whose numbers are integers. esker_enqueue_job has checked it.
+CREATE VIEW esker_add_job (queue, payload, priority, max_attempts, delay, run_at, expires_after,
+    visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat,
+    serial_key, serial_limit, trace_context, tenant, tenant_limit, options)
+    AS SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
+    WHERE false;
+CREATE TRIGGER esker_add_job_insert INSTEAD OF INSERT ON esker_add_job
 BEGIN
-    SELECT RAISE(ABORT, 'the options of a job must be a JSON object')
-        WHERE json_type(NEW.options) <> 'object';
-    SELECT RAISE(ABORT, 'a job has no such option; check the names in options') FROM json_each(NEW.options)
-        WHERE type <> 'null' AND key NOT IN (
-            'priority', 'delay', 'run_at', 'expires_after', 'max_attempts', 'visibility_timeout_s',
-            'backoff_base_s', 'dead_letter_retention_s', 'unique_key', 'on_repeat', 'serial_key',
-            'serial_limit', 'tenant', 'tenant_limit', 'attempts_per_step', 'trace_context', 'idempotency_key',
-            'idempotency_ttl_s');
-    INSERT INTO esker_enqueue_job (queue, payload, created_at, priority, delay, run_at, expires_after,
-            max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, unique_key,
-            on_repeat, serial_key, serial_limit, tenant, tenant_limit, attempts_per_step, trace_context,
-            idempotency_key, idempotency_ttl_s)
-        VALUES (NEW.queue, NEW.payload, NEW.created_at,
-            json_extract(NEW.options, '$.priority'), json_extract(NEW.options, '$.delay'),
-            json_extract(NEW.options, '$.run_at'), json_extract(NEW.options, '$.expires_after'),
-            json_extract(NEW.options, '$.max_attempts'), json_extract(NEW.options, '$.visibility_timeout_s'),
-            json_extract(NEW.options, '$.backoff_base_s'),
-            json_extract(NEW.options, '$.dead_letter_retention_s'),
-            json_extract(NEW.options, '$.unique_key'), json_extract(NEW.options, '$.on_repeat'),
-            json_extract(NEW.options, '$.serial_key'), json_extract(NEW.options, '$.serial_limit'),
-            json_extract(NEW.options, '$.tenant'), json_extract(NEW.options, '$.tenant_limit'),
-            json_extract(NEW.options, '$.attempts_per_step'), json_extract(NEW.options, '$.trace_context'),
-            json_extract(NEW.options, '$.idempotency_key'), json_extract(NEW.options, '$.idempotency_ttl_s'));
-    INSERT INTO esker_batch_ids (job_id) SELECT id FROM esker_newest_job;
+    INSERT INTO esker_queues (name)
+        SELECT NEW.queue WHERE NOT EXISTS (SELECT 1 FROM esker_queues WHERE name = NEW.queue);
+    -- A sum that is too large becomes a real number, and the cast makes it the largest time (CX-05).
+    UPDATE esker_job_ids SET standing_id = NULL;
+    INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at, taken_at)
+        SELECT q.id, NEW.unique_key, ifnull(NEW.on_repeat, 'skip'), run_at, CAST(run_at + NEW.expires_after AS INTEGER),
+            NEW.created_at
+        FROM esker_queues q, (SELECT ifnull(NEW.run_at,
+            CAST(NEW.created_at + ifnull(NEW.delay, 0) AS INTEGER)) AS run_at)
+        WHERE q.name = NEW.queue AND NEW.unique_key IS NOT NULL;
+    UPDATE esker_job_ids SET last_id = last_id + 1 WHERE standing_id IS NULL;
+    INSERT INTO esker_job_payloads (job_id, payload)
+        SELECT last_id, CAST(NEW.payload AS BLOB) FROM esker_job_ids
+        WHERE standing_id IS NULL AND length(CAST(NEW.payload AS BLOB)) > 1024;
+    INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s,
+            backoff_base_s, dead_letter_retention_s, created_at, expires_at, payload, in_journal, trace_context, options)
+        SELECT last_id, q.id, iif(ifnull(NEW.serial_key, NEW.tenant) IS NULL, 'pending', 'waiting'), ifnull(NEW.priority, 0), run_at, 0,
+            ifnull(NEW.max_attempts, 3), ifnull(NEW.visibility_timeout_s, 300), ifnull(NEW.backoff_base_s, 5),
+            NEW.dead_letter_retention_s, NEW.created_at, CAST(run_at + NEW.expires_after AS INTEGER),
+            iif(length(CAST(NEW.payload AS BLOB)) > 1024, NULL, CAST(NEW.payload AS BLOB)), q.keeps_journal, NEW.trace_context,
+            NEW.options
+        FROM esker_job_ids, esker_queues q,
+            (SELECT ifnull(NEW.run_at, CAST(NEW.created_at + ifnull(NEW.delay, 0) AS INTEGER)) AS run_at)
+        WHERE q.name = NEW.queue AND standing_id IS NULL;
+    INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, serial_limit, run_at, waits,
+            tenant, tenant_limit, tenant_waits)
+        SELECT id, queue_id, NEW.unique_key, ifnull(NEW.on_repeat, 'skip') = 'skip_until_done', NEW.serial_key,
+            ifnull(NEW.serial_limit, 1), run_at, NEW.serial_key IS NOT NULL,
+            NEW.tenant, NEW.tenant_limit, iif(NEW.tenant IS NOT NULL AND NEW.serial_key IS NULL, 1, NULL)
+        FROM esker_jobs WHERE id = (SELECT last_id FROM esker_job_ids WHERE standing_id IS NULL)
+            AND coalesce(NEW.unique_key, NEW.serial_key, NEW.tenant) IS NOT NULL;
+    INSERT INTO esker_settle_tenant SELECT id, NEW.tenant FROM esker_queues WHERE NEW.tenant IS NOT NULL AND name = NEW.queue;
+    INSERT INTO esker_settle_key SELECT id, NEW.serial_key, ifnull(NEW.serial_limit, 1) FROM esker_queues
+        WHERE name = NEW.queue AND NEW.serial_key IS NOT NULL;
+    INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_queue:' || NEW.queue);
 END;
+
+CREATE VIEW esker_enqueue_delivery (outbox, payload, delay) AS SELECT NULL, NULL, NULL WHERE false;
+CREATE TRIGGER esker_enqueue_delivery_insert INSTEAD OF INSERT ON esker_enqueue_delivery
+BEGIN
+    INSERT INTO esker_check_name (name) VALUES (NEW.outbox);
+    INSERT INTO esker_enqueue_job (queue, payload, delay, max_attempts, visibility_timeout_s)
+        VALUES ('__alkstore_outbox:' || NEW.outbox, NEW.payload, NEW.delay, 5, 60);
+END;
+
+-- The newest job. In the transaction that has enqueued one, it is that job, or the one that has its unique key.
+CREATE VIEW esker_newest_job (id) AS SELECT ifnull(standing_id, last_id) FROM esker_job_ids;

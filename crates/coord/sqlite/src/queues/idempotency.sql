@@ -1,19 +1,4 @@
-
--- Idempotency keys (CJ-32), a part of version 15. What schema/plain.sql says of its views holds here too.
-
-CREATE TABLE esker_idempotency_keys (
-    queue_id INTEGER NOT NULL,
-    idempotency_key TEXT NOT NULL,
-    job_id INTEGER NOT NULL,
-    -- How long the key outlives its job.
-    ttl_s INTEGER NOT NULL,
-    has_ended INTEGER NOT NULL,
-    -- When the key expires if its job has ended, and otherwise when a worker checks that the job exists.
-    due_at INTEGER NOT NULL
-) STRICT;
-CREATE UNIQUE INDEX esker_idempotency_keys_key ON esker_idempotency_keys (queue_id, idempotency_key);
-CREATE INDEX esker_idempotency_keys_due ON esker_idempotency_keys (queue_id, due_at);
-CREATE INDEX esker_idempotency_keys_job ON esker_idempotency_keys (job_id) WHERE NOT has_ended;
+-- Idempotency keys (CJ-32).
 
 -- Stores a job with a key, unless it is a repeat. The view's other trigger checks and stores the job itself.
 CREATE TRIGGER esker_enqueue_job_once INSTEAD OF INSERT ON esker_enqueue_job
@@ -48,13 +33,4 @@ BEGIN
             || '","idempotency_ttl_s":'
             || (SELECT ttl_s FROM esker_idempotency_keys WHERE job_id = id AND NOT has_ended) || '}'
         WHERE NEW.options IS NULL AND id = (SELECT last_id FROM esker_job_ids WHERE standing_id IS NULL);
-END;
-
--- If the claim is not valid, the view's other trigger aborts the whole statement.
-CREATE TRIGGER esker_ack_job_end_key INSTEAD OF INSERT ON esker_ack_job
-WHEN EXISTS (SELECT 1 FROM esker_idempotency_keys WHERE job_id = NEW.id AND NOT has_ended)
-BEGIN
-    UPDATE esker_idempotency_keys
-        SET has_ended = true, due_at = CAST(ifnull(NEW.acked_at, strftime('%s', 'now')) + ttl_s AS INTEGER)
-        WHERE job_id = NEW.id AND NOT has_ended;
 END;

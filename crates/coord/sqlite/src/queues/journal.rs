@@ -11,7 +11,7 @@ use rusqlite::{Connection, params};
 use super::{jobs::find_or_add_queue, with_claimed};
 use crate::{Error, Savepoint, streams::MAX_OFFSET};
 
-const TRIGGERS: &str = include_str!("journal.sql");
+const TRIGGERS: &str = crate::SCHEMA.optional_triggers;
 const HAS_TRIGGERS: &str =
     "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'esker_jobs_begin_in_journal')";
 /// Sets whether the queue `?1` keeps a journal, and writes nothing if it has that setting already.

@@ -1,7 +1,7 @@
 -- The triggers of journals (CJ-15), and the index that finds the changes of a job. They cost each statement that changes jobs a
 -- little, so the first queue that keeps a journal adds them.
 
-CREATE INDEX esker_stream_events_of_job ON esker_stream_events (job_id) WHERE job_id IS NOT NULL;
+CREATE INDEX IF NOT EXISTS esker_stream_events_of_job ON esker_stream_events (job_id) WHERE job_id IS NOT NULL;
 
 CREATE TRIGGER esker_jobs_begin_in_journal AFTER INSERT ON esker_jobs WHEN NEW.in_journal
 BEGIN

@@ -1,4 +1,4 @@
--- The views that keep the rules of keys (CJ-12).
+-- The views that keep the rules of keys (CJ-12). Whoever changes the jobs with a serial key settles the key.
 
 -- Prepares the place for a new job with a unique key. After that, `standing_id` of esker_job_ids is the job that keeps the key
 -- from the new one, or null. A job that runs has a token.

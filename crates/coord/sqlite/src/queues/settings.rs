@@ -167,6 +167,6 @@ fn read(row: &Row<'_>) -> rusqlite::Result<Gate> {
 /// Parses a row of `FIND_WITH_OWNERS` or `ALL_WITH_OWNERS`.
 fn read_with_owners(row: &Row<'_>) -> rusqlite::Result<(Gate, SettingOwners)> {
     let gate = read(row)?;
-    let owners = SettingOwners::from_options(row.get_ref(1)?.as_str_or_null()?, &gate.settings);
+    let owners = SettingOwners::from_options(row.get_ref(1)?.as_str_or_null()?);
     Ok((gate, owners))
 }

@@ -5,7 +5,7 @@
 //! values travel as JSON, and bytes as hexadecimal text.
 //!
 //! Most writes are inserts into views, such as `esker_enqueue_job`, whose triggers do the work. The views are defined
-//! in `schema/plain.sql` and `queues/ack.sql`.
+//! in the SQL files that `schema.rs` lists.
 //!
 //! A *stream* is a log of events, and an *offset* is a position in it. A *consumer* is a named reader whose offset is
 //! saved. A *claim* is a worker's hold on a job until a deadline, identified by a token. To *acknowledge* a claimed job

@@ -1,4 +1,4 @@
--- The views for the steps of jobs (CP-*). What schema/plain.sql says of its views holds for these too.
+-- The views for the steps of jobs (CP-*).
 
 -- Wakes a job that sleeps on a step, if the step has an answer. `sleeps_on` has one name in each line.
 CREATE VIEW esker_wake_job (id, name, woken_at) AS SELECT NULL, NULL, NULL WHERE false;
@@ -46,12 +46,33 @@ BEGIN
         WHERE id = NEW.id AND attempts > 1 AND json_extract(options, '$.attempts_per_step');
 END;
 
--- A dead job lives again, or is gone.
-CREATE TRIGGER esker_dead_jobs_leave_steps AFTER DELETE ON esker_dead_jobs WHEN EXISTS (SELECT 1 FROM esker_job_steps)
+-- Notes a redrive for each of a job's fatal errors that has had none (CP-15). `Note` in Rust has the names.
+CREATE VIEW esker_note_redrive (id, redriven_at) AS SELECT NULL, NULL WHERE false;
+CREATE TRIGGER esker_note_redrive_insert INSTEAD OF INSERT ON esker_note_redrive WHEN NEW.redriven_at IS NOT NULL
 BEGIN
-    UPDATE esker_job_children SET ended = NULL WHERE child_id = OLD.id AND EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id);
-    DELETE FROM esker_job_steps WHERE job_id = OLD.id AND NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id);
-    DELETE FROM esker_job_children WHERE job_id = OLD.id AND NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id);
+    INSERT INTO esker_job_steps (job_id, name, created_at, answered_at, value, begin_order)
+        SELECT job_id, substr(name, 1, length(name) - length('(fatal)')) || '(redriven)',
+            NEW.redriven_at, NEW.redriven_at, value,
+            (SELECT max(max(ifnull(begin_order, 0), ifnull(answer_order, 0))) + 1
+                FROM esker_job_steps WHERE job_id = NEW.id)
+        FROM esker_job_steps
+        WHERE job_id = NEW.id AND name GLOB '* (fatal)' AND value = CAST('true' AS BLOB)
+            AND answer_order IS NULL AND signal_order IS NULL
+        ON CONFLICT DO NOTHING;
+END;
+
+-- A dead job lives again, or is gone. One trigger does all this, because a second would slow down every purge.
+CREATE TRIGGER esker_dead_jobs_leave_steps AFTER DELETE ON esker_dead_jobs
+WHEN EXISTS (SELECT 1 FROM esker_job_steps) AND (EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = OLD.id)
+    OR EXISTS (SELECT 1 FROM esker_job_children WHERE child_id = OLD.id))
+BEGIN
+    UPDATE esker_job_children SET ended = NULL
+        WHERE child_id = OLD.id AND EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id);
+    DELETE FROM esker_job_steps
+        WHERE job_id = OLD.id AND NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id);
+    DELETE FROM esker_job_children
+        WHERE job_id = OLD.id AND NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id);
+    INSERT INTO esker_note_redrive VALUES (OLD.id, (SELECT run_at FROM esker_jobs WHERE id = OLD.id));
 END;
 
 CREATE VIEW esker_check_step (name, value) AS SELECT NULL, NULL WHERE false;

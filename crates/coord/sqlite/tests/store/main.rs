@@ -7,7 +7,6 @@
 
 mod costs;
 mod counters;
-mod current_schema;
 mod idempotency;
 mod joined;
 mod locks;

@@ -7,11 +7,7 @@ use esker_coord_sqlite::{Database, Effects, Options, SCHEMA, Schema, SqliteEngin
 
 use crate::support::queue;
 
-const ORDERS: Schema = Schema {
-    component: "orders",
-    tables: "CREATE TABLE placed (n INTEGER PRIMARY KEY) STRICT",
-    upgrades: &[],
-};
+const ORDERS: Schema = Schema::new("orders", "CREATE TABLE placed (n INTEGER PRIMARY KEY) STRICT");
 
 struct Shop {
     folder: tempfile::TempDir,

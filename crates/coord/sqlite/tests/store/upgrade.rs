@@ -17,6 +17,19 @@ fn old_file(path: &Path) {
     conn.execute_batch(VERSION_1).unwrap();
 }
 
+/// Creates a file with the tables of an older version, and connects to it.
+async fn file_of_version(path: &Path, version: usize) -> Connection {
+    old_file(path);
+    let mut older = SCHEMA;
+    older.upgrades = &SCHEMA.upgrades[..version - 1];
+    older.views = "";
+    Database::open(path, Options::default(), &[older])
+        .unwrap()
+        .close()
+        .await;
+    Connection::open(path).unwrap()
+}
+
 fn open(path: &Path) -> (SqliteEngine, Store) {
     let settings = Settings {
         clock: Clock::manual(NOW),
@@ -231,10 +244,7 @@ async fn store_k04_an_upgrade_keeps_an_apps_own_rows_that_refer_to_jobs() {
 async fn cp_15_an_upgrade_notes_the_redrives_that_were_not_replayed_yet() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("old.db");
-    old_file(&path);
-    let mut version_14 = SCHEMA;
-    version_14.upgrades = &SCHEMA.upgrades[..13];
-    let older_program = Database::open(&path, Options::default(), &[version_14]).unwrap();
+    let file = file_of_version(&path, 14).await;
 
     let rows = "DELETE FROM esker_jobs;
         WITH jobs (id, state, attempts, token, last_error) AS (VALUES
@@ -246,21 +256,84 @@ async fn cp_15_an_upgrade_notes_the_redrives_that_were_not_replayed_yet() {
             SELECT *, (SELECT id FROM esker_queues WHERE name = 'jobs'), 0, 0, 3, 60, 5, 0, x'' FROM jobs;
         INSERT INTO esker_job_steps (job_id, name, created_at, value, begin_order)
             SELECT id, 'pay (fatal)', 0, CAST('true' AS BLOB), 2 FROM esker_jobs";
-    Connection::open(&path).unwrap().execute_batch(rows).unwrap();
+    file.execute_batch(rows).unwrap();
 
     let (_, store) = open(&path);
-    older_program.close().await;
     let jobs = store.queue("jobs", QueueOptions::default()).unwrap();
     for (id, order) in (101..).zip([Some(3), Some(3), None, None, None]) {
         let steps = jobs.steps(id).await.unwrap();
         let note = steps.iter().find(|step| step.name == "pay (redriven)");
         assert_eq!(note.and_then(|note| note.begin_order), order, "job {id}");
     }
-
-    // An older program ends a redrive from a step like this.
-    let forget = "DELETE FROM esker_job_steps WHERE job_id = 101 AND name = 'pay (fatal)'";
-    Connection::open(&path).unwrap().execute_batch(forget).unwrap();
-    assert_eq!(jobs.steps(101).await.unwrap(), []);
-    assert_eq!(jobs.steps(102).await.unwrap().len(), 2);
     store.close().await;
+}
+
+#[tokio::test]
+async fn db_67_an_upgrade_is_refused_while_an_older_worker_is_alive() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("old.db");
+    let file = file_of_version(&path, 16).await;
+    let register = r#"INSERT INTO esker_workers VALUES
+        (1, 0, unixepoch(), '{"name":"worker-4321-ab","host":"web-1"}'), (2, 0, unixepoch() - 91, '{"name":"crashed"}')"#;
+    file.execute_batch(register).unwrap();
+    let script = esker_db_sqlite::script(&file, &[SCHEMA]).unwrap();
+    let upgrade = |path| Database::open(path, Options::default(), &[SCHEMA]);
+
+    let refused = upgrade(&path).unwrap_err().to_string();
+    assert!(
+        refused.contains("stop these workers") && refused.contains("worker-4321-ab on web-1"),
+        "{refused}"
+    );
+    assert_eq!(refused.matches("the worker ").count(), 1, "{refused}");
+    let refused = file
+        .execute_batch(&format!("BEGIN; {script}"))
+        .unwrap_err()
+        .to_string();
+    assert!(refused.contains("stop these workers"), "{refused}");
+    file.execute_batch("ROLLBACK").unwrap();
+
+    // No worker runs on a backup.
+    let backup = folder.path().join("backup.db");
+    let whole = Database::open(&path, Options::default(), &[]).unwrap();
+    assert!(whole.back_up(&backup, |_| true).await.unwrap());
+    whole.close().await;
+    upgrade(&backup).unwrap().close().await;
+
+    file.execute_batch("UPDATE esker_workers SET seen_at = seen_at - 91")
+        .unwrap();
+    file.execute_batch(&format!("BEGIN; {script} ROLLBACK")).unwrap();
+    upgrade(&path).unwrap().close().await;
+}
+
+#[tokio::test]
+async fn cd_06_an_upgrade_ends_the_declarations_that_older_programs_have_left_behind() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("old.db");
+    let file = file_of_version(&path, 16).await;
+    let owners = r#""owners": {
+    "concurrency": {"apps": ["shop"], "value": 2}, "rate": {"apps": ["shop"], "value": {"jobs": 5, "seconds": 1}},
+    "fair": {"apps": ["shop"], "value": true}, "keep_done": {"apps": ["shop"], "value": 60},
+    "keep_dead": {"apps": ["shop"], "value": 60}
+}, "overridden": {"concurrency": {"apps": ["shop"], "value": 9}}"#;
+    let same = r#""concurrency": 2, "rate": {"seconds": 1, "jobs": 5}, "fair": true, "keep_done_s": 60, "keep_dead_s": 60"#;
+    let changed = r#""concurrency": 3, "rate": {"jobs": 5, "seconds": 2}, "fair": false, "keep_done_s": 61"#;
+    for (id, settings) in [(1, same), (2, changed)] {
+        let gate = format!(r#"{{"settings": {{{settings}, {owners}}}}}"#);
+        file.execute("INSERT INTO esker_queue_settings VALUES (?1, ?2)", (id, gate))
+            .unwrap();
+    }
+
+    open(&path).1.close().await;
+    let names = "SELECT ifnull(group_concat(key, ' '), '') FROM esker_queue_settings, json_each(gate, '$.settings.' || ?2) \
+        WHERE queue_id = ?1";
+    let names = |id, member| -> String { file.query_one(names, (id, member), |row| row.get(0)).unwrap() };
+    assert_eq!(
+        [
+            names(1, "owners"),
+            names(1, "overridden"),
+            names(2, "owners"),
+            names(2, "overridden")
+        ],
+        ["concurrency rate fair keep_done keep_dead", "", "", "concurrency"]
+    );
 }

@@ -219,8 +219,8 @@ async fn cx_09_new_tables_are_created_together_with_all_their_indexes() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
-async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_start_again() {
-    const ADDS: &str = "-- additive\nALTER TABLE {schema}.notes ADD stars int";
+async fn db_28_the_program_before_an_upgrade_cannot_open_the_store_again() {
+    const ADDS: &str = "ALTER TABLE {schema}.notes ADD stars int";
     let database = postgres::Database::new();
     let upgrade = async |upgrades| {
         Database::open(
@@ -233,14 +233,12 @@ async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_star
     let old = open(&database, Options::default()).await;
     let add = "INSERT INTO {schema}.notes (text) VALUES (gen_random_uuid())";
     old.write(add, &[]).await.unwrap();
+    old.close().await;
     upgrade(&[ADDS]).await.unwrap().close().await;
-    old.write(add, &[]).await.unwrap();
-    assert_eq!(notes(&open(&database, Options::default()).await).await.len(), 2);
     // The script would fail if it ran again.
-    upgrade(&[ADDS]).await.unwrap().close().await;
-    upgrade(&[ADDS, "SELECT 1"]).await.unwrap().close().await;
-    assert!(matches!(
-        upgrade(&[ADDS]).await,
-        Err(Error::NewerSchema { found: 3, .. })
-    ));
+    assert_eq!(notes(&upgrade(&[ADDS]).await.unwrap()).await.len(), 1);
+    assert_eq!(
+        refused(&database, Options::default(), &[NOTES]).await.to_string(),
+        "the notes tables in schema esker are at version 2, but this build supports only up to 1; use a newer build"
+    );
 }

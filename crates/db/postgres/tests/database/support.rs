@@ -13,6 +13,7 @@ pub(crate) const NOTES: Schema = Schema {
     functions: "",
     indexes: &[],
     unrecorded: None,
+    workers: None,
 };
 
 /// Longer than any test: only wakes end a wait.

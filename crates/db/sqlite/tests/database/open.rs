@@ -37,20 +37,14 @@ async fn cx_09_open_creates_the_file_with_its_pragmas() {
     assert_eq!(fx.db.path(), fx.path());
 }
 
-const V1: Schema = Schema {
-    component: "things",
-    tables: "CREATE TABLE a (x)",
-    upgrades: &[],
-};
+const V1: Schema = Schema::new("things", "CREATE TABLE a (x)");
 const V2: Schema = Schema {
-    component: "things",
-    tables: "CREATE TABLE a (x, y); CREATE TABLE b (x)",
     upgrades: &["CREATE TABLE b (x); ALTER TABLE a ADD y"],
+    ..Schema::new("things", "CREATE TABLE a (x, y); CREATE TABLE b (x)")
 };
 const BROKEN: Schema = Schema {
-    component: "things",
-    tables: "CREATE TABLE b (x); CREATE TABLE b (x)",
     upgrades: &["CREATE TABLE b (x); DROP TABLE a", "CREATE TABLE b (x)"],
+    ..Schema::new("things", "CREATE TABLE b (x); CREATE TABLE b (x)")
 };
 
 #[tokio::test]
@@ -241,17 +235,17 @@ async fn cx_08_a_store_behind_links_flushes_the_log_of_the_real_file() {
     assert_eq!(fs::read(folder.path().join("link.db-wal")).unwrap(), b"");
 }
 
-/// Python has the file open, so a breaking upgrade is refused where the system shows that.
+/// Python has the file open, so an upgrade is refused where the system shows that.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 #[ignore = "needs Python"]
-async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_start_again() {
+async fn db_28_an_upgrade_waits_for_the_older_program_to_stop_and_then_keeps_it_out() {
     use std::{
         io::Read as _,
         process::{Command, Stdio},
     };
 
-    const ADDS: &str = "-- additive\nALTER TABLE note ADD stars INTEGER";
+    const ADDS: &str = "ALTER TABLE note ADD stars INTEGER";
     let fx = Fixture::new();
     let upgrade = |upgrades| open(&fx.path(), &[Schema { upgrades, ..NOTES }]);
     let script = "import sqlite3, sys; c = sqlite3.connect(sys.argv[1]); c.execute('SELECT * FROM note'); print(flush=True); sys.stdin.read()";
@@ -264,15 +258,46 @@ async fn db_28_the_program_before_an_additive_upgrade_keeps_running_and_can_star
     let mut other = python.spawn().unwrap();
     other.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     write_note(&fx.db, 1).await.unwrap();
-    upgrade(&[ADDS]).unwrap().close().await;
-    write_note(&fx.db, 2).await.unwrap();
-    write_note(&upgrade(&[]).unwrap(), 3).await.unwrap();
     #[cfg(not(esker_portable))]
-    assert!(matches!(upgrade(&[ADDS, "SELECT 1"]), Err(Error::InUse(_))));
+    assert!(matches!(upgrade(&[ADDS]), Err(Error::InUse(_))));
+    write_note(&upgrade(&[]).unwrap(), 2).await.unwrap();
     assert!(other.wait().unwrap().success());
-    upgrade(&[ADDS, "DELETE FROM note"]).unwrap().close().await;
-    assert!(matches!(
-        upgrade(&[ADDS]),
-        Err(Error::NewerSchema { found: 3, .. })
-    ));
+    upgrade(&[ADDS]).unwrap().close().await;
+    // The script would fail if it ran again.
+    upgrade(&[ADDS]).unwrap().close().await;
+    assert!(matches!(upgrade(&[]), Err(Error::NewerSchema { found: 2, .. })));
+}
+
+#[tokio::test]
+async fn db_68_an_upgrade_replaces_views_and_triggers_and_keeps_those_of_the_application() {
+    let old = Schema {
+        views: "CREATE VIEW put (x) AS SELECT y FROM a;
+            CREATE TRIGGER put_insert INSTEAD OF INSERT ON put BEGIN INSERT INTO a (x, y) VALUES (NEW.x, 0); END;",
+        optional_triggers: "CREATE TRIGGER watch AFTER INSERT ON a BEGIN INSERT INTO seen VALUES (NEW.y); END;",
+        ..Schema::new("things", "CREATE TABLE a (x, y); CREATE TABLE seen (x)")
+    };
+    let new = Schema {
+        views: "CREATE VIEW put (x, unused) AS SELECT x, NULL FROM b;
+            CREATE TRIGGER put_insert INSTEAD OF INSERT ON put BEGIN INSERT INTO b VALUES (NEW.x + 1); END;",
+        optional_triggers: "CREATE TRIGGER watch AFTER INSERT ON b BEGIN INSERT INTO seen VALUES (NEW.x); END;",
+        upgrades: &["ALTER TABLE a DROP y; ALTER TABLE a RENAME TO b"],
+        ..old
+    };
+    let own = "CREATE TABLE own (x); CREATE VIEW mine AS SELECT x FROM put;
+        CREATE TRIGGER forward AFTER INSERT ON own BEGIN INSERT INTO put (x) VALUES (NEW.x); END;";
+
+    for (optional, seen) in [("", None), (old.optional_triggers, Some(8))] {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.db");
+        open(&path, &[old]).unwrap().close().await;
+        let app = esker_db_sqlite::rusqlite::Connection::open(&path).unwrap();
+        app.execute_batch(&[own, optional].concat()).unwrap();
+
+        open(&path, &[new]).unwrap().close().await;
+        app.execute_batch("INSERT INTO own VALUES (7)").unwrap();
+        let found = app.query_one("SELECT x, (SELECT x FROM seen) FROM mine", [], |row| {
+            row.try_into()
+        });
+        assert_eq!(found, Ok((8, seen)));
+    }
 }

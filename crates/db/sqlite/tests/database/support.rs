@@ -12,13 +12,12 @@ use std::{
 use esker_db_sqlite::{Database, Error, Options, Savepoint, Schema, rusqlite::Connection};
 use tempfile::TempDir;
 
-pub(crate) const NOTES: Schema = Schema {
-    component: "notes",
-    tables: "CREATE TABLE note (n INTEGER PRIMARY KEY, body BLOB) STRICT;
+pub(crate) const NOTES: Schema = Schema::new(
+    "notes",
+    "CREATE TABLE note (n INTEGER PRIMARY KEY, body BLOB) STRICT;
          CREATE TABLE parent (n INTEGER PRIMARY KEY) STRICT;
          CREATE TABLE child (n INTEGER REFERENCES parent DEFERRABLE INITIALLY DEFERRED) STRICT",
-    upgrades: &[],
-};
+);
 
 /// A time budget that no read of a test needs.
 pub(crate) const MINUTE: Duration = Duration::from_mins(1);

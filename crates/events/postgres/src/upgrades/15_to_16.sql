@@ -1,5 +1,3 @@
-
--- additive
 -- A vacuum that cuts off the free end of a table locks it exclusively. That stalls writers, and cancels a dump
 -- on a standby (DB-52). New rows soon fill that space again.
 DO $$

@@ -410,8 +410,9 @@ fn store_k10_merges_never_delay_a_purge() {
 #[test]
 fn store_k04_the_tombstones_of_an_older_version_become_bits() {
     let (sql, upgrade) = (Connection::open_in_memory().unwrap(), SCHEMA.upgrades[8]);
-    sql.execute_batch(SCHEMA.tables.split(upgrade).next().unwrap())
-        .unwrap();
+    let version_9 = "CREATE TABLE esker_events_by_tag (tag); CREATE TABLE esker_event_store (one);
+        CREATE TABLE esker_tag_tombstones (tombstone, flush, seq, kind, time, id_order, tags)";
+    sql.execute_batch(version_9).unwrap();
     let seqs = [1, 7, 8, 7_999, 8_000, 24_005];
     for seq in seqs.iter().chain([&7]) {
         sql.execute(

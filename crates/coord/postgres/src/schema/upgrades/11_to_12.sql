@@ -1,4 +1,3 @@
-
 -- A table in a publication refuses updates unless it has a replica identity (DB-14).
 ALTER TABLE {schema}.queues REPLICA IDENTITY FULL;
 

@@ -1,4 +1,3 @@
-
 -- `options` is JSON with what claims do not search by: `JobExtras` for jobs, and the other `QueueSettings` for queues.
 ALTER TABLE {schema}.jobs ADD options text, ADD tenant text COLLATE "C", ADD tenant_limit bigint;
 ALTER TABLE {schema}.dead_jobs ADD options text;

@@ -1,6 +1,3 @@
--- additive
-
--- Its new arguments have defaults, so the calls of older programs keep working.
 DROP FUNCTION IF EXISTS {schema}.claim(bigint, text[], text[], bigint[], bigint[], bigint, bigint, boolean[]);
 
 -- Claims whose jobs were cancelled. A worker that has left the acknowledgement to another program cannot tell otherwise

@@ -1,4 +1,3 @@
-
 -- The timeline on which each counter last grew (CX-12). A new row gets the store's first one, because a row with its name may
 -- have been lost since. `resumed_at` is the offset to which a stream last jumped.
 DO $$

@@ -1,49 +1,24 @@
--- additive
-
--- The crash that was stored with the end of the job's previous claim: 'process' or 'worker' (CJ-21).
+-- Jobs remember crashes, and have idempotency keys.
 ALTER TABLE esker_jobs ADD COLUMN crash TEXT;
 
--- Notes a redrive for each of a job's fatal errors that has had none (CP-15). `Note` in Rust has the names.
-CREATE VIEW esker_note_redrive (id, redriven_at) AS SELECT NULL, NULL WHERE false;
-CREATE TRIGGER esker_note_redrive_insert INSTEAD OF INSERT ON esker_note_redrive WHEN NEW.redriven_at IS NOT NULL
-BEGIN
-    INSERT INTO esker_job_steps (job_id, name, created_at, answered_at, value, begin_order)
-        SELECT job_id, substr(name, 1, length(name) - length('(fatal)')) || '(redriven)',
-            NEW.redriven_at, NEW.redriven_at, value,
-            (SELECT max(max(ifnull(begin_order, 0), ifnull(answer_order, 0))) + 1
-                FROM esker_job_steps WHERE job_id = NEW.id)
-        FROM esker_job_steps
-        WHERE job_id = NEW.id AND name GLOB '* (fatal)' AND value = CAST('true' AS BLOB)
-            AND answer_order IS NULL AND signal_order IS NULL
-        ON CONFLICT DO NOTHING;
-END;
-
--- A dead job lives again, or is gone. This replaces the trigger of workflows/steps.sql, so that the redrives of older
--- programs are noted too. A second trigger would slow down every purge.
-DROP TRIGGER esker_dead_jobs_leave_steps;
-CREATE TRIGGER esker_dead_jobs_leave_steps AFTER DELETE ON esker_dead_jobs
-WHEN EXISTS (SELECT 1 FROM esker_job_steps) AND (EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = OLD.id)
-    OR EXISTS (SELECT 1 FROM esker_job_children WHERE child_id = OLD.id))
-BEGIN
-    UPDATE esker_job_children SET ended = NULL
-        WHERE child_id = OLD.id AND EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id);
-    DELETE FROM esker_job_steps
-        WHERE job_id = OLD.id AND NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id);
-    DELETE FROM esker_job_children
-        WHERE job_id = OLD.id AND NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id);
-    INSERT INTO esker_note_redrive VALUES (OLD.id, (SELECT run_at FROM esker_jobs WHERE id = OLD.id));
-END;
-
--- An older program redrives from a step before it deletes the later steps, and does not know the new notes.
--- One that stayed would give a step its attempts twice.
-CREATE TRIGGER esker_job_steps_forget_redrive AFTER DELETE ON esker_job_steps
-WHEN OLD.answer_order IS NULL AND OLD.signal_order IS NULL AND OLD.name GLOB '* (fatal)'
-BEGIN
-    DELETE FROM esker_job_steps WHERE job_id = OLD.job_id AND answer_order IS NULL AND signal_order IS NULL
-        AND name = substr(OLD.name, 1, length(OLD.name) - length('(fatal)')) || '(redriven)';
-END;
+CREATE TABLE esker_idempotency_keys (
+    queue_id INTEGER NOT NULL,
+    idempotency_key TEXT NOT NULL,
+    job_id INTEGER NOT NULL,
+    ttl_s INTEGER NOT NULL,
+    has_ended INTEGER NOT NULL,
+    due_at INTEGER NOT NULL
+) STRICT;
+CREATE UNIQUE INDEX esker_idempotency_keys_key ON esker_idempotency_keys (queue_id, idempotency_key);
+CREATE INDEX esker_idempotency_keys_due ON esker_idempotency_keys (queue_id, due_at);
+CREATE INDEX esker_idempotency_keys_job ON esker_idempotency_keys (job_id) WHERE NOT has_ended;
 
 -- Older workers wrote the note of a redrive only when they replayed the job. They took a first attempt that
 -- already had an error for a redrive, so the jobs that are before or in such an attempt get their notes here.
-INSERT INTO esker_note_redrive SELECT id, min(run_at, CAST(strftime('%s', 'now') AS INTEGER)) FROM esker_jobs
-    WHERE last_error IS NOT NULL AND attempts = iif(token IS NULL, 0, 1);
+INSERT INTO esker_job_steps (job_id, name, created_at, answered_at, value, begin_order)
+    SELECT job_id, substr(name, 1, length(name) - length('(fatal)')) || '(redriven)', redriven_at, redriven_at, value,
+        (SELECT max(max(ifnull(begin_order, 0), ifnull(answer_order, 0))) + 1 FROM esker_job_steps WHERE job_id = id)
+    FROM esker_job_steps JOIN (SELECT id, min(run_at, CAST(strftime('%s', 'now') AS INTEGER)) AS redriven_at
+        FROM esker_jobs WHERE last_error IS NOT NULL AND attempts = iif(token IS NULL, 0, 1)) ON id = job_id
+    WHERE name GLOB '* (fatal)' AND value = CAST('true' AS BLOB) AND answer_order IS NULL AND signal_order IS NULL
+    ON CONFLICT DO NOTHING;

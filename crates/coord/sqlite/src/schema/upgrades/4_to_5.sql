@@ -1,14 +1,4 @@
--- Jobs have keys, and queues can keep journals. The views know them, so they are made again. Older files have none.
-DROP VIEW IF EXISTS esker_check_name;
-DROP VIEW IF EXISTS esker_newest_job;
-DROP VIEW IF EXISTS esker_enqueue_job;
-DROP VIEW IF EXISTS esker_enqueue_delivery;
-DROP VIEW IF EXISTS esker_newest_event;
-DROP VIEW IF EXISTS esker_publish_event;
-DROP VIEW IF EXISTS esker_notify_listeners;
-DROP VIEW IF EXISTS esker_saved_offset;
-DROP VIEW IF EXISTS esker_save_offset;
-DROP VIEW IF EXISTS esker_new_events;
+-- Jobs have keys, and queues can keep journals.
 ALTER TABLE esker_job_ids ADD COLUMN standing_id INTEGER;
 ALTER TABLE esker_dead_jobs ADD COLUMN serial_key TEXT;
 ALTER TABLE esker_dead_jobs ADD COLUMN serial_limit INTEGER;
@@ -18,3 +8,16 @@ ALTER TABLE esker_jobs ADD COLUMN trace_context TEXT;
 ALTER TABLE esker_dead_jobs ADD COLUMN in_journal INTEGER;
 ALTER TABLE esker_queues ADD COLUMN keeps_journal INTEGER;
 ALTER TABLE esker_stream_events ADD COLUMN job_id INTEGER;
+CREATE TABLE esker_job_keys (
+    job_id INTEGER PRIMARY KEY,
+    queue_id INTEGER NOT NULL,
+    unique_key TEXT,
+    key_until_done INTEGER,
+    serial_key TEXT,
+    serial_limit INTEGER,
+    run_at INTEGER NOT NULL,
+    waits INTEGER NOT NULL
+) STRICT;
+CREATE UNIQUE INDEX esker_job_keys_unique ON esker_job_keys (queue_id, unique_key) WHERE unique_key IS NOT NULL;
+CREATE INDEX esker_job_keys_serial ON esker_job_keys (queue_id, serial_key, serial_limit, waits, run_at)
+    WHERE serial_key IS NOT NULL;

@@ -1,3 +1,5 @@
+CREATE TABLE esker_secrets (name TEXT PRIMARY KEY, secret BLOB NOT NULL) STRICT, WITHOUT ROWID;
+
 -- A relay's secret key moves out of the stream of its settings. The first key counts. Each event keeps its offset.
 CREATE TEMP TABLE relay_keys AS
 SELECT stream_and_offset, unhex(CAST(payload AS TEXT) ->> '$.change.value.text') AS secret

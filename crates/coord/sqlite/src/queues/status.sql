@@ -1,4 +1,4 @@
--- additive
+-- The views that show a job.
 
 -- The state of a job and its result (CJ-24). Ask for one id.
 CREATE VIEW esker_job_status (id, queue, state, payload, attempts, created_at, ended_at, last_error, result) AS
@@ -10,3 +10,16 @@ CREATE VIEW esker_job_status (id, queue, state, payload, attempts, created_at, e
     UNION ALL SELECT d.id, q.name, 'done', d.payload, d.attempts, d.created_at, d.done_at, d.last_error,
         (SELECT CAST(s.value AS TEXT) FROM esker_job_steps s WHERE s.job_id = d.id AND s.name = '(result)')
     FROM esker_done_jobs d JOIN esker_queues q ON q.id = d.queue_id;
+
+-- The latest report of a job (CJ-26).
+CREATE VIEW esker_job_progress (id, progress) AS SELECT job_id, progress FROM esker_job_reports
+    WHERE EXISTS (SELECT 1 FROM esker_jobs WHERE id = job_id) OR EXISTS (SELECT 1 FROM esker_dead_jobs WHERE id = job_id)
+        OR EXISTS (SELECT 1 FROM esker_done_jobs WHERE id = job_id);
+
+-- Each new report deletes a few whose jobs are gone.
+CREATE TRIGGER esker_job_reports_insert AFTER INSERT ON esker_job_reports
+BEGIN
+    DELETE FROM esker_job_reports
+        WHERE job_id IN (SELECT job_id FROM esker_job_reports WHERE sweep_order > NEW.sweep_order ORDER BY sweep_order LIMIT 8)
+            AND NOT EXISTS (SELECT 1 FROM esker_job_progress WHERE id = job_id);
+END;

@@ -1,4 +1,3 @@
-
 -- The tag index as packed runs (see `tag_index.rs`). Readers still use the rows that an older version wrote.
 ALTER TABLE esker_events_by_tag RENAME TO esker_unpacked_tag_rows;
 

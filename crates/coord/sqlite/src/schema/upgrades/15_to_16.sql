@@ -1,11 +1,21 @@
+-- Consumers remember failures, streams can be deleted, and the waiters for locks take turns.
+CREATE TABLE esker_consumer_failures (
+    stream_id INTEGER NOT NULL,
+    consumer TEXT NOT NULL,
+    saved_offset INTEGER NOT NULL,
+    failure TEXT NOT NULL,
+    PRIMARY KEY (stream_id, consumer)
+) STRICT;
 
--- The lines in which the waiters for locks take turns (CL-05).
+CREATE TABLE esker_deleted_streams (
+    stream_id INTEGER PRIMARY KEY
+) STRICT;
+
 CREATE TABLE esker_lock_waiters (
     name TEXT NOT NULL,
     waiter INTEGER NOT NULL,
     ticket INTEGER NOT NULL,
     expires_at INTEGER NOT NULL,
-    -- 1 from the moment a waiter of this line was overtaken, until this one's next request.
     is_absent INTEGER NOT NULL,
     PRIMARY KEY (name, waiter)
 ) STRICT, WITHOUT ROWID;

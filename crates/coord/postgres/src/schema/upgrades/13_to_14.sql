@@ -1,2 +1,0 @@
-
--- Version 14 only has other functions.

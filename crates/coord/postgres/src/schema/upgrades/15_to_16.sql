@@ -1,3 +1,0 @@
--- additive
-
--- The functions `job_status`, `jobs_with_steps` and `save_steps` are new.
