@@ -60,6 +60,7 @@ pub mod finding;
 pub mod handlers;
 pub mod idempotency;
 pub mod inspecting;
+pub mod job_options;
 pub mod joining;
 pub mod journals;
 pub mod keys;

@@ -1,5 +1,9 @@
 -- Enqueueing many jobs in one call (CJ-25).
 
+-- As `whole_seconds`, for the numbers of JSON, which keep all their digits.
+CREATE OR REPLACE FUNCTION {schema}.exact_seconds(value numeric) RETURNS bigint LANGUAGE plpgsql IMMUTABLE STRICT
+AS $$ BEGIN RETURN least(greatest(ceil(value), -9223372036854775808), 9223372036854775807); END $$;
+
 -- Checks the options of a job in JSON, and adds the defaults. `extras` is the text of the column `options`.
 -- The checks are guarded, because their calls cost more than all the rest.
 CREATE OR REPLACE FUNCTION {schema}.checked_options(
@@ -9,33 +13,51 @@ CREATE OR REPLACE FUNCTION {schema}.checked_options(
 ) LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
-    unknown jsonb;
+    kinds constant jsonb := '{
+        "whole": ["priority", "max_attempts", "serial_limit", "tenant_limit"],
+        "number": ["delay", "run_at", "expires_after", "visibility_timeout_s", "backoff_base_s", "dead_letter_retention_s",
+            "idempotency_ttl_s"],
+        "string": ["unique_key", "on_repeat", "serial_key", "tenant", "idempotency_key", "trace_context"],
+        "boolean": ["attempts_per_step"]}';
+    wrong jsonb;
     tenant text := options ->> 'tenant';
-    tenant_limit bigint := options ->> 'tenant_limit';
-    attempts_per_step boolean := options ->> 'attempts_per_step';
+    tenant_limit bigint;
+    attempts_per_step boolean;
 BEGIN
     IF jsonb_typeof(options) <> 'object' THEN
         RAISE EXCEPTION 'the options of a job must be a JSON object' USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    unknown := jsonb_strip_nulls(options - '{priority,delay,run_at,expires_after,max_attempts,visibility_timeout_s,backoff_base_s,
-        dead_letter_retention_s,unique_key,on_repeat,serial_key,serial_limit,tenant,tenant_limit,attempts_per_step,
-        trace_context,idempotency_key,idempotency_ttl_s}'::text[]);
-    IF unknown <> '{}' THEN
-        RAISE EXCEPTION 'a job has no option "%"', (SELECT min(k) FROM jsonb_object_keys(unknown) k) USING ERRCODE = 'invalid_parameter_value';
+    wrong := jsonb_path_query_first(options, 'strict $.keyvalue() ? (!(
+        @.value.type() == "string" && @.key == $string[*]
+        || @.value.type() == "number" && (@.key == $number[*] || @.key == $whole[*] && @.value.floor() == @.value
+            && @.value >= -9223372036854775808 && @.value <= 9223372036854775807)
+        || @.value.type() == "boolean" && @.key == $boolean[*]
+        || @.value.type() == "null"))', kinds);
+    IF wrong IS NOT NULL THEN
+        RAISE EXCEPTION USING ERRCODE = 'invalid_parameter_value', MESSAGE = coalesce(
+            (SELECT format('%s is invalid: it must be a JSON %s, not %s', wrong ->> 'key',
+                replace(k.key, 'whole', 'number without a fraction'), wrong -> 'value')
+                FROM jsonb_each(kinds) k WHERE k.value @> (wrong -> 'key')),
+            format('a job has no option %s', wrong -> 'key'));
     END IF;
-    priority := coalesce((options ->> 'priority')::bigint, 0);
-    delay := {schema}.whole_seconds((options ->> 'delay')::float8);
-    run_at := {schema}.whole_seconds((options ->> 'run_at')::float8);
-    expires_after := {schema}.whole_seconds((options ->> 'expires_after')::float8);
-    max_attempts := coalesce((options ->> 'max_attempts')::bigint, 3);
-    visibility_timeout_s := coalesce({schema}.whole_seconds((options ->> 'visibility_timeout_s')::float8), 300);
-    backoff_base_s := coalesce({schema}.whole_seconds((options ->> 'backoff_base_s')::float8), 5);
-    dead_letter_retention_s := {schema}.whole_seconds((options ->> 'dead_letter_retention_s')::float8);
+    priority := coalesce((options ->> 'priority')::numeric, 0);
+    delay := {schema}.exact_seconds((options ->> 'delay')::numeric);
+    run_at := {schema}.exact_seconds((options ->> 'run_at')::numeric);
+    expires_after := {schema}.exact_seconds((options ->> 'expires_after')::numeric);
+    max_attempts := coalesce((options ->> 'max_attempts')::numeric, 3);
+    visibility_timeout_s := coalesce({schema}.exact_seconds((options ->> 'visibility_timeout_s')::numeric), 300);
+    backoff_base_s := coalesce({schema}.exact_seconds((options ->> 'backoff_base_s')::numeric), 5);
+    dead_letter_retention_s := {schema}.exact_seconds((options ->> 'dead_letter_retention_s')::numeric);
+    tenant_limit := (options ->> 'tenant_limit')::numeric;
+    attempts_per_step := options ->> 'attempts_per_step';
     unique_key := options ->> 'unique_key';
     on_repeat := coalesce(options ->> 'on_repeat', 'skip');
     serial_key := options ->> 'serial_key';
-    serial_limit := coalesce((options ->> 'serial_limit')::bigint, 1);
+    serial_limit := coalesce((options ->> 'serial_limit')::numeric, 1);
     trace_context := options ->> 'trace_context';
+    IF delay IS NOT NULL AND run_at IS NOT NULL THEN
+        RAISE EXCEPTION 'give delay or run_at, not both' USING ERRCODE = 'invalid_parameter_value';
+    END IF;
     IF (tenant IS NULL) <> (tenant_limit IS NULL) THEN
         RAISE EXCEPTION 'tenant and tenant_limit must be given together' USING ERRCODE = 'invalid_parameter_value';
     END IF;

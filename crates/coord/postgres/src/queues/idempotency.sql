@@ -10,7 +10,7 @@ LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
     key text := options ->> 'idempotency_key';
-    ttl_s bigint := coalesce({schema}.whole_seconds((options ->> 'idempotency_ttl_s')::float8), 86400);
+    ttl_s bigint := coalesce({schema}.exact_seconds((options ->> 'idempotency_ttl_s')::numeric), 86400);
 BEGIN
     IF ttl_s <= 0 THEN
         PERFORM {schema}.check_positive('idempotency_ttl_s', ttl_s);

@@ -88,14 +88,17 @@ BEGIN
         {schema}.check_positive('serial_limit', serial_limit),
         {schema}.check_name('unique key', coalesce(unique_key, 'none')),
         {schema}.check_name('serial key', coalesce(serial_key, 'none'));
-    IF coalesce(on_repeat, '') NOT IN ('skip', 'skip_until_done', 'replace', 'postpone') THEN
+    IF delay IS NOT NULL AND run_at IS NOT NULL THEN
+        RAISE EXCEPTION 'give delay or run_at, not both' USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    IF on_repeat NOT IN ('skip', 'skip_until_done', 'replace', 'postpone') THEN
         RAISE EXCEPTION 'on_repeat is invalid: it must be skip, skip_until_done, replace or postpone, not %', on_repeat
             USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    ids := {schema}.enqueue(given_now, ARRAY[queue], ARRAY[1], ARRAY[delay], ARRAY[run_at], ARRAY[priority],
-        ARRAY[expires_after], ARRAY[max_attempts], ARRAY[visibility_timeout_s], ARRAY[backoff_base_s],
-        ARRAY[dead_letter_retention_s], ARRAY[NULL::bigint], ARRAY[payload],
-        CASE WHEN unique_key IS NOT NULL THEN ARRAY[unique_key] END, ARRAY[on_repeat],
+    ids := {schema}.enqueue(given_now, ARRAY[queue], ARRAY[1], ARRAY[delay], ARRAY[run_at], ARRAY[coalesce(priority, 0)],
+        ARRAY[expires_after], ARRAY[coalesce(max_attempts, 3)], ARRAY[coalesce(visibility_timeout_s, 300)],
+        ARRAY[coalesce(backoff_base_s, 5)], ARRAY[dead_letter_retention_s], ARRAY[NULL::bigint], ARRAY[payload],
+        CASE WHEN unique_key IS NOT NULL THEN ARRAY[unique_key] END, ARRAY[coalesce(on_repeat, 'skip')],
         CASE WHEN serial_key IS NOT NULL THEN ARRAY[serial_key] END, ARRAY[coalesce(serial_limit, 1)], NULL,
         CASE WHEN options IS NOT NULL THEN ARRAY[options] END);
     PERFORM {schema}.wake_own('queue:' || queue);

@@ -15,6 +15,7 @@ mod faults;
 mod idempotency;
 mod inspect;
 mod isolation;
+mod job_options;
 mod joining;
 mod key_locks;
 mod keys;

@@ -27,12 +27,16 @@ CREATE TRIGGER esker_add_to_batch_insert INSTEAD OF INSERT ON esker_add_to_batch
 BEGIN
     SELECT RAISE(ABORT, 'the options of a job must be a JSON object')
         WHERE json_type(NEW.options) <> 'object';
-    SELECT RAISE(ABORT, 'a job has no such option; check the names in options') FROM json_each(NEW.options)
-        WHERE type <> 'null' AND key NOT IN (
-            'priority', 'delay', 'run_at', 'expires_after', 'max_attempts', 'visibility_timeout_s',
-            'backoff_base_s', 'dead_letter_retention_s', 'unique_key', 'on_repeat', 'serial_key',
-            'serial_limit', 'tenant', 'tenant_limit', 'attempts_per_step', 'trace_context', 'idempotency_key',
-            'idempotency_ttl_s');
+    SELECT CASE
+        WHEN key IN ('priority', 'delay', 'run_at', 'expires_after', 'max_attempts', 'visibility_timeout_s',
+            'backoff_base_s', 'dead_letter_retention_s', 'serial_limit', 'tenant_limit', 'idempotency_ttl_s')
+        THEN iif(type IN ('integer', 'real'), NULL, RAISE(ABORT, 'the times, limits and priority of a job must be JSON numbers'))
+        WHEN key IN ('unique_key', 'on_repeat', 'serial_key', 'tenant', 'idempotency_key', 'trace_context')
+        THEN iif(type = 'text', NULL, RAISE(ABORT, 'the keys, tenant, on_repeat and trace_context of a job must be JSON strings'))
+        WHEN key = 'attempts_per_step'
+        THEN iif(type IN ('true', 'false'), NULL, RAISE(ABORT, 'attempts_per_step must be true or false'))
+        ELSE RAISE(ABORT, 'a job has no such option; check the names in options')
+    END FROM json_each(NEW.options) WHERE type <> 'null';
     INSERT INTO esker_enqueue_job (queue, payload, created_at, priority, delay, run_at, expires_after,
             max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, unique_key,
             on_repeat, serial_key, serial_limit, tenant, tenant_limit, attempts_per_step, trace_context,

@@ -20,6 +20,7 @@ BEGIN
         WHERE NEW.delay >= '' OR NEW.run_at >= '' OR NEW.expires_after >= '' OR NEW.visibility_timeout_s >= ''
             OR NEW.backoff_base_s >= '' OR NEW.dead_letter_retention_s >= '' OR NEW.created_at >= ''
             OR NEW.idempotency_ttl_s >= '';
+    SELECT RAISE(ABORT, 'give delay or run_at, not both') WHERE NEW.delay IS NOT NULL AND NEW.run_at IS NOT NULL;
     SELECT RAISE(ABORT, 'idempotency_ttl_s must be positive') WHERE NEW.idempotency_ttl_s <= 0;
     -- Some drivers bind every number as a real. `| 0` makes an integer, which equals no text.
     SELECT RAISE(ABORT, 'priority, max_attempts and serial_limit must be whole numbers')
@@ -33,6 +34,7 @@ BEGIN
     INSERT INTO esker_check_name SELECT NEW.unique_key, true WHERE NEW.unique_key IS NOT NULL;
     INSERT INTO esker_check_name SELECT NEW.serial_key, true WHERE NEW.serial_key IS NOT NULL;
     INSERT INTO esker_check_name SELECT NEW.tenant, true WHERE NEW.tenant IS NOT NULL;
+    INSERT INTO esker_check_name SELECT NEW.trace_context, false WHERE NEW.trace_context IS NOT NULL;
     SELECT RAISE(ABORT,
         'tenant and tenant_limit must be given together, and the limit must be a positive whole number')
         WHERE (NEW.tenant IS NULL) <> (NEW.tenant_limit IS NULL) OR NEW.tenant_limit <> NEW.tenant_limit | 0

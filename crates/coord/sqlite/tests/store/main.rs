@@ -8,6 +8,7 @@
 mod costs;
 mod counters;
 mod idempotency;
+mod job_options;
 mod joined;
 mod locks;
 mod options;
