@@ -113,6 +113,7 @@ impl Task {
 }
 
 /// The remaining tasks, and what the catch-up has learned about the relay.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct CatchUp {
     /// A stack, whose last task is the current one.
     pub(crate) tasks: Vec<Task>,

@@ -295,7 +295,7 @@ impl<'a> Synchronisation<'a> {
             Mode::Client(client) => {
                 client
                     .apply_settings(&*self.store, &mut self.state, log_position)
-                    .await?
+                    .await?;
             }
             Mode::Mirror(mirror) if self.options.direction.uploads() => {
                 mirror
