@@ -1,14 +1,16 @@
-"""The code of the manual and of the examples."""
+"""The code of the manual and of the examples. A page of the latest release runs too, if it differs (REL-06)."""
 
 import re
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from conftest import ROOT
 
 GUIDES = ROOT / "docs/jobs"
+RELEASED = ROOT / "crates/compatibility/examples"
 # The app that a guide's examples share, what runs their jobs after each example, and the end of the script.
 SCAFFOLDS = {
     "python": (
@@ -25,12 +27,25 @@ SCAFFOLDS = {
 
 
 def blocks(page, kind):
-    return re.findall(rf"```{kind}\n(.*?)```", (GUIDES / f"{page}.md").read_text(), re.DOTALL)
+    return re.findall(rf"```{kind}\n(.*?)```", page.read_text(), re.DOTALL) if page.exists() else []
+
+
+def versions(name, *kinds):
+    """Today's guide, and the release's if it has other examples of these kinds."""
+    today, released = GUIDES / f"{name}.md", RELEASED / f"docs/jobs/{name}.md"
+    is_same = all(blocks(today, kind) == blocks(released, kind) for kind in [*kinds, "output"])
+    return [today] if is_same or not released.exists() else [today, released]
+
+
+def page_id(value):
+    if isinstance(value, Path):
+        return f"released-{value.stem}" if value.is_relative_to(RELEASED) else value.stem
+    return None
 
 
 def fragments(page, kind):
     """The examples that need an app. Whole programs and Django's files have tests of their own."""
-    return [code for code in blocks(page, kind) if "App(" not in code and page != "django"]
+    return [code for code in blocks(page, kind) if "App(" not in code and page.stem != "django"]
 
 
 def install(world):
@@ -48,9 +63,9 @@ def stop(worker):
     assert (worker.stdout.read(), worker.wait()) == ("", 0)
 
 
-@pytest.mark.parametrize("page", ["docs/jobs/python.md", "docs/jobs/node.md"])
+@pytest.mark.parametrize("page", versions("python", "python") + versions("node", "js"), ids=page_id)
 def test_work_08_the_first_job_of_a_page_runs_in_seven_lines(world, page):
-    kind, code = re.search(r"```(python|js)\n(.*?)```", (ROOT / page).read_text(), re.DOTALL).groups()
+    kind, code = re.search(r"```(python|js)\n(.*?)```", page.read_text(), re.DOTALL).groups()
     assert len([line for line in code.splitlines() if line]) <= 7
     install(world)
     command = [sys.executable, "jobs.py"] if kind == "python" else ["node", "jobs.mjs"]
@@ -62,7 +77,14 @@ def test_work_08_the_first_job_of_a_page_runs_in_seven_lines(world, page):
 
 @pytest.mark.parametrize(
     ("page", "kind"),
-    [(file.stem, kind) for file in sorted(GUIDES.glob("*.md")) for kind in SCAFFOLDS if fragments(file.stem, kind)],
+    [
+        (page, kind)
+        for name in sorted({file.stem for file in [*GUIDES.glob("*.md"), *RELEASED.glob("docs/jobs/*.md")]})
+        for kind in SCAFFOLDS
+        for page in versions(name, kind)
+        if fragments(page, kind)
+    ],
+    ids=page_id,
 )
 def test_work_08_the_examples_of_a_guide_print_its_output(on_sqlite, page, kind):
     install(on_sqlite)
@@ -76,31 +98,41 @@ def test_work_08_the_examples_of_a_guide_print_its_output(on_sqlite, page, kind)
     assert on_sqlite.sql("SELECT count(*) FROM esker_dead_jobs") == [(done.stdout.count("is dead"),)], done.stderr
 
 
-def test_work_08_the_tests_of_the_guide_pass(on_sqlite, language):
+@pytest.mark.parametrize("page", versions("testing", "python", "js"), ids=page_id)
+def test_work_08_the_tests_of_the_guide_pass(on_sqlite, language, page):
     install(on_sqlite)
     if language == "python":
-        [code] = blocks("testing", "python")
+        [code] = blocks(page, "python")
         command = [sys.executable, "-m", "pytest", "-p", "esker.testing", "test_reminder.py"]
         on_sqlite.environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     else:
-        [code] = blocks("testing", "js")
+        [code] = blocks(page, "js")
         command = ["node", "--test", "reminder.test.mjs"]
     (on_sqlite.folder / command[-1]).write_text(code)
     done = on_sqlite.run(*command)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_work_08_the_node_server_of_the_guide_runs_a_job_and_stops(on_sqlite):
+@pytest.mark.parametrize("page", versions("node", "js"), ids=page_id)
+def test_work_08_the_node_server_of_the_guide_runs_a_job_and_stops(on_sqlite, page):
     install(on_sqlite)
-    [_, code] = blocks("node", "js")
+    [_, code] = blocks(page, "js")
     (on_sqlite.folder / "server.mjs").write_text(code.replace("3000", "0"))
     server = start(on_sqlite, "node", "server.mjs")
     assert server.stdout.readline() == "Hello, Ada\n"
     stop(server)
 
 
-def write_django_guide(world):
-    settings, tasks, workflow, backend = blocks("django", "python")
+def test_rel_06_the_shop_of_the_release_s_readme_runs(on_sqlite):
+    [code] = blocks(RELEASED / "README.md", "python")
+    (on_sqlite.folder / "shop.py").write_text(code)
+    shop = start(on_sqlite, sys.executable, "shop.py")
+    assert shop.stdout.readline() == "Receipt for tea\n"
+    stop(shop)
+
+
+def write_django_guide(world, page=GUIDES / "django.md"):
+    settings, tasks, workflow, backend = blocks(page, "python")
     settings = settings.replace("esker.django.backend.Backend", "shop.backend.ShopBackend")
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": world.url}
     base = f"INSTALLED_APPS = ['django_tasks']\nDATABASES = {{'default': {database}}}\n"
@@ -110,8 +142,9 @@ def write_django_guide(world):
     (world.folder / "shop/backend.py").write_text(backend)
 
 
-def test_work_08_the_django_guide_runs_its_schedule_and_its_workflow(on_sqlite):
-    write_django_guide(on_sqlite)
+@pytest.mark.parametrize("page", versions("django", "python"), ids=page_id)
+def test_work_08_the_django_guide_runs_its_schedule_and_its_workflow(on_sqlite, page):
+    write_django_guide(on_sqlite, page)
     script = """
 from django_tasks import default_task_backend
 from esker.testing import Jobs
@@ -130,8 +163,9 @@ with Jobs(default_task_backend.app()) as jobs:
     assert (done.returncode, done.stdout) == (0, "report for sales\ncharging\nshipping\n"), done.stderr
 
 
-def test_work_64_the_django_guide_runs_its_consumer(on_sqlite):
-    write_django_guide(on_sqlite)
+@pytest.mark.parametrize("page", versions("django", "python"), ids=page_id)
+def test_work_64_the_django_guide_runs_its_consumer(on_sqlite, page):
+    write_django_guide(on_sqlite, page)
     script = """
 from django.db import connection
 from django_tasks import default_task_backend

@@ -1,4 +1,4 @@
-"""The packages, the protocol and the stored jobs of each release keep working. `fixtures/write` recorded them."""
+"""The stored jobs of each release, which `fixtures/write` recorded, and the protocol keep working."""
 
 import gzip
 import json

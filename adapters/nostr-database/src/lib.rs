@@ -154,3 +154,8 @@ fn status(outcome: Outcome) -> Result<SaveEventStatus, DatabaseError> {
     };
     Ok(SaveEventStatus::Rejected(reason))
 }
+
+/// The example of the latest release's page (REL-06).
+#[cfg(doctest)]
+#[doc = include_str!("../../../crates/compatibility/examples/adapters/nostr-database/README.md")]
+struct ReleasedReadme;

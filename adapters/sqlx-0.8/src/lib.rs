@@ -45,3 +45,8 @@ impl ForeignTransaction for Joined<'_> {
         })
     }
 }
+
+/// The example of the latest release's page (REL-06).
+#[cfg(doctest)]
+#[doc = include_str!("../../../crates/compatibility/examples/adapters/sqlx-0.8/README.md")]
+struct ReleasedReadme;

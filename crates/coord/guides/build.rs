@@ -5,10 +5,13 @@
 //!
 //! An `output` block shows what the example before it prints. Each generated test calls `check` with a program's name
 //! and expected output.
+//!
+//! The latest release's guides add those programs that differ from today's (REL-06).
 
 use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
 const GUIDES: &str = "../../../docs/jobs";
+const RELEASED_GUIDES: &str = "../../compatibility/examples/docs/jobs";
 const ENTRY_POINT: &str = "#[tokio::main]\nasync fn ";
 
 /// One `rust` block of a guide.
@@ -31,10 +34,23 @@ struct Program {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed={GUIDES}");
+    let mut programs = read_guides(GUIDES, "work_08_guide")?;
+    let mut released = read_guides(RELEASED_GUIDES, "rel_06_guide")?;
+    released.retain(|old| {
+        !programs
+            .iter()
+            .any(|new| (&new.code, &new.output) == (&old.code, &old.output))
+    });
+    programs.append(&mut released);
+    write_sources(&programs)
+}
+
+/// Returns the programs of a folder's pages. Their names begin with `prefix`.
+fn read_guides(folder: &str, prefix: &str) -> Result<Vec<Program>, Box<dyn Error>> {
+    println!("cargo::rerun-if-changed={folder}");
 
     let mut programs = Vec::new();
-    for entry in fs::read_dir(GUIDES)? {
+    for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let file_name = entry.file_name().to_string_lossy().replace('-', "_");
         let Some(page) = file_name.strip_suffix(".md") else {
@@ -44,13 +60,14 @@ fn main() -> Result<(), Box<dyn Error>> {
         let (whole, fragments): (Vec<_>, Vec<_>) = parse_examples(page, &fs::read_to_string(entry.path())?)
             .into_iter()
             .partition(|example| example.code.contains(ENTRY_POINT));
-        programs.extend(whole.into_iter().map(|example| whole_program(page, example)));
+        let name = format!("{prefix}_{page}");
+        programs.extend(whole.into_iter().map(|example| whole_program(&name, example)));
         if !fragments.is_empty() {
-            programs.push(join_fragments(page, &fragments));
+            programs.push(join_fragments(&name, &fragments));
         }
     }
-    assert!(!programs.is_empty(), "{GUIDES} has no Rust examples");
-    write_sources(&programs)
+    assert!(!programs.is_empty(), "{folder} has no Rust examples");
+    Ok(programs)
 }
 
 fn parse_examples(page: &str, markdown: &str) -> Vec<Example> {
@@ -144,7 +161,7 @@ fn write_sources(programs: &[Program]) -> Result<(), Box<dyn Error>> {
         writeln!(table, "({name:?}, {name}::run),")?;
         writeln!(
             tests,
-            "#[tokio::test] async fn work_08_guide_{name}() {{ check({name:?}, {:?}, {}).await; }}",
+            "#[tokio::test] async fn {name}() {{ check({name:?}, {:?}, {}).await; }}",
             program.output, program.runs_until_signal
         )?;
     }

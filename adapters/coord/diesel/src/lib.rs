@@ -16,3 +16,8 @@ mod statement;
 pub use async_connection::{AsyncConnection, JoinAsync};
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 pub use blocking::{Connection, Join};
+
+/// The example of the latest release's page (REL-06).
+#[cfg(doctest)]
+#[doc = include_str!("../../../../crates/compatibility/examples/adapters/coord/diesel/README.md")]
+struct ReleasedReadme;

@@ -62,3 +62,8 @@ fn foreign(error: DbErr) -> ForeignError {
         source: error.into(),
     }
 }
+
+/// The example of the latest release's page (REL-06).
+#[cfg(doctest)]
+#[doc = include_str!("../../../../crates/compatibility/examples/adapters/coord/sea-orm/README.md")]
+struct ReleasedReadme;

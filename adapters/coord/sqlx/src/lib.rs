@@ -23,3 +23,8 @@ pub trait Connection {
     #[doc(hidden)]
     fn join<'t>(&'t mut self, store: &Store) -> Result<Effects<'t>>;
 }
+
+/// The example of the latest release's page (REL-06).
+#[cfg(doctest)]
+#[doc = include_str!("../../../../crates/compatibility/examples/adapters/coord/sqlx/README.md")]
+struct ReleasedReadme;

@@ -13,7 +13,12 @@ pub struct Statement {
 
 /// The page's statements for a database, in order. Their blocks begin with a comment that names it.
 pub fn statements(database: &str) -> Vec<Statement> {
-    let blocks = PAGE.split("```sql\n").skip(1);
+    statements_of(PAGE, database)
+}
+
+/// Like [`statements`], for another version of the page.
+pub fn statements_of(page: &'static str, database: &str) -> Vec<Statement> {
+    let blocks = page.split("```sql\n").skip(1);
     let blocks = blocks.filter_map(|block| block.split("```").next()?.strip_prefix("-- ")?.split_once('\n'));
     blocks
         .filter(|(name, _)| *name == database)

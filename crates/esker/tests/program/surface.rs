@@ -1,7 +1,6 @@
-//! What the program offers to scripts and other programs. It may grow, but never shrink (REL-02).
+//! The names that the program offers to scripts and other programs (REL-02).
 //!
-//! Each module uses the program from outside and returns one line for each thing that it finds. The files in `tests/surface`
-//! record these lines.
+//! Each module uses the program from outside, and returns a line for each name that it finds.
 
 mod commands;
 mod configuration;
@@ -9,7 +8,13 @@ mod http;
 mod json;
 mod sql;
 
-use std::{collections::BTreeSet, env, fs};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::Write as _,
+    path::PathBuf,
+    process::{Command, Stdio},
+};
 
 use serde_json::Value;
 
@@ -17,35 +22,33 @@ use crate::support::tests_folder;
 
 type Lines = BTreeSet<String>;
 
-/// The lines that are recorded for a part of the surface.
+fn compatibility_file(name: &str) -> PathBuf {
+    tests_folder().join("../../compatibility").join(name)
+}
+
+fn record(part: &str) -> PathBuf {
+    compatibility_file(&format!("names/{part}.txt"))
+}
+
+/// The lines that the latest release has for a part of the surface.
 fn recorded(part: &str) -> Lines {
-    let text = fs::read_to_string(tests_folder().join(format!("surface/{part}.txt"))).unwrap();
+    let text = fs::read_to_string(record(part)).unwrap();
     text.lines().map(str::to_owned).collect()
 }
 
-/// Fails if a recorded line is missing, or if a new one is not recorded. With `ESKER_TEST_SURFACE=record`, it records the new ones.
+/// Fails if a recorded line is missing, and the changelog does not say so.
 fn compare(part: &str, found: &Lines) {
-    let text = |lines: Vec<&String>| {
-        lines
-            .into_iter()
-            .flat_map(|line| [line, "\n"])
-            .collect::<String>()
-    };
-    let recorded = recorded(part);
-    let lost = text(recorded.difference(found).collect());
-    assert!(
-        lost.is_empty(),
-        "programs rely on these, and they are gone:\n{lost}"
-    );
-    if env::var("ESKER_TEST_SURFACE").is_ok_and(|wish| wish == "record") {
-        let file = tests_folder().join(format!("surface/{part}.txt"));
-        return fs::write(file, text(found.iter().collect())).unwrap();
+    let check = Command::new("python3")
+        .args([compatibility_file("check.py"), record(part)])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    for line in found {
+        writeln!(check.stdin.as_ref().unwrap(), "{line}").unwrap();
     }
-    let new = text(found.difference(&recorded).collect());
-    assert!(
-        new.is_empty(),
-        "record these with `ESKER_TEST_SURFACE=record ./test -p esker rel_02`:\n{new}"
-    );
+    let done = check.wait_with_output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stdout));
 }
 
 /// Adds the path and the type of each field in a JSON value. A null shows only that the field exists.
@@ -71,33 +74,37 @@ fn add_fields(lines: &mut Lines, path: &str, value: &Value) {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn rel_02_commands_and_flags_stay() {
     compare("commands", &commands::find());
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn rel_02_configuration_keys_and_variables_stay() {
     compare("configuration", &configuration::find());
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn rel_02_the_json_fields_of_commands_stay() {
     compare("json", &json::find());
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "needs Python; slow"]
 fn rel_02_the_json_fields_of_benchmarks_stay() {
     compare("bench-json", &json::find_in_benchmarks());
 }
 
 #[tokio::test]
+#[ignore = "needs Python"]
 async fn rel_02_routes_documents_and_metrics_stay() {
     compare("http", &http::find(&recorded("http")).await);
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL, Python"]
 async fn rel_02_sql_functions_and_views_stay() {
     compare("sql", &sql::find(&recorded("sql")).await);
 }

@@ -13,7 +13,7 @@ pub(super) fn find() -> Lines {
     let mut command = folder.esker(["config", "--json"]);
     for (key, setting) in folder.json(&["config"]).as_object().unwrap() {
         let value = &setting["value"];
-        add_fields(&mut lines, &format!("key {key}"), value);
+        add_fields(&mut lines, key, value);
         let variable = format!("ESKER_{}", key.to_uppercase().replace('.', "_"));
         command.env(
             variable,
@@ -22,17 +22,14 @@ pub(super) fn find() -> Lines {
     }
     let settings: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
     for (key, setting) in settings.as_object().unwrap() {
-        lines.insert(format!(
-            "variable {} sets {key}",
-            setting["origin"].as_str().unwrap()
-        ));
+        lines.insert(format!("{key} is set by {}", setting["origin"].as_str().unwrap()));
     }
 
     let given = folder.ok(&["lock", "run", "name", "--", "env"]);
     let given = given
         .lines()
         .filter_map(|line| line.strip_prefix("ESKER_")?.split_once('='));
-    lines.extend(given.map(|(name, _)| format!("variable ESKER_{name} is set by lock run")));
+    lines.extend(given.map(|(name, _)| format!("ESKER_{name} is set by lock run")));
     lines
 }
 
@@ -49,7 +46,7 @@ fn add_reference(lines: &mut Lines, reference: &str) {
                     None => format!("{}.", name.trim_matches(['[', ']'])),
                 });
         } else if line.starts_with("- **") {
-            key = format!("key {section}{}", quoted.next().unwrap());
+            key = format!("{section}{}", quoted.next().unwrap());
             lines.insert(key.clone());
         } else if line.starts_with("  Value: ") {
             let choices = quoted.filter(|word| !word.starts_with("ESKER_") && word.parse::<bool>().is_err());

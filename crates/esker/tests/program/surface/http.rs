@@ -60,9 +60,9 @@ fn body(answer: &str) -> &str {
 fn add_metrics(lines: &mut Lines, page: &str) {
     for line in page.lines() {
         if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
-            lines.insert(format!("metric {name_and_type}"));
+            lines.insert(name_and_type.to_owned());
         } else if let Some((series, _)) = line.split_once('}').filter(|_| !line.starts_with('#')) {
-            lines.insert(format!("metric {series}}}"));
+            lines.insert(format!("{series}}}"));
         }
     }
 }
@@ -71,7 +71,8 @@ fn add_metrics(lines: &mut Lines, page: &str) {
 fn add_routes(lines: &mut Lines, relay: &Relay, recorded: &Lines) {
     let known = recorded
         .iter()
-        .filter_map(|line| line.strip_prefix("route ")?.split(' ').next());
+        .filter_map(|line| line.split(' ').next())
+        .filter(|name| name.starts_with('/'));
     let mut paths: Lines = known.map(str::to_owned).collect();
     // Its path depends on `relay.url`, so the source does not spell it out.
     paths.insert("/changes".to_owned());
@@ -84,7 +85,7 @@ fn add_routes(lines: &mut Lines, relay: &Relay, recorded: &Lines) {
                 "",
             );
             if !matches!(answer.split(' ').nth(1), Some("404" | "405")) {
-                lines.insert(format!("route {path} {method}"));
+                lines.insert(format!("{path} {method}"));
             }
         }
     }

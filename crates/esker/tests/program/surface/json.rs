@@ -100,7 +100,11 @@ bench wake --messages 2 --seconds 0.05 --listeners 1
 pub(super) fn find() -> Lines {
     let folder = prepared();
     let mut found = printed_fields(&folder, SCRIPT);
-    add_fields(&mut found, "config .listen", &folder.json(&["config"])["listen"]);
+    add_fields(
+        &mut found,
+        "esker config --json .listen",
+        &folder.json(&["config"])["listen"],
+    );
     found
 }
 
@@ -145,7 +149,7 @@ fn printed_fields(folder: &Folder, script: &str) -> Lines {
             ["queue", "stream", "lock", "schedule", "bench", "role", "invite"].contains(&words[0]);
         let name = words[..=usize::from(has_subcommands)].join(" ");
         for value in Deserializer::from_str(&done.stdout).into_iter::<Value>() {
-            add_fields(&mut found, &format!("{name} "), &value.unwrap());
+            add_fields(&mut found, &format!("esker {name} --json "), &value.unwrap());
         }
     }
     found

@@ -23,8 +23,8 @@ const VIEWS: &str = "
 
 pub(super) async fn find(recorded: &Lines) -> Lines {
     let (folder, database, mut lines) = (Folder::new(), Database::new(), Lines::new());
-    let mut add = |engine: &str, name: &str, part: &str| {
-        let line = format!("{engine} {name} {part}");
+    let mut add = |name: &str, part: &str| {
+        let line = format!("{name} {part}");
         let mut words = MANUAL.split(|letter: char| !letter.is_alphanumeric() && !"_.".contains(letter));
         if recorded.contains(&line) || words.any(|word| word.trim_end_matches('.') == name) {
             lines.insert(line);
@@ -33,11 +33,7 @@ pub(super) async fn find(recorded: &Lines) -> Lines {
 
     folder.ok(&["queue", "enqueue", "mails", "ada", "--store", &database.url()]);
     for row in database.client().await.query(FUNCTIONS, &[]).await.unwrap() {
-        add(
-            "PostgreSQL",
-            &format!("esker.{}", row.get::<_, &str>(0)),
-            row.get(1),
-        );
+        add(&format!("esker.{}", row.get::<_, &str>(0)), row.get(1));
     }
 
     folder.ok(&["queue", "enqueue", "mails", "ada"]);
@@ -48,7 +44,7 @@ pub(super) async fn find(recorded: &Lines) -> Lines {
         .unwrap()
     {
         let (view, column) = row.unwrap();
-        add("SQLite", &view, &format!("column {column}"));
+        add(&view, &format!("column {column}"));
     }
     lines
 }
