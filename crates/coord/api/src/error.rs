@@ -160,7 +160,8 @@ impl Error {
     }
 
     /// A store on one kind of database cannot join a transaction of another (CJ-01).
-    pub(crate) fn not_joined(store: &str, transaction: &str) -> Self {
+    #[doc(hidden)]
+    pub fn not_joined(store: &str, transaction: &str) -> Self {
         let reason = format!("its database is {transaction:?}, but the store's is {store:?}");
         Self::option("the transaction", reason)
     }

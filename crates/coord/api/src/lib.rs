@@ -17,7 +17,7 @@
 //! `queues.rs`, describes the folder's modules.
 //!
 //! `engine.rs` has the public trait `Engine`. A subject's own `engine.rs` has a trait with further, internal methods.
-//! `engine/full.rs` combines those traits into `FullEngine`, and `engine/fallback.rs` adapts an application's own
+//! `engine/full.rs` combines those traits into `Engine`, and `engine/fallback.rs` adapts an application's own
 //! `Engine` to it.
 
 mod admin;
@@ -44,12 +44,13 @@ pub use admin::{
     slices::BulkOperation,
 };
 pub use budget::Budget;
-pub use engine::{Engine, EngineEffects, EngineTransaction, Firing, LockAttempt, NextTime, SavedOffset};
+pub use engine::{Engine, NextTime};
 pub use error::{Error, Result, with_sources};
 pub use esker_db_api::{
     BoxFuture, Channel, Clock, Closed, Outcome, RECONNECTED, Wake, WakeHub, WakeReceiver, sleep,
 };
 pub use locks::{
+    engine::LockAttempt,
     guard::{LockGuard, LockLost},
     lock::Lock,
 };
@@ -57,6 +58,7 @@ pub use name::{LocalName, Name};
 pub use payload::Payload;
 pub use queues::{
     backoff::backoff,
+    checked_job::CheckedJob,
     job::{
         Claim, Claimed, Job, JobState, MAX_EXPIRED_PER_CLAIM, claim_sort_key, death_reason, is_claim_expired,
         is_claimable, is_suspect, last_attempt_error,
@@ -66,7 +68,7 @@ pub use queues::{
     keyed::Enqueued,
     last_error,
     listing::{JobPage, Phase},
-    new_job::{CheckedJob, NewJob, Start},
+    new_job::{NewJob, Start},
     options::{QueueOptions, clamp_limit},
     outbox::Outbox,
     queue::{DeadPage, JobHandle, Queue},
@@ -74,6 +76,7 @@ pub use queues::{
     task::{Task, Tasks},
 };
 pub use schedules::{
+    engine::Firing,
     schedule::{CheckedSchedule, MAX_FIRED, Schedule},
     scheduler::SchedulerOptions,
     spec::{CatchUp, MAX_REPLAYED, Spec},
@@ -81,6 +84,7 @@ pub use schedules::{
 pub use store::Store;
 pub use streams::{
     batch::EventBatch,
+    engine::SavedOffset,
     receiver::EventReceiver,
     status::ConsumerFailure,
     stream::{NewEvent, ReadFrom, Stream, StreamEvent},
@@ -88,6 +92,7 @@ pub use streams::{
 pub use tokio_util::sync::CancellationToken;
 pub use transactions::{
     effects::Effects,
+    engine::{EngineEffects, EngineTransaction},
     foreign,
     foreign::{ForeignError, ForeignTransaction},
     transaction::Transaction,
@@ -128,7 +133,6 @@ pub mod internal {
             },
             tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
         },
-        engine::full::FullEngine,
         locks::{
             engine::{
                 LockEngine, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S,
@@ -137,18 +141,20 @@ pub mod internal {
             guard::{GuardRequest, leave_to_expire},
         },
         queues::{
+            checked_job::JobExtras,
             claim_end::{ClaimEnd, Crash},
             engine::QueueEngine,
             exchange::{
                 Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob, is_spared,
             },
-            extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
             idempotency::MIN_KEY_CHECK_INTERVAL_S,
+            job_options::JobOptions,
             keyed::KeyKind,
             outbox::queue_or_outbox,
             owners::{Owners, Setting, SettingOwners, SettingsEdit},
+            settings_column::{settings_from_options, settings_to_options},
         },
-        schedules::{engine::ScheduleEngine, scheduler::fire_due_schedules},
+        schedules::{engine::ScheduleEngine, schedule::ScheduleOptions, scheduler::fire_due_schedules},
         streams::{
             batch::{OffsetAdvance, advance_offset},
             engine::{ConsumerDeletion, StoredConsumer, StoredFailure, StreamEngine},
@@ -156,6 +162,7 @@ pub mod internal {
             receiver::{count_missed, failed_reads, next_buffered},
             status::{ConsumerQuery, ConsumerStatus, MAX_LISTED_CONSUMERS, slowest_consumers},
         },
+        transactions::engine::TransactionEngine,
         wakes::engine::WakeEngine,
         worker::{
             attempt::{facts::FailureObserver, result_waits::ResultWait},
@@ -186,7 +193,7 @@ pub mod internal {
     };
 
     /// Returns the engine behind a store.
-    pub fn engine(store: &crate::Store) -> &dyn FullEngine {
+    pub fn engine(store: &crate::Store) -> &dyn crate::Engine {
         &*store.0
     }
 

@@ -2,19 +2,20 @@
 //!
 //! A *claim* is a worker's exclusive hold on a job, for a limited time.
 //!
-//! - `queue.rs`, `outbox.rs` and `task.rs`: the handles. `new_job.rs` and `job.rs`: a job before and after its enqueue.
-//! - `extras.rs`: the options of a job that share one column.
+//! - `queue.rs`, `outbox.rs` and `task.rs`: the handles.
+//! - `new_job.rs`, `checked_job.rs` and `job.rs`: a job before, during and after its enqueue. `job_options.rs` validates it.
 //! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
 //! - `exchange.rs` and `claim_end.rs`: how a worker's claims begin and end.
 
 pub(crate) mod backoff;
+pub(crate) mod checked_job;
 pub(crate) mod claim_end;
 pub(crate) mod engine;
 pub(crate) mod exchange;
-pub(crate) mod extras;
 pub(crate) mod idempotency;
 pub(crate) mod job;
 pub(crate) mod job_keys;
+pub(crate) mod job_options;
 pub(crate) mod journal;
 pub(crate) mod keyed;
 pub mod last_error;
@@ -26,6 +27,7 @@ pub(crate) mod owners;
 pub(crate) mod queue;
 mod serialize;
 pub(crate) mod settings;
+pub(crate) mod settings_column;
 pub(crate) mod task;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod telemetry;

@@ -11,7 +11,6 @@ use esker_db_api::internal::Instant;
 use crate::{
     Effects, Engine, Error, ForeignTransaction, Inspection, LocalName, Lock, LockAttempt, Name, NewJob,
     Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver,
-    engine::{fallback::Fallback, full::FullEngine},
     locks::{cleanup::Cleanups, lock::unique_owner, waiter::Waiter},
     queues::options::{ceil_seconds, positive},
     transactions::effects::Within,
@@ -24,19 +23,15 @@ use crate::{
 /// [`InvalidName`](crate::Error::InvalidName), [`ReservedName`](crate::Error::ReservedName) or
 /// [`InvalidOption`](crate::Error::InvalidOption).
 #[derive(Clone)]
-pub struct Store(pub(crate) Arc<dyn FullEngine>, pub(crate) Cleanups);
+pub struct Store(pub(crate) Arc<dyn Engine>, pub(crate) Cleanups);
 
 impl Store {
-    /// Creates a store backed by `engine`.
+    /// Creates a store on one of Esker's engines.
     pub fn new(engine: impl Engine) -> Self {
-        let engine = Arc::new(engine);
-        // Esker's own engines also implement the internal calls. `Fallback` provides those for any other engine.
-        let full = Arc::clone(&engine).into_full();
-        Self::on(full.unwrap_or_else(|| Arc::new(Fallback(engine))))
+        Self::on(Arc::new(engine))
     }
 
-    /// Creates a store on an engine that already has the internal calls.
-    pub(crate) fn on(engine: Arc<dyn FullEngine>) -> Self {
+    pub(crate) fn on(engine: Arc<dyn Engine>) -> Self {
         Self(engine, Cleanups::default())
     }
 
@@ -47,8 +42,7 @@ impl Store {
 
     /// Returns the engine if it is of type `T`.
     pub fn engine<T: Engine>(&self) -> Option<&T> {
-        // `released` returns the engine as it was passed to `new`, without a `Fallback` around it.
-        let engine: &dyn Any = self.0.released();
+        let engine: &dyn Any = &*self.0;
         engine.downcast_ref()
     }
 

@@ -3,5 +3,6 @@
 //! `effects.rs` has those changes. `foreign.rs` joins the transactions of other libraries.
 
 pub(crate) mod effects;
+pub(crate) mod engine;
 pub mod foreign;
 pub(crate) mod transaction;

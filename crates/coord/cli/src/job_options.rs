@@ -1,13 +1,11 @@
 //! The options of a job, for each command that enqueues one.
 
-use std::time::Duration;
-
-use esker_coord::{NewJob, Payload};
+use esker_coord_api::internal::JobOptions;
 use esker_db_api::internal::parse_seconds;
 
 /// The options of a job, however it is enqueued.
 #[derive(Debug, clap::Args)]
-pub(crate) struct JobOptions {
+pub(crate) struct JobFlags {
     /// Jobs with a higher priority are claimed first
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
     priority: i64,
@@ -15,8 +13,8 @@ pub(crate) struct JobOptions {
     #[arg(long, visible_alias = "max-attempts", value_name = "N")]
     attempts: Option<i64>,
     /// The time until a ready job expires if no worker claims it
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>)]
-    expires: Option<u64>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>)]
+    expires: Option<i64>,
     /// Count the attempts for each step that the job saves
     #[arg(long)]
     attempts_per_step: bool,
@@ -28,22 +26,16 @@ pub(crate) struct JobOptions {
     tenant_limit: Option<i64>,
 }
 
-impl JobOptions {
-    /// Creates a job with these options.
-    pub(crate) fn job(&self, payload: Payload) -> NewJob {
-        let mut job = NewJob::new(payload).priority(self.priority);
-        if let Some(attempts) = self.attempts {
-            job = job.max_attempts(attempts);
+impl JobFlags {
+    pub(crate) fn options(&self) -> JobOptions {
+        JobOptions {
+            priority: Some(self.priority),
+            max_attempts: self.attempts,
+            expires_after: self.expires,
+            attempts_per_step: Some(self.attempts_per_step),
+            tenant: self.tenant.clone(),
+            tenant_limit: self.tenant_limit,
+            ..JobOptions::default()
         }
-        if let Some(seconds) = self.expires {
-            job = job.expires_in(Duration::from_secs(seconds));
-        }
-        if self.attempts_per_step {
-            job = job.attempts_per_step();
-        }
-        if let Some((tenant, limit)) = self.tenant.as_ref().zip(self.tenant_limit) {
-            job = job.tenant(tenant, limit);
-        }
-        job
     }
 }

@@ -6,7 +6,7 @@
 use clap::{ArgMatches, FromArgMatches as _};
 use esker_coord::{CancellationToken, NewEvent, Payload, WorkOptions};
 
-use crate::{commands::queue::EnqueueArgs, job_options::JobOptions};
+use crate::{commands::queue::EnqueueArgs, job_options::JobFlags};
 
 /// Fails if the command could create a store, and any store would refuse its arguments.
 pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
@@ -22,7 +22,7 @@ pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
 
     match (noun, verb) {
         ("queue", "enqueue") => {
-            let job = EnqueueArgs::from_arg_matches(args)?.job(Payload::new(""));
+            let job = EnqueueArgs::from_arg_matches(args)?.options().job("")?;
             let queue = open().await?.inspected_queue(required("queue"))?;
             queue.enqueue(job).await?;
         }
@@ -47,7 +47,7 @@ pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
         // Only the name is tested. The owner `trial` and the lifetime of 1 second are placeholders.
         ("lock", "run") => drop(open().await?.try_lock(required("name"), "trial", 1).await?),
         ("schedule", "add") => {
-            let job = JobOptions::from_arg_matches(args)?.job(Payload::new(""));
+            let job = JobFlags::from_arg_matches(args)?.options().job("")?;
             open()
                 .await?
                 .schedule(required("name"), required("spec"), required("queue"), job)

@@ -1,44 +1,30 @@
-//! `MemoryEngine`, and its implementation of the public `Engine` trait. The internal traits are implemented in the
-//! `engine.rs` of each folder.
+//! The engine in memory. Its calls are in the `engine.rs` of each subject's folder.
 //!
-//! An *engine* is a backend of the coordination store, which has job queues, streams, locks and schedules. This one
-//! keeps them all in one `State`. An operation runs under the state's mutex during its call, and returns a finished
-//! future. Only `write_holding` can wait, for an open transaction. A handle is *attached* until it is closed.
-//!
-//! A *wake* is a hint to the listeners of a channel that they should read again. `channels::queue` wakes the workers
-//! that wait for jobs, and `channels::taken` makes workers check whether they have lost a claimed job. A *claim* is a
-//! worker's exclusive, temporary hold on a job. A *journal* is a stream that records every state change of a queue's
-//! jobs. A *fence* is a fencing token: a number that increases whenever a free or expired lock is acquired.
+//! An operation runs under the state's mutex during its call, and returns a finished future. Only `write_holding` can wait, for
+//! an open transaction.
 
-use std::{any::Any, future::ready, ops::RangeInclusive, sync::Arc};
+use std::{future::ready, sync::Arc};
 
 use esker_coord_api::{
-    BoxFuture, ChangedTo, Channel, Claim, Controls, DeadPage, Engine, EngineTransaction, Error, Firing,
-    Inspection, Job, JobChange, JobPage, JobState, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload,
-    ReadFrom, Result, SavedOffset, Step, StepCall, StepReply, StreamEvent, WakeHub, WakeReceiver, channels,
-    internal::{FullEngine, StepReset},
+    BoxFuture, ChangedTo, Channel, Claim, Engine, Error, JobChange, JobState, Name, NextTime, Payload,
+    Result, WakeHub, channels,
 };
 use tokio::sync::oneshot;
 
 use crate::{
     Options,
-    admin::inspect::inspect,
     queues::Jobs,
     state::{Shared, State},
-    transactions::{
-        lock_manager::{AfterWork, Resource},
-        transaction::MemoryTransaction,
-    },
-    workflows::steps,
+    transactions::lock_manager::{AfterWork, Resource},
 };
 
 /// A handle on a store in memory. The store lives until its last handle is dropped.
 pub struct MemoryEngine {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     /// Identifies this handle among those of the store.
-    number: u64,
+    pub(crate) number: u64,
     /// The listeners of this handle.
-    hub: WakeHub,
+    pub(crate) hub: WakeHub,
 }
 
 impl MemoryEngine {
@@ -197,61 +183,9 @@ impl Drop for MemoryEngine {
     }
 }
 
-impl FullEngine for MemoryEngine {
-    /// Returns this engine as the public trait, without the internal calls.
-    fn released(&self) -> &dyn Engine {
-        self
-    }
-}
-
 impl Engine for MemoryEngine {
-    // Implements the public methods that only forward to internal ones, such as `enqueue`.
-    esker_coord_api::derived_engine_calls!();
-
     fn kind(&self) -> &'static str {
         "memory"
-    }
-
-    fn notify(&self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
-        self.write(|_, _, wakes| wakes.push(channels::notify(&channel)))
-    }
-
-    fn listen(&self, channel: Channel) -> BoxFuture<'_, Result<WakeReceiver>> {
-        self.view(|_, _| self.hub.listen(channel))
-    }
-
-    fn wake_here(&self, channel: &Channel) {
-        self.hub.wake(channel);
-    }
-
-    fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        let resource = Resource::Stream(stream.clone());
-        self.write_holding(
-            vec![resource],
-            Some(channels::stream(&stream)),
-            move |state, now| {
-                let publish = |event| state.streams.publish(&stream, event, now);
-                events.into_iter().map(publish).collect()
-            },
-        )
-    }
-
-    fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
-        self.view(|state, _| state.streams.read(&stream, &from, limit))
-    }
-
-    fn save_offset(
-        &self,
-        stream: Name,
-        consumer: LocalName,
-        offset: i64,
-        from: RangeInclusive<i64>,
-    ) -> BoxFuture<'_, Result<SavedOffset>> {
-        self.write(|state, _, _| state.streams.save_offset(&stream, consumer, offset, &from))
-    }
-
-    fn get_offset(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
-        self.view(|state, _| state.streams.offset(&stream, &consumer))
     }
 
     fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
@@ -262,196 +196,6 @@ impl Engine for MemoryEngine {
                 .or_insert(new)
                 .clone()
         })
-    }
-
-    fn trim_to(&self, stream: Name, horizon: i64) -> BoxFuture<'_, Result<u64>> {
-        self.write(|state, _, _| state.streams.trim_to(&stream, horizon))
-    }
-
-    fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
-        self.write(|state, now, wakes| {
-            claims
-                .iter()
-                .map(|claim| ack(&mut state.jobs, &queue, claim, now, wakes))
-                .collect()
-        })
-    }
-
-    fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |jobs, now| {
-            let deadline = now.saturating_add(extend);
-            let before = jobs
-                .held(&queue, &claim, now)
-                .and_then(|job| job.claim_expires_at.replace(deadline));
-            // If the claim now ends earlier, the job may become claimable sooner.
-            before.is_some_and(|before| deadline < before)
-        })
-    }
-
-    fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, now, wakes| {
-            wakes.push(channels::schedules());
-            state.schedules.pause(&name, paused, now)
-        })
-    }
-
-    fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
-        self.view(|state, _| {
-            // The result has each queue's settings, which are part of its gate, and the paused schedules.
-            let mut controls = Controls::default();
-            controls.queues.extend(
-                state
-                    .jobs
-                    .gates
-                    .iter()
-                    .map(|(name, gate)| (name.to_string(), gate.settings)),
-            );
-            let paused = state.schedules.all().filter(|scheduled| scheduled.is_paused);
-            controls
-                .paused_schedules
-                .extend(paused.map(|scheduled| scheduled.schedule.name.to_string()));
-            controls
-        })
-    }
-
-    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
-        self.view(|state, now| state.jobs.live(&queue, page, now))
-    }
-
-    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
-        // A step is a named part of a job whose result is saved, so that later attempts skip it.
-        let resources = steps::resources(&call);
-        // No channel is named, because `State::change` wakes the queues of the jobs that the step affects.
-        let reply = self.write_holding(resources, None, move |state, now| {
-            state.jobs.step(&call, now).ok_or_else(|| call.unknown())
-        });
-        Box::pin(async move { reply.await? })
-    }
-
-    fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Vec<Step>>> {
-        self.view(|state, _| state.jobs.steps_after(&queue, job, &after))
-    }
-
-    fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, _, wakes| cancel(&mut state.jobs, &queue, id, wakes))
-    }
-
-    fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
-        self.view(|state, _| state.jobs.get(&queue, id).cloned())
-    }
-
-    fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.write(|state, now, wakes| {
-            // `moved` counts the jobs that became dead. `|_| true` selects all jobs of the queue.
-            let moved = state.jobs.sweep(&queue, now, |_| true);
-            if moved > 0 {
-                wakes.extend([channels::taken(&queue), channels::queue(&queue)]);
-            }
-            moved
-        })
-    }
-
-    fn keep_journal(&self, queue: Name, keep: bool) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, _, _| state.jobs.keep_journal(queue, keep))
-    }
-
-    fn job_changes(&self, queue: Name, job: i64, after: i64) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
-        self.view(move |state, _| {
-            let journal = Name::journal(&queue);
-            let changes = state.streams.after(&journal, after);
-            let of_job = |event: &&StreamEvent| {
-                let change = event.payload_as::<JobChange>();
-                change.is_ok_and(|change| change.job == job)
-            };
-            changes.filter(of_job).cloned().collect()
-        })
-    }
-
-    fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, now, wakes| {
-            let is_valid = add_report(state, &queue, &claim, &report, now, wakes);
-            if is_valid {
-                state.jobs.set_progress(claim.id, report);
-            }
-            is_valid
-        })
-    }
-
-    fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
-        self.view(|state, now| {
-            let at = state.jobs.next_ready(&queue, now)?;
-            Some(NextTime::new(at, now))
-        })
-    }
-
-    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
-        self.view(|state, _| state.jobs.dead(&queue, page))
-    }
-
-    fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.write(|state, now, wakes| {
-            // Make all dead jobs of the queue pending again.
-            let redriven = state.jobs.redrive(&queue, now, &StepReset::default(), |_| true);
-            wakes.extend((redriven > 0).then(|| channels::queue(&queue)));
-            redriven
-        })
-    }
-
-    fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.write(|state, _, _| state.jobs.purge(&queue))
-    }
-
-    fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {
-        self.write(|state, now, _| state.locks.take(&name, owner, ttl, now))
-    }
-
-    fn renew_lock(&self, name: Name, fence: i64, ttl: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, now, _| state.locks.renew(&name, fence, ttl, now))
-    }
-
-    fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, now, wakes| state.locks.release(&name, fence, now, wakes))
-    }
-
-    fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, _, wakes| {
-            let removed = state.schedules.remove(&name);
-            wakes.extend(removed.then(channels::schedules));
-            removed
-        })
-    }
-
-    fn fire_schedules(&self, lock: Name, fence: i64) -> BoxFuture<'_, Result<Firing>> {
-        self.write(|state, now, wakes| {
-            if !state.locks.is_held(&lock, fence, now) {
-                return Firing::LockLost;
-            }
-            let fired = state.schedules.fire(&mut state.jobs, now);
-            wakes.extend(fired.iter().map(channels::queue));
-            Firing::Fired {
-                jobs: fired.len() as u64,
-                next: state.schedules.next().map(|at| NextTime::new(at, now)),
-                unknown: Vec::new(),
-            }
-        })
-    }
-
-    fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.view(inspect)
-    }
-
-    fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {
-        let (shared, number) = (self.shared.clone(), self.number);
-        self.view(move |_, _| {
-            let transaction: Box<dyn EngineTransaction> = Box::new(MemoryTransaction::new(shared, number));
-            transaction
-        })
-    }
-
-    fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
-        // There is no database transaction to continue. Other in-memory components pass `()`, and get a new one.
-        held.is::<()>()
-            .then(|| Box::new(MemoryTransaction::new(self.shared.clone(), self.number)) as _)
     }
 
     fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {
@@ -465,5 +209,9 @@ impl Engine for MemoryEngine {
     fn close(&self) -> BoxFuture<'_, ()> {
         self.shared.detach(self.number);
         Box::pin(ready(()))
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
     }
 }

@@ -3,6 +3,7 @@
 //! A *fence* is a fencing token: a number that increases whenever a free or expired lock is acquired. Waiters take
 //! turns in a *line*, which `line.rs` manages.
 
+mod engine;
 mod line;
 
 use std::collections::BTreeMap;

@@ -31,10 +31,9 @@ mod maintenance;
 use std::collections::{BTreeMap, BTreeSet};
 
 use esker_coord_api::{
-    Budget, Claim, DeadPage, Gate, Job, JobPage, JobState, Name, Phase, Repeat, clamp_limit, death_reason,
-    internal::{
-        Activity, CLOCK_TOLERANCE, ClaimEnd, Crash, FullJob, ItemSize, JobExtras, SettingOwners, StepReset,
-    },
+    Budget, CheckedJob, Claim, DeadPage, Gate, Job, JobPage, JobState, Name, Phase, Repeat, clamp_limit,
+    death_reason,
+    internal::{Activity, CLOCK_TOLERANCE, ClaimEnd, Crash, ItemSize, JobExtras, SettingOwners, StepReset},
     is_claim_expired, last_attempt_error, last_error,
 };
 
@@ -130,7 +129,7 @@ impl Jobs {
 
     /// Stores a job, unless it repeats an idempotency key or yields to the holder of its unique key (CJ-12). Returns
     /// the id of the job that remains.
-    pub(crate) fn enqueue(&mut self, queue: &Name, job: FullJob, now: i64) -> i64 {
+    pub(crate) fn enqueue(&mut self, queue: &Name, job: CheckedJob, now: i64) -> i64 {
         if let Some(first) = self.idempotency_keys.first_job(queue, &job, now) {
             return first;
         }
@@ -145,7 +144,7 @@ impl Jobs {
     }
 
     /// Decides whether a new job is stored, or yields to the job that has its unique key.
-    pub(crate) fn placement(&self, queue: &Name, job: &FullJob, now: i64) -> Placement {
+    pub(crate) fn placement(&self, queue: &Name, job: &CheckedJob, now: i64) -> Placement {
         let Some((key, _)) = job.keys.unique() else {
             return Placement::New(None);
         };
@@ -626,8 +625,7 @@ pub(crate) fn is_past_retention(job: &Job, now: i64) -> bool {
 }
 
 impl Row {
-    pub(crate) fn new(id: i64, queue: Name, full: FullJob, now: i64) -> Self {
-        let FullJob { job: new, extras, .. } = full;
+    pub(crate) fn new(id: i64, queue: Name, new: CheckedJob, now: i64) -> Self {
         let unique = new.keys.unique().map(|(key, keeps)| (key.to_owned(), keeps));
         let serial = new.keys.serial().map(|(key, limit)| (key.to_owned(), limit));
 
@@ -658,7 +656,7 @@ impl Row {
             unique,
             former_unique: None,
             serial,
-            extras,
+            extras: new.extras,
             in_journal: false,
             fair_round: 0,
             sleeps_on: None,

@@ -6,10 +6,7 @@ mod engine;
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{
-    Budget, CheckedSchedule, MAX_FIRED, Name,
-    internal::{FullJob, JobExtras, rewind_schedule},
-};
+use esker_coord_api::{Budget, CheckedSchedule, MAX_FIRED, Name, internal::rewind_schedule};
 
 use crate::queues::Jobs;
 
@@ -20,8 +17,6 @@ pub(crate) struct Schedules(BTreeMap<Name, Scheduled>);
 #[derive(Clone)]
 pub(crate) struct Scheduled {
     pub(crate) schedule: CheckedSchedule,
-    /// Further options of the schedule and its jobs, and the apps that have declared it.
-    pub(crate) extras: JobExtras,
     /// The first boundary that has not fired.
     pub(crate) next: i64,
     pub(crate) is_paused: bool,
@@ -30,7 +25,7 @@ pub(crate) struct Scheduled {
 impl Schedules {
     /// Adds or changes a schedule, and returns its next boundary. It keeps that boundary unless the schedule's timing
     /// (`spec`) changes.
-    pub(crate) fn set(&mut self, schedule: CheckedSchedule, extras: JobExtras, now: i64) -> i64 {
+    pub(crate) fn set(&mut self, schedule: CheckedSchedule, now: i64) -> i64 {
         let next = match self.0.get(&schedule.name) {
             Some(known) if known.schedule.spec == schedule.spec => known.next,
             _ => schedule.spec.first(now),
@@ -40,7 +35,6 @@ impl Schedules {
             schedule.name.clone(),
             Scheduled {
                 schedule,
-                extras,
                 next,
                 is_paused,
             },
@@ -75,7 +69,10 @@ impl Schedules {
     /// Removes an app from those that have declared a schedule. If it was the last, removes the schedule and returns
     /// `true`.
     pub(crate) fn retract(&mut self, name: &Name, app: &str) -> bool {
-        let apps = self.0.get_mut(name).map(|known| &mut known.extras.declared_by);
+        let apps = self
+            .0
+            .get_mut(name)
+            .map(|known| &mut known.schedule.options.declared_by);
         apps.is_some_and(|apps| apps.remove(app) && apps.is_empty()) && self.remove(name)
     }
 
@@ -91,26 +88,16 @@ impl Schedules {
 
         let mut fired = Vec::new();
         let mut budget = Budget::new(MAX_FIRED);
-        for Scheduled {
-            schedule,
-            extras,
-            next,
-            ..
-        } in due
-        {
+        for Scheduled { schedule, next, .. } in due {
             if !budget.is_left() {
                 break;
             }
 
             // `caught_up.fire` has the passed boundaries that get a job, and `caught_up.next` is where the schedule
             // continues.
-            let caught_up = schedule.fire_with(extras, *next, now, &mut budget);
+            let caught_up = schedule.fire(*next, now, &mut budget);
             for boundary in caught_up.fire {
-                jobs.enqueue(
-                    &schedule.queue,
-                    FullJob::new(schedule.job_at(boundary), extras.of_job()),
-                    now,
-                );
+                jobs.enqueue(&schedule.queue, schedule.job_at(boundary), now);
                 fired.push(schedule.queue.clone());
             }
             *next = caught_up.next;

@@ -1,4 +1,5 @@
 //! Transactions, the store's own and those of an application (CT-*).
 
+mod engine;
 pub(crate) mod lock_manager;
 pub(crate) mod transaction;

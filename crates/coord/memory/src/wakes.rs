@@ -1,13 +1,32 @@
-//! The engine's internal calls for wakes.
-//!
-//! A *wake* is a hint to the listeners of a channel that they should read again. An engine that *shares* wakes lets
-//! its idle workers leave each wake to one of them (CW-10). This engine does not, so `wake_others` has nothing to do.
+//! The engine's calls for wakes.
 
-use esker_coord_api::{Channel, internal::WakeEngine};
+use std::time::Duration;
+
+use esker_coord_api::{
+    BoxFuture, Channel, Name, Payload, Result, WakeReceiver, channels, internal::WakeEngine,
+};
 
 use crate::MemoryEngine;
 
 impl WakeEngine for MemoryEngine {
+    fn notify(&self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
+        self.write(|_, _, wakes| wakes.push(channels::notify(&channel)))
+    }
+
+    fn listen(&self, channel: Channel) -> BoxFuture<'_, Result<WakeReceiver>> {
+        self.view(|_, _| self.hub.listen(channel))
+    }
+
+    fn wake_here(&self, channel: &Channel) {
+        self.hub.wake(channel);
+    }
+
+    fn safety_interval(&self) -> Option<Duration> {
+        None
+    }
+
+    fn note_lost_wake(&self) {}
+
     fn shares_wakes(&self) -> bool {
         false
     }

@@ -43,7 +43,6 @@
 //!   maintain them, where SQLite uses triggers.
 
 mod admin;
-mod deprecated;
 mod engine;
 mod error;
 mod locks;

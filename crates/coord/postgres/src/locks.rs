@@ -7,6 +7,7 @@
 //! `None`, for which the SQL function `clock` reads the server's time. `DatabaseError::Lost` reports a reply that
 //! lacks the expected row.
 
+mod engine;
 mod line;
 
 use esker_coord_api::{LocalName, LockAttempt, Name, channels, internal::lock_channel};

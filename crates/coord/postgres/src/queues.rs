@@ -26,8 +26,8 @@ pub(crate) mod settings;
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
-    Claim, DeadPage, Enqueued, Job, JobPage, Name, NextTime, Phase, channels,
-    internal::{ClaimEnd, Crash, FullJob, JobExtras, KeyKind},
+    CheckedJob, Claim, DeadPage, Enqueued, Job, JobPage, Name, NextTime, Phase, channels,
+    internal::{ClaimEnd, Crash, JobExtras, KeyKind},
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
@@ -42,7 +42,7 @@ use crate::{
 /// The jobs that one caller enqueues.
 pub(crate) struct Enqueue {
     pub(crate) queue: Name,
-    pub(crate) jobs: Vec<FullJob>,
+    pub(crate) jobs: Vec<CheckedJob>,
 }
 
 impl Call for Enqueue {

@@ -8,14 +8,13 @@
 //! `None`, for which the SQL function `clock` reads the server's time.
 //!
 //! To *wake* a channel is to tell its listeners to read again: the leader after a change of the schedules, and a
-//! queue's workers after an enqueue. `JobExtras` are a schedule's further options, stored as JSON in `options`.
+//! queue's workers after an enqueue.
 
 mod engine;
 
 use esker_coord_api::{
     Budget, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, Payload, QueueOptions, Spec,
-    Start, channels,
-    internal::{FullJob, JobExtras},
+    Start, channels, internal::ScheduleOptions,
 };
 use esker_db_postgres::Database;
 use tokio_postgres::{Row, types::Type};
@@ -44,11 +43,7 @@ const SET: &str = "INSERT INTO {schema}.schedules AS s (name, spec, next_at, que
     payload = excluded.payload, keys = excluded.keys, options = excluded.options RETURNING next_at";
 
 /// Adds or changes a schedule, and returns its next boundary. The boundary moves only if the specification changes.
-pub(crate) async fn set(
-    database: &Database,
-    schedule: &CheckedSchedule,
-    extras: &JobExtras,
-) -> Result<i64, Error> {
+pub(crate) async fn set(database: &Database, schedule: &CheckedSchedule) -> Result<i64, Error> {
     let now: i64 = match database.now() {
         Some(now) => now,
         None => one(&database.read(NOW, &[(&None::<i64>, Type::INT8)]).await?)?,
@@ -72,7 +67,7 @@ pub(crate) async fn set(
                 (&job.options.dead_letter_retention_s, Type::INT8),
                 (&job.payload.as_bytes(), Type::BYTEA),
                 (&job.keys.to_json(), Type::TEXT),
-                (&extras.to_json(), Type::TEXT),
+                (&schedule.options.to_json(&job.extras), Type::TEXT),
             ],
         )
         .await?;
@@ -101,12 +96,13 @@ pub(crate) async fn retract(database: &Database, name: &Name, app: &str) -> Resu
     let name = name.as_str();
     let mut transaction = database.begin_short().await?;
     let rows = transaction.query(OPTIONS, &[(&name, Type::TEXT)]).await?;
-    let mut extras = JobExtras::from_json(rows.first().and_then(|row| row.get(0))).unwrap_or_default();
-    if !extras.declared_by.remove(app) {
+    let (mut options, extras) =
+        ScheduleOptions::from_json(rows.first().and_then(|row| row.get(0))).unwrap_or_default();
+    if !options.declared_by.remove(app) {
         return Ok(false);
     }
 
-    if extras.declared_by.is_empty() {
+    if options.declared_by.is_empty() {
         transaction.wake(channels::schedules());
         transaction.commit_with(REMOVE, &[(&name, Type::TEXT)]).await?;
         return Ok(true);
@@ -114,7 +110,7 @@ pub(crate) async fn retract(database: &Database, name: &Name, app: &str) -> Resu
     transaction
         .commit_with(
             SET_OPTIONS,
-            &[(&name, Type::TEXT), (&extras.to_json(), Type::TEXT)],
+            &[(&name, Type::TEXT), (&options.to_json(&extras), Type::TEXT)],
         )
         .await?;
     Ok(false)
@@ -221,19 +217,19 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
     let mut due = due.into_iter();
     let mut parts = Vec::new();
     while budget.is_left()
-        && let Some((schedule, extras, next)) = due.next()
+        && let Some((schedule, next)) = due.next()
     {
-        let elapsed = schedule.fire_with(&extras, next, now, &mut budget);
-        parts.push((schedule, extras, elapsed));
+        let elapsed = schedule.fire(next, now, &mut budget);
+        parts.push((schedule, elapsed));
     }
 
     // Jobs are enqueued in the order of their schedules' names, the oldest boundary first.
-    parts.sort_unstable_by(|(one, ..), (other, ..)| one.name.cmp(&other.name));
-    let fired: Vec<(&Name, FullJob)> = parts
+    parts.sort_unstable_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+    let fired: Vec<(&Name, CheckedJob)> = parts
         .iter()
-        .flat_map(|(schedule, extras, elapsed)| {
+        .flat_map(|(schedule, elapsed)| {
             let jobs = elapsed.fire.iter().map(|boundary| schedule.job_at(*boundary));
-            jobs.map(|job| (&schedule.queue, FullJob::new(job, extras.of_job())))
+            jobs.map(|job| (&schedule.queue, job))
         })
         .collect();
 
@@ -247,11 +243,8 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
     }
 
     // Advance the schedules, and commit.
-    let names: Vec<&str> = parts
-        .iter()
-        .map(|(schedule, ..)| schedule.name.as_str())
-        .collect();
-    let nexts: Vec<i64> = parts.iter().map(|(.., elapsed)| elapsed.next).collect();
+    let names: Vec<&str> = parts.iter().map(|(schedule, _)| schedule.name.as_str()).collect();
+    let nexts: Vec<i64> = parts.iter().map(|(_, elapsed)| elapsed.next).collect();
     let advance = [
         (&given as _, Type::INT8),
         (&names as _, Type::TEXT_ARRAY),
@@ -270,7 +263,9 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
 }
 
 /// Splits the jobs into parts with at most [`Budget::BYTES`] of payload, or a single larger job.
-fn in_messages<'j, 'q>(jobs: &'j [(&'q Name, FullJob)]) -> impl Iterator<Item = &'j [(&'q Name, FullJob)]> {
+fn in_messages<'j, 'q>(
+    jobs: &'j [(&'q Name, CheckedJob)],
+) -> impl Iterator<Item = &'j [(&'q Name, CheckedJob)]> {
     let mut bytes = 0;
     jobs.chunk_by(move |(_, job), (_, next)| {
         bytes += job.payload.as_bytes().len();
@@ -282,13 +277,14 @@ fn in_messages<'j, 'q>(jobs: &'j [(&'q Name, FullJob)]) -> impl Iterator<Item = 
     })
 }
 
-/// Decodes a row of `DUE` into the schedule, its further options and its next boundary. The error is the name of an
+/// Decodes a row of `DUE` into the schedule and its next boundary. The error is the name of an
 /// unknown schedule.
-fn read(row: &Row) -> Result<(CheckedSchedule, JobExtras, i64), String> {
+fn read(row: &Row) -> Result<(CheckedSchedule, i64), String> {
     let name: String = row.get(0);
     let keys = JobKeys::from_json(row.get(11));
-    let extras = JobExtras::from_json(row.get(12));
-    let (Ok(spec), Some(keys), Some(extras)) = (row.get::<_, &str>(1).parse(), keys, extras) else {
+    let options = ScheduleOptions::from_json(row.get(12));
+    let (Ok(spec), Some(keys), Some((options, extras))) = (row.get::<_, &str>(1).parse(), keys, options)
+    else {
         return Err(name);
     };
 
@@ -310,7 +306,9 @@ fn read(row: &Row) -> Result<(CheckedSchedule, JobExtras, i64), String> {
             boundary: None,
             keys,
             trace_context: None,
+            extras,
         },
+        options,
     };
-    Ok((schedule, extras, row.get(2)))
+    Ok((schedule, row.get(2)))
 }

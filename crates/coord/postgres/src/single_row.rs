@@ -15,10 +15,7 @@
 //! The server may scan the whole table of queues or streams while its statistics say that the table is small. Its next
 //! `ANALYZE` corrects that.
 
-use esker_coord_api::{
-    Claim, Claimed, LocalName, Name, NewEvent, Start,
-    internal::{FullJob, JobExtras},
-};
+use esker_coord_api::{CheckedJob, Claim, Claimed, LocalName, Name, NewEvent, Start, internal::JobExtras};
 use esker_db_postgres::{Database, Error};
 use tokio_postgres::types::Type;
 
@@ -59,7 +56,7 @@ pub(crate) const ENQUEUE_JOINED: &str = insert_job!(
 
 /// True if a job starts at once, never expires, and has no unique key, serial key or further options. It must also not
 /// come from a schedule, which sets `boundary` to the due time.
-pub(crate) fn is_plain(job: &FullJob) -> bool {
+pub(crate) fn is_plain(job: &CheckedJob) -> bool {
     let has_keys = job.keys.unique().is_some() || job.keys.serial().is_some();
     matches!(job.start, Start::Now)
         && job.expires_after.is_none()
@@ -69,7 +66,11 @@ pub(crate) fn is_plain(job: &FullJob) -> bool {
 }
 
 /// Stores a plain job in a queue that exists, and returns its id.
-pub(crate) async fn enqueue(database: &Database, queue: &Name, job: &FullJob) -> Result<Option<i64>, Error> {
+pub(crate) async fn enqueue(
+    database: &Database,
+    queue: &Name,
+    job: &CheckedJob,
+) -> Result<Option<i64>, Error> {
     if !is_plain(job) {
         return Ok(None);
     }

@@ -4,15 +4,15 @@
 
 use anyhow::Context as _;
 use esker_coord_api::{
-    Name, Store,
-    internal::{FullJob, engine},
+    CheckedJob, Name, QueueOptions, Store,
+    internal::{JobOptions, engine},
 };
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{
     messages::{Json, to_json},
-    options::JobOptions,
+    options,
 };
 
 /// The requests `enqueue` and `enqueue_or_find`.
@@ -27,14 +27,18 @@ pub(super) struct SingleJob {
 
 impl SingleJob {
     pub(super) async fn enqueue(&self, store: &Store) -> anyhow::Result<i64> {
-        let queue = self.options.queue(store, &self.queue)?;
-        Ok(queue.enqueue(self.options.job(&self.payload)?).await?)
+        let queue = options::queue(store, &self.queue)?;
+        Ok(queue
+            .enqueue(self.options.job(self.payload.get().to_owned())?)
+            .await?)
     }
 
     /// Like `enqueue`, but also says whether an earlier job with the same key was found instead (`is_repeat`).
     pub(super) async fn enqueue_or_find(&self, store: &Store) -> anyhow::Result<Json> {
-        let queue = self.options.queue(store, &self.queue)?;
-        let job = queue.enqueue_or_find(self.options.job(&self.payload)?).await?;
+        let queue = options::queue(store, &self.queue)?;
+        let job = queue
+            .enqueue_or_find(self.options.job(self.payload.get().to_owned())?)
+            .await?;
         Ok(to_json(&json!({ "id": job.id, "is_repeat": job.is_repeat })))
     }
 }
@@ -58,14 +62,16 @@ impl Batch {
         let mut jobs = Vec::with_capacity(self.payloads.len());
         // `cycle` repeats a single set of options for every payload.
         for (payload, options) in self.payloads.iter().zip(all_options.iter().cycle()) {
-            let queue_options = options.queue(store, &self.queue)?.options();
-            jobs.extend(FullJob::batch([options.job(payload)?], queue_options)?);
+            jobs.extend(CheckedJob::batch(
+                [options.job(payload.get().to_owned())?],
+                QueueOptions::default(),
+            )?);
         }
 
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(engine(store).enqueue_full(name, jobs).await?)
+        Ok(engine(store).enqueue(name, jobs).await?)
     }
 
     /// Returns either one set of options for all jobs, or one for each payload.

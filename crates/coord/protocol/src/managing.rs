@@ -5,12 +5,15 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use anyhow::Context as _;
-use esker_coord_api::{JobPage, Phase, QueueOptions, Store, internal::engine};
+use esker_coord_api::{
+    JobPage, Phase, QueueOptions, Store,
+    internal::{JobOptions, engine},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
     messages::{Json, text_of},
-    options::JobOptions,
+    options,
 };
 
 /// The most jobs in one page of a list.
@@ -107,12 +110,12 @@ pub(super) struct NewSchedule {
 impl NewSchedule {
     /// Stores the schedule, and returns the time at which it fires next.
     pub(super) async fn store(&self, store: &Store) -> anyhow::Result<i64> {
-        let mut job = self.options.job(&self.payload)?;
+        let mut job = self.options.job(self.payload.get().to_owned())?;
         if self.latest_only {
             job = job.latest_only();
         }
 
-        let queue = self.options.queue(store, &self.queue)?;
+        let queue = options::queue(store, &self.queue)?;
         Ok(queue.schedule(&self.name, &self.spec, job).await?.next_at())
     }
 }

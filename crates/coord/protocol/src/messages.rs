@@ -15,7 +15,7 @@
 
 use std::num::NonZeroU16;
 
-use esker_coord_api::Payload;
+use esker_coord_api::{Payload, internal::JobOptions};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -24,7 +24,7 @@ use super::{
     enqueue::{Batch, SingleJob},
     failures::FailedMessage,
     managing::{Find, Listing, NewSchedule},
-    options::{JobOptions, QueueSpec},
+    options::QueueSpec,
     streams::{NewEvents, Read, Subscribe},
 };
 

@@ -1,12 +1,10 @@
-//! The options of jobs and queues in the protocol. A job's options have the same names as in the SQL interface.
-//!
-//! The *program*, an app in another language, sends them as JSON. Durations are in seconds.
+//! The options of queues in the protocol. Durations are in seconds.
 
 use std::time::Duration;
 
 use esker_coord_api::{
-    Error, NewJob, Queue, QueueOptions, Repeat, SettingsChange, Start, Store,
-    internal::{QueueDeclaration, queue_or_outbox},
+    Error, Queue, QueueOptions, SettingsChange, Store,
+    internal::{JobOptions, QueueDeclaration, queue_or_outbox},
 };
 use serde::Deserialize;
 
@@ -23,109 +21,9 @@ pub(super) fn duration(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX)
 }
 
-/// The options of one enqueue. Each corresponds to a method of `NewJob` or a field of `QueueOptions`.
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct JobOptions {
-    priority: Option<i64>,
-    delay: Option<f64>,
-    run_at: Option<f64>,
-    expires_after: Option<f64>,
-    max_attempts: Option<i64>,
-    visibility_timeout_s: Option<f64>,
-    backoff_base_s: Option<f64>,
-    dead_letter_retention_s: Option<f64>,
-    unique_key: Option<String>,
-    /// What to do if another job has the same `unique_key`. It is the name of a `Repeat`.
-    on_repeat: Option<String>,
-    /// While the queue remembers this key, enqueuing with it again only returns the first job's id.
-    idempotency_key: Option<String>,
-    idempotency_ttl_s: Option<f64>,
-    /// Jobs with the same serial key run in order, at most `serial_limit` at a time.
-    serial_key: Option<String>,
-    serial_limit: Option<i64>,
-    /// At most `tenant_limit` jobs of one tenant run at a time.
-    tenant: Option<String>,
-    tenant_limit: Option<i64>,
-    /// Whether the count of attempts restarts each time the job saves the result of a step.
-    attempts_per_step: Option<bool>,
-    trace_context: Option<String>,
-}
-
-impl JobOptions {
-    /// The queue with this name, whose jobs get these options.
-    pub(super) fn queue(&self, store: &Store, name: &str) -> Result<Queue, Error> {
-        let defaults = QueueOptions::default();
-        let options = QueueOptions {
-            visibility_timeout_s: self
-                .visibility_timeout_s
-                .map_or(defaults.visibility_timeout_s, ceil_seconds),
-            max_attempts: self.max_attempts.unwrap_or(defaults.max_attempts),
-            backoff_base_s: self.backoff_base_s.map_or(defaults.backoff_base_s, ceil_seconds),
-            dead_letter_retention_s: self.dead_letter_retention_s.map(ceil_seconds),
-        };
-        queue_or_outbox(store, name, options)
-    }
-
-    /// Builds a job with these options. Fails if they contradict each other.
-    pub(super) fn job(&self, payload: &Json) -> anyhow::Result<NewJob> {
-        let start = match (self.delay, self.run_at) {
-            (Some(_), Some(_)) => anyhow::bail!("give delay or run_at, not both"),
-            (Some(delay), None) => Start::After(ceil_seconds(delay)),
-            (None, Some(at)) => Start::At(ceil_seconds(at)),
-            (None, None) => Start::Now,
-        };
-
-        let mut job = NewJob::new(payload.get().to_owned())
-            .start(start)
-            .priority(self.priority.unwrap_or(0));
-        if let Some(seconds) = self.expires_after {
-            job = job.expires_in(duration(seconds));
-        }
-
-        // These options prevent duplicates.
-        if let Some(key) = &self.unique_key {
-            job = job.unique(key, self.repeat()?);
-        }
-        if let Some(key) = &self.idempotency_key {
-            job = job.idempotency_key(key);
-        }
-        if let Some(seconds) = self.idempotency_ttl_s {
-            job = job.keep_idempotency_key(duration(seconds));
-        }
-
-        if let Some(key) = &self.serial_key {
-            job = job.serial(key, self.serial_limit.unwrap_or(1));
-        }
-        if let Some(traceparent) = &self.trace_context {
-            job = job.trace_context(traceparent);
-        }
-        match (&self.tenant, self.tenant_limit) {
-            (Some(tenant), Some(limit)) => job = job.tenant(tenant, limit),
-            (None, None) => {}
-            _ => anyhow::bail!("tenant and tenant_limit must be given together"),
-        }
-
-        Ok(if self.attempts_per_step == Some(true) {
-            job.attempts_per_step()
-        } else {
-            job
-        })
-    }
-
-    /// Parses `on_repeat`.
-    fn repeat(&self) -> anyhow::Result<Repeat> {
-        let word = self.on_repeat.as_deref().unwrap_or(Repeat::Skip.as_str());
-        [
-            Repeat::Skip,
-            Repeat::SkipUntilDone,
-            Repeat::Replace,
-            Repeat::Postpone,
-        ]
-        .into_iter()
-        .find(|repeat| repeat.as_str() == word)
-        .ok_or_else(|| anyhow::anyhow!("on_repeat must be skip, skip_until_done, replace or postpone"))
-    }
+/// The queue or outbox with this name. Jobs get the default options, apart from their own.
+pub(super) fn queue(store: &Store, name: &str) -> Result<Queue, Error> {
+    queue_or_outbox(store, name, QueueOptions::default())
 }
 
 /// A queue whose jobs the program handles, or a consumer (a named reader of a stream) whose batches it handles.
@@ -219,17 +117,12 @@ impl QueueSpec {
 
         let mut declaration = QueueDeclaration::new(store.inspected_queue(&self.name)?, change);
         for schedule in self.schedule.iter().chain(&self.schedules) {
-            let mut job = schedule.options.job(&schedule.payload)?;
+            let mut job = schedule.options.job(schedule.payload.get().to_owned())?;
             if schedule.latest_only {
                 job = job.latest_only();
             }
             let name = schedule.name.as_ref().unwrap_or(&self.name);
-            declaration.add_schedule(
-                schedule.options.queue(store, &self.name)?,
-                name,
-                &schedule.spec,
-                job,
-            );
+            declaration.add_schedule(queue(store, &self.name)?, name, &schedule.spec, job);
         }
         Ok(declaration)
     }

@@ -43,7 +43,7 @@ use super::{
     failures::{ReportSender, ReportedCause, RunObserver},
     link::{Link, OnHang, Parsed, RunChannel},
     messages::{AttemptFields, CancelReason, Json, Outgoing, RunMessage, json_of, to_json},
-    options::{QueueSpec, ceil_seconds, duration},
+    options::{self, QueueSpec, ceil_seconds, duration},
 };
 
 /// The most calls that one run may have open. Each poll goes through all of them.
@@ -503,11 +503,12 @@ impl ForwardedRun<'_> {
                 options,
                 ..
             } => {
-                let queue = options
-                    .queue(self.store, &queue)
-                    .map_err(|error| JobError::fail(error.report()))?;
-                let jobs: anyhow::Result<Vec<_>> =
-                    payloads.iter().map(|payload| options.job(payload)).collect();
+                let queue =
+                    options::queue(self.store, &queue).map_err(|error| JobError::fail(error.report()))?;
+                let jobs: Result<Vec<_>, _> = payloads
+                    .iter()
+                    .map(|payload| options.job(payload.get().to_owned()))
+                    .collect();
                 job.spawn(&name, &queue, jobs.map_err(JobError::fail)?)
                     .await
                     .map(|()| None)?

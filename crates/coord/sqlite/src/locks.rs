@@ -9,6 +9,7 @@
 //! The next attempt on the lock then *cuts* the expiry to `now + ttl` (CX-14). A *wake* tells the listeners of a
 //! channel to read the store again.
 
+mod engine;
 pub(crate) mod line;
 
 use esker_coord_api::{LocalName, LockAttempt, Name, NextTime, channels, internal::cut_lease};

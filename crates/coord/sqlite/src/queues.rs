@@ -27,8 +27,8 @@ pub(crate) mod settings;
 pub(crate) mod state;
 
 use esker_coord_api::{
-    Budget, Claim, Job, JobPage, Name, Phase, channels, clamp_limit,
-    internal::{ClaimEnd, Crash, FullJob, JobExtras},
+    Budget, CheckedJob, Claim, Job, JobPage, Name, Phase, channels, clamp_limit,
+    internal::{ClaimEnd, Crash, JobExtras},
     last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, params};
@@ -93,7 +93,7 @@ pub(crate) const EXTEND: &str = "UPDATE esker_jobs SET claim_expires_at = ?2, st
 pub(crate) fn enqueue(
     tx: &mut Savepoint<'_>,
     queue: &Name,
-    jobs: &[FullJob],
+    jobs: &[CheckedJob],
     now: i64,
 ) -> Result<Vec<i64>, Error> {
     if jobs.is_empty() {

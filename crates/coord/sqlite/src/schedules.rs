@@ -6,16 +6,13 @@
 //! Only the process that holds the scheduler's lock fires schedules. The *fence* identifies one acquisition of that
 //! lock, so a process that has lost the lock fires nothing. Each change of a schedule wakes the holder after the commit
 //! (`tx.wake`), because the holder may be sleeping until a later boundary.
-//!
-//! Two columns hold JSON. `keys` is the `JobKeys`: the keys that make the jobs unique or run them in order. `options`
-//! is the `JobExtras`: further options of the jobs, such as their tenant, and of the schedule itself.
 
 mod engine;
 
 use esker_coord_api::{
     Budget, CatchUp, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, NextTime, Payload,
     QueueOptions, Spec, Start, channels,
-    internal::{FullJob, JobExtras},
+    internal::{JobExtras, ScheduleOptions},
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
@@ -43,17 +40,13 @@ const SET_OPTIONS: &str = "UPDATE esker_schedules SET options = ?2 WHERE name = 
 const PAUSE: &str = "UPDATE esker_schedules SET paused = ?2, next_at = ?3 WHERE name = ?1";
 
 /// Adds or changes a schedule, and returns its next boundary.
-pub(crate) fn schedule(
-    tx: &mut Savepoint<'_>,
-    schedule: &CheckedSchedule,
-    extras: &JobExtras,
-    now: i64,
-) -> Result<i64, Error> {
+pub(crate) fn schedule(tx: &mut Savepoint<'_>, schedule: &CheckedSchedule, now: i64) -> Result<i64, Error> {
     let CheckedSchedule {
         name,
         spec,
         queue,
         job,
+        ..
     } = schedule;
     let values = params![
         name.as_str(),
@@ -68,7 +61,7 @@ pub(crate) fn schedule(
         job.options.dead_letter_retention_s,
         job.payload.as_bytes(),
         job.keys.to_json(),
-        extras.to_json(),
+        schedule.options.to_json(&job.extras),
     ];
 
     let mut upsert = tx.connection().prepare_cached(UPSERT)?;
@@ -95,15 +88,15 @@ pub(crate) fn retract(tx: &mut Savepoint<'_>, name: &Name, app: &str) -> Result<
     let options: Option<String> = conn
         .query_one(OPTIONS, [name.as_str()], |row| row.get(0))
         .optional()?;
-    let mut extras = JobExtras::from_json(options.as_deref()).unwrap_or_default();
-    if !extras.declared_by.remove(app) {
+    let (mut options, extras) = ScheduleOptions::from_json(options.as_deref()).unwrap_or_default();
+    if !options.declared_by.remove(app) {
         return Ok(false);
     }
 
-    if extras.declared_by.is_empty() {
+    if options.declared_by.is_empty() {
         return unschedule(tx, name);
     }
-    conn.execute(SET_OPTIONS, params![name.as_str(), extras.to_json()])?;
+    conn.execute(SET_OPTIONS, params![name.as_str(), options.to_json(&extras)])?;
     Ok(false)
 }
 
@@ -136,12 +129,11 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
 
     let mut fired = 0;
     let (due, unknown) = longest_due(tx.connection(), now)?;
-    for (id, schedule, extras, elapsed) in due {
-        // One job for each boundary. `of_job` leaves out the options that describe the schedule itself.
-        let jobs: Vec<FullJob> = elapsed
+    for (id, schedule, elapsed) in due {
+        let jobs: Vec<CheckedJob> = elapsed
             .fire
             .iter()
-            .map(|boundary| FullJob::new(schedule.job_at(*boundary), extras.of_job()))
+            .map(|boundary| schedule.job_at(*boundary))
             .collect();
         queues::enqueue(tx, &schedule.queue, &jobs, now)?;
         tx.connection()
@@ -158,16 +150,16 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
     })
 }
 
-/// A schedule that is due: its row id, the schedule, its `options`, and its `CatchUp`. That has the boundaries to fire
+/// A schedule that is due: its row id, the schedule, and its `CatchUp`. That has the boundaries to fire
 /// now (`fire`), and the first boundary in the future (`next`).
-type Due = (i64, CheckedSchedule, JobExtras, CatchUp);
+type Due = (i64, CheckedSchedule, CatchUp);
 
 /// Returns as many due schedules as one transaction may fire, the longest overdue first. The second list names
 /// the *unknown* schedules, which are skipped because this process cannot parse their specification, keys or options.
 fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), Error> {
     let mut found = Vec::new();
     let mut unknown = Vec::new();
-    // The budget limits the number and the size of the jobs in one transaction. `fire_with` spends it.
+    // The budget limits the number and the size of the jobs in one transaction. `fire` spends it.
     let mut budget = Budget::new(MAX_FIRED);
 
     let mut select = conn.prepare_cached(DUE)?;
@@ -176,16 +168,18 @@ fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), E
         && let Some(row) = rows.next()?
     {
         let keys = JobKeys::from_json(row.get::<_, Option<String>>(12)?.as_deref());
-        let extras = JobExtras::from_json(row.get::<_, Option<String>>(13)?.as_deref());
-        let (Ok(spec), Some(keys), Some(extras)) = (row.get::<_, String>(3)?.parse(), keys, extras) else {
+        let options = ScheduleOptions::from_json(row.get::<_, Option<String>>(13)?.as_deref());
+        let (Ok(spec), Some(keys), Some((options, extras))) =
+            (row.get::<_, String>(3)?.parse(), keys, options)
+        else {
             unknown.push(row.get(2)?);
             continue;
         };
 
-        let schedule = read(row, spec, keys)?;
+        let schedule = read(row, spec, keys, extras, options)?;
         // This only computes the boundaries from `next_at` (column 1) up to now. `fire` enqueues their jobs.
-        let elapsed = schedule.fire_with(&extras, row.get(1)?, now, &mut budget);
-        found.push((row.get(0)?, schedule, extras, elapsed));
+        let elapsed = schedule.fire(row.get(1)?, now, &mut budget);
+        found.push((row.get(0)?, schedule, elapsed));
     }
     Ok((found, unknown))
 }
@@ -202,8 +196,14 @@ fn next(conn: &Connection, unknown: &[String]) -> rusqlite::Result<Option<i64>> 
     Ok(None)
 }
 
-/// Reads a row of `DUE`, whose specification and keys the caller has parsed.
-fn read(row: &Row<'_>, spec: Spec, keys: JobKeys) -> rusqlite::Result<CheckedSchedule> {
+/// Reads a row of `DUE`, whose specification, keys and options the caller has parsed.
+fn read(
+    row: &Row<'_>,
+    spec: Spec,
+    keys: JobKeys,
+    extras: JobExtras,
+    options: ScheduleOptions,
+) -> rusqlite::Result<CheckedSchedule> {
     let job = CheckedJob {
         payload: Payload::new(row.get::<_, Vec<u8>>(11)?),
         priority: row.get(5)?,
@@ -218,11 +218,13 @@ fn read(row: &Row<'_>, spec: Spec, keys: JobKeys) -> rusqlite::Result<CheckedSch
         boundary: None,
         keys,
         trace_context: None,
+        extras,
     };
     Ok(CheckedSchedule {
         name: Name::trusted(row.get::<_, String>(2)?),
         spec,
         queue: Name::trusted(row.get::<_, String>(4)?),
         job,
+        options,
     })
 }

@@ -1,13 +1,36 @@
-//! The engine's internal calls for wakes.
-//!
-//! A wake is a hint to look for jobs again. An engine that *shares* wakes lets its idle workers leave each wake to
-//! one of them (CW-10). On SQLite, every worker handles its own wakes, so there is nothing to tell the others.
+//! The engine's calls for wakes.
 
-use esker_coord_api::{Channel, internal::WakeEngine};
+use std::time::Duration;
 
-use crate::SqliteEngine;
+use esker_coord_api::{
+    BoxFuture, Channel, Name, Payload, Result, WakeReceiver, channels, internal::WakeEngine,
+};
+
+use crate::{Error, SqliteEngine};
 
 impl WakeEngine for SqliteEngine {
+    fn notify(&self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
+        // SQLite only wakes the listeners, and does not deliver the payload.
+        self.write_at(move |tx, _| {
+            tx.wake(&channels::notify(&channel));
+            Ok(())
+        })
+    }
+
+    fn listen(&self, channel: Channel) -> BoxFuture<'_, Result<WakeReceiver>> {
+        Box::pin(async move { Ok(self.database.listen(channel).await.map_err(Error::from)?) })
+    }
+
+    fn wake_here(&self, channel: &Channel) {
+        self.database.wake_here(channel);
+    }
+
+    fn safety_interval(&self) -> Option<Duration> {
+        None
+    }
+
+    fn note_lost_wake(&self) {}
+
     fn shares_wakes(&self) -> bool {
         false
     }

@@ -105,13 +105,14 @@ fn open(folder: &TempDir, clock: &Clock) -> Store {
     };
     let engine = SqliteEngine::open(&path, settings).unwrap();
     let pool = Pool::default();
-    Store::new(Joining::new(engine, move || {
+    Joining::new(engine, move || {
         let begun = Own::begin(path.clone(), pool.clone());
         Box::pin(async move {
             let transaction: Box<dyn AppTransaction> = Box::new(begun.await?);
             Ok(transaction)
         })
-    }))
+    })
+    .store()
 }
 
 impl Engine for InTheirs {

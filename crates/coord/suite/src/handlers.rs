@@ -16,7 +16,7 @@ use esker_coord_api::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    World,
+    Shortcuts as _, World,
     world::{NOW, batch, claim, delayed, ids, job, local, name, options, secs},
 };
 

@@ -1,23 +1,16 @@
 //! An engine whose transactions belong to an application (CJ-01): it opens them with a driver of its own, and the store joins
 //! them. Whatever a transaction can do, this engine does in one, so the rules' tests show that they hold there too (CJ-02).
 
-use std::{ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{any::Any, ops::RangeInclusive, sync::Arc};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Controls, DeadPage, Effects,
-    Engine, EngineEffects, EngineTransaction, Enqueued, Error, Firing, ForeignError, ForeignTransaction,
-    Inspection, Job, JobHandle, JobPage, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload,
-    QueueOptions, QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply,
-    Store, StreamEvent, StreamInspection, WakeReceiver,
-    internal::{
-        Activity, ActivityByQueue, AdminEngine, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
-        Crash, DeclinedJob, Exchange, ExchangeReply, FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount,
-        JobDetails, JobExtras, JobList, JobScan, KeyKind, LockEngine, LockReply, LockRequest, Owners,
-        QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, StoredConsumer,
-        StoredFailure, StreamEngine, Tables, WakeEngine, WorkerEngine, WorkflowEngine,
-    },
+    BoxFuture, Channel, CheckedJob, Claim, Effects, Engine, EngineEffects, EngineTransaction, Error,
+    ForeignError, ForeignTransaction, Job, JobHandle, LocalName, Name, NewEvent, Payload, QueueOptions,
+    ReadFrom, Result, SavedOffset, StepCall, StepReply, Store, StreamEvent,
 };
 use tokio::sync::{Mutex, RwLock, Semaphore};
+
+use crate::{Wrapped, Wrapper};
 
 /// A transaction that a test has opened with a driver of its own.
 pub trait AppTransaction: ForeignTransaction + 'static {
@@ -62,6 +55,11 @@ impl<E: Engine> Joining<E> {
     #[must_use]
     pub fn join_with(self, join: Join<E>) -> Self {
         Self { join, ..self }
+    }
+
+    /// Returns a store on this engine.
+    pub fn store(self) -> Store {
+        Store::new(Wrapped(self))
     }
 
     /// Runs `work` in a transaction of its own. Dropping the future does not stop it (CX-10).
@@ -146,28 +144,17 @@ impl Joined {
     }
 }
 
-/// Methods that call those of a field.
+/// Methods that call those of `effects`.
 macro_rules! forward {
-    (mut $to:ident: $($name:ident $arguments:tt -> $answer:ty;)*) => {
-        $(forward!(@mut $to $name $arguments $answer);)*
-    };
-    ($to:ident: $($name:ident $arguments:tt -> $answer:ty;)*) => {
-        $(forward!(@ref $to $name $arguments $answer);)*
-    };
-    (@mut $to:ident $name:ident ($($argument:ident: $type:ty),*) $answer:ty) => {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $answer:ty;)*) => {$(
         fn $name(&mut self, $($argument: $type),*) -> BoxFuture<'_, Result<$answer>> {
-            self.$to.$name($($argument),*)
+            self.effects.$name($($argument),*)
         }
-    };
-    (@ref $to:ident $name:ident ($($argument:ident: $type:ty),*) $answer:ty) => {
-        fn $name(&self, $($argument: $type),*) -> BoxFuture<'_, Result<$answer>> {
-            self.$to.$name($($argument),*)
-        }
-    };
+    )*};
 }
 
 impl EngineEffects for Joined {
-    forward! { mut effects:
+    forward! {
         enqueue(queue: Name, jobs: Vec<CheckedJob>) -> Vec<i64>;
         ack(queue: Name, claims: Vec<Claim>) -> Vec<bool>;
         publish(stream: Name, events: Vec<NewEvent>) -> Vec<i64>;
@@ -178,11 +165,14 @@ impl EngineEffects for Joined {
         get_job(queue: Name, id: i64) -> Option<Job>;
         read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
         step(call: StepCall) -> StepReply;
-        enqueue_full(queue: Name, jobs: Vec<FullJob>) -> Vec<i64>;
     }
 }
 
 impl EngineTransaction for Joined {
+    fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        None
+    }
+
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
         self.wakes.push(channel);
         Box::pin(std::future::ready(Ok(())))
@@ -197,17 +187,9 @@ impl EngineTransaction for Joined {
     }
 }
 
-impl<E: Engine + FullEngine> Engine for Joining<E> {
-    fn into_full(self: Arc<Self>) -> Option<Arc<dyn FullEngine>> {
-        Some(self)
-    }
-
-    fn kind(&self) -> &'static str {
-        self.engine.kind()
-    }
-
-    fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
-        self.engine.secret(name, new)
+impl<E: Engine> Wrapper for Joining<E> {
+    fn inner(&self) -> &dyn Engine {
+        &*self.engine
     }
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
@@ -248,182 +230,11 @@ impl<E: Engine + FullEngine> Engine for Joining<E> {
         })
     }
 
-    forward! { engine:
-        listen(channel: Channel) -> WakeReceiver;
-        read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
-        get_offset(stream: Name, consumer: LocalName) -> i64;
-        trim_to(stream: Name, horizon: i64) -> u64;
-        claim(queue: Name, worker: LocalName, token: i64, n: usize) -> Vec<Claimed>;
-        retry(queue: Name, claim: Claim, error: Option<String>, delay: i64) -> bool;
-        fail(queue: Name, claim: Claim, error: Option<String>) -> bool;
-        release(queue: Name, claim: Claim) -> bool;
-        heartbeat(queue: Name, claim: Claim, extend: i64) -> bool;
-        cancel(queue: Name, id: i64) -> bool;
-        get_job(queue: Name, id: i64) -> Option<Job>;
-        sweep_expired(queue: Name) -> u64;
-        keep_journal(queue: Name, keep: bool) -> ();
-        job_changes(queue: Name, job: i64, after: i64) -> Vec<StreamEvent>;
-        report(queue: Name, claim: Claim, report: String) -> bool;
-        next_ready(queue: Name) -> Option<NextTime>;
-        dead_jobs(queue: Name, page: DeadPage) -> Vec<Job>;
-        redrive(queue: Name, id: i64) -> bool;
-        redrive_all(queue: Name) -> u64;
-        purge_dead(queue: Name) -> u64;
-        try_lock(name: Name, owner: LocalName, ttl: i64) -> LockAttempt;
-        renew_lock(name: Name, fence: i64, ttl: i64) -> bool;
-        release_lock(name: Name, fence: i64) -> bool;
-        schedule(schedule: CheckedSchedule) -> i64;
-        unschedule(name: Name) -> bool;
-        fire_schedules(lock: Name, fence: i64) -> Firing;
-        inspect() -> Inspection;
-        claim_marked(queue: Name, worker: LocalName, token: i64, n: usize) -> (Vec<Claimed>, bool);
-        next_work(queue: Name) -> Option<NextTime>;
-        snooze(queue: Name, claim: Claim, delay: i64) -> bool;
-        configure(queue: Name, change: SettingsChange) -> QueueSettings;
-        pause_schedule(name: Name, paused: bool) -> bool;
-        controls() -> Controls;
-        live_jobs(queue: Name, page: JobPage) -> Vec<Job>;
-        steps(queue: Name, job: i64, after: String) -> Vec<Step>;
-    }
-
-    fn wake_here(&self, channel: &Channel) {
-        self.engine.wake_here(channel);
-    }
-
-    fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {
-        self.engine.sleep_until(time)
-    }
-
-    fn safety_interval(&self) -> Option<Duration> {
-        self.engine.safety_interval()
-    }
-
-    fn note_lost_wake(&self) {
-        self.engine.note_lost_wake();
-    }
-
-    fn is_closed(&self) -> bool {
-        self.engine.is_closed()
-    }
-
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let _ended = self.running.write().await;
             self.engine.close().await;
         })
-    }
-}
-
-impl<E: Engine + FullEngine> FullEngine for Joining<E> {
-    fn released(&self) -> &dyn Engine {
-        self
-    }
-}
-
-impl<E: Engine + FullEngine> WakeEngine for Joining<E> {
-    fn shares_wakes(&self) -> bool {
-        self.engine.shares_wakes()
-    }
-
-    fn wake_others(&self, channel: Channel) {
-        self.engine.wake_others(channel);
-    }
-}
-
-impl<E: Engine + FullEngine> QueueEngine for Joining<E> {
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.within(move |transaction| transaction.enqueue_full(queue, jobs))
-    }
-
-    fn longest_turn(&self) -> usize {
-        self.engine.longest_turn()
-    }
-
-    forward! { engine:
-        enqueue_or_find(queue: Name, job: FullJob) -> Enqueued;
-        find_by_key(queue: Name, kind: KeyKind, key: String) -> Option<i64>;
-        edit_settings(queue: Name, edit: SettingsEdit) -> QueueSettings;
-        poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;
-        exchange(exchange: Exchange) -> ExchangeReply;
-        end_claim(queue: Name, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> bool;
-        find_claims(queue: Name, worker: LocalName, token: i64) -> Vec<(i64, Option<Crash>)>;
-        set_attempts(queue: Name, claim: Claim, attempts: i64) -> ();
-        add_options(queue: Name, claim: Claim, options: JobExtras) -> ();
-        was_cancelled(claim: Claim) -> bool;
-        report_result(queue: Name, claim: Claim, result: String) -> ();
-        cut_leases(queue: Name) -> ();
-        run_now(queue: Name, id: i64) -> bool;
-        delete_dead(queue: Name, id: i64) -> bool;
-        forget_idempotency_keys(queue: Name) -> ();
-    }
-}
-
-impl<E: Engine + FullEngine> LockEngine for Joining<E> {
-    forward! { engine:
-        request_lock(request: LockRequest) -> LockReply;
-        cancel_lock_request(name: Name, waiter: i64, holder: Option<LocalName>) -> ();
-        release_lock_unflushed(name: Name, fence: i64) -> bool;
-    }
-}
-
-impl<E: Engine + FullEngine> ScheduleEngine for Joining<E> {
-    forward! { engine:
-        schedule_full(schedule: CheckedSchedule, extras: JobExtras) -> i64;
-        retract_schedule(name: Name, app: String) -> bool;
-        rewind_schedules() -> ();
-    }
-}
-
-impl<E: Engine + FullEngine> WorkerEngine for Joining<E> {
-    forward! { engine:
-        register_worker(id: i64, description: String) -> ();
-        unregister_worker(id: i64) -> ();
-        registered_workers() -> Vec<(String, i64)>;
-        add_activity(queue: Name, activity: Activity) -> ();
-        prune_queues(queues: Vec<Name>) -> Vec<NextTime>;
-    }
-}
-
-impl<E: Engine + FullEngine> WorkflowEngine for Joining<E> {
-    forward! { engine:
-        existing_steps(queue: Name, job: i64, after: String) -> Option<Vec<Step>>;
-        children(queue: Name, job: i64, step: Name, after: i64, limit: usize) -> Vec<Child>;
-        redrive_from(queue: Name, id: i64, reset: StepReset) -> bool;
-        cancel_with_children(queue: Name, id: i64) -> u64;
-    }
-}
-
-impl<E: Engine + FullEngine> StreamEngine for Joining<E> {
-    forward! { engine:
-        newest_offset(stream: Name) -> i64;
-        consumer(stream: Name, consumer: LocalName) -> Option<StoredConsumer>;
-        set_consumer_failure(stream: Name, consumer: LocalName, failure: Option<StoredFailure>) -> ();
-        delete_consumer(stream: Name, consumer: LocalName, lock: Name) -> ConsumerDeletion;
-        delete_stream(stream: Name) -> u64;
-        inspect_streams(first: String, limit: u32) -> Vec<StreamInspection>;
-        consumer_statuses(query: ConsumerQuery, limit: u32) -> Vec<ConsumerStatus>;
-    }
-}
-
-impl<E: Engine + FullEngine> AdminEngine for Joining<E> {
-    fn slices(&self) -> Option<&dyn SliceEngine> {
-        self.engine.slices()
-    }
-
-    fn tables(&self) -> Option<&dyn Tables> {
-        self.engine.tables()
-    }
-
-    forward! { engine:
-        outline(counts_jobs: bool) -> Inspection;
-        owners() -> Owners;
-        job_details(queue: Name, id: i64) -> Option<JobDetails>;
-        scan_jobs(queue: Name, list: JobList) -> JobScan;
-        count_jobs(queues: Vec<Name>) -> Vec<JobCount>;
-        declined_jobs(queues: Vec<Name>) -> Vec<DeclinedJob>;
-        search_jobs(text: String, is_thorough: bool) -> FoundJobs;
-        recent_activity(queues: Vec<Name>, minutes: i64) -> ActivityByQueue;
-        oldest_snapshot() -> Option<HeldSnapshot>;
     }
 }
 

@@ -78,6 +78,7 @@ pub mod repairing;
 pub mod reviving;
 pub mod schedules;
 pub mod settings;
+mod shortcuts;
 pub mod slices;
 pub mod steps;
 pub mod streams;
@@ -90,6 +91,7 @@ pub mod wakes;
 mod workflows;
 pub mod working;
 pub mod world;
+mod wrapper;
 
 pub use dispatching::fleet::check_fleets;
 pub use engine::{Engine, run};
@@ -97,8 +99,10 @@ pub use engine::{Engine, run};
 pub use esker_testing;
 pub use esker_testing::rules::{block_on, skip};
 pub use model::{check_controls, check_model, run_model};
+pub use shortcuts::Shortcuts;
 pub use workflows::check_workflows;
 pub use world::World;
+pub use wrapper::{Wrapped, Wrapper};
 
 /// The list of all rules. The macro that comes first gets it, after the tokens that follow.
 #[doc(hidden)]

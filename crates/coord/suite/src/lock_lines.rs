@@ -80,12 +80,7 @@ async fn line_up(world: &World, waiters: &[i64]) -> Lock {
 }
 
 async fn listen(world: &World) -> WakeReceiver {
-    world
-        .inner()
-        .released()
-        .listen(lock_channel(&name()))
-        .await
-        .unwrap()
+    world.inner().listen(lock_channel(&name())).await.unwrap()
 }
 
 /// Listeners of the same handle are woken before a call returns.
@@ -166,7 +161,7 @@ pub async fn cl_05_a_release_wakes_the_line(world: World) {
     assert!(!is_woken(&mut wakes));
 
     let second = world.second().await;
-    let listening = world.inner_of(&second).released().listen(lock_channel(&name()));
+    let listening = world.inner_of(&second).listen(lock_channel(&name()));
     let mut elsewhere = listening.await.unwrap();
     assert!(lock.release().await.unwrap() && is_woken(&mut wakes));
     elsewhere.recv().await.unwrap();

@@ -10,7 +10,7 @@ use esker_coord_api::{
 };
 
 use crate::{
-    World,
+    Shortcuts as _, World,
     world::{expiring, job, local, name, options, secs},
 };
 
@@ -70,7 +70,12 @@ async fn die_after(world: &World, steps: &[&str]) {
 }
 
 async fn redrive_notes(world: &World, id: i64) -> Vec<Step> {
-    let mut steps = world.inner().steps(name("q"), id, String::new()).await.unwrap();
+    let mut steps = world
+        .inner()
+        .steps(name("q"), id, String::new())
+        .await
+        .unwrap()
+        .unwrap_or_default();
     steps.retain(|step| step.name.ends_with("(redriven)"));
     steps
 }

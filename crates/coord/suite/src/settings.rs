@@ -6,7 +6,7 @@ use esker_coord_api::{
 use tokio::task::JoinSet;
 
 use crate::{
-    World,
+    Shortcuts as _, World,
     world::{NOW, batch, claim, delayed, expiring, ids, job, name, options, queue, secs},
 };
 

@@ -67,7 +67,7 @@ pub async fn cp_01_a_job_that_is_cancelled_before_its_replay_runs_no_step(world:
     assert_eq!(charges.load(SeqCst), 1);
 
     // Reads that share a statement tell the two apart too.
-    let read = |id| engine(world.store()).existing_steps(Name::new("q").unwrap(), id, String::new());
+    let read = |id| engine(world.store()).steps(Name::new("q").unwrap(), id, String::new());
     let pages = tokio::try_join!(read(ids[0]), read(ids[1]), read(ids[0]), read(ids[1]));
     assert_eq!(pages.unwrap(), (None, Some(vec![]), None, Some(vec![])));
 }

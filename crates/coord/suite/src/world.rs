@@ -5,7 +5,7 @@ use std::time::Duration;
 use esker_coord_api::{
     CheckedJob, Clock, DeadPage, Job, JobHandle, LocalName, Name, NewJob, Payload, Queue, QueueOptions,
     Start, Store, Stream, StreamEvent,
-    internal::{FullEngine, JobDetails, engine},
+    internal::{JobDetails, engine},
 };
 
 use crate::{Engine, engine::Subject};
@@ -48,12 +48,12 @@ impl World {
     }
 
     /// The engine of the store.
-    pub fn inner(&self) -> &dyn FullEngine {
+    pub fn inner(&self) -> &dyn esker_coord_api::Engine {
         self.inner_of(&self.store)
     }
 
     /// The engine of another handle.
-    pub fn inner_of<'s>(&self, store: &'s Store) -> &'s dyn FullEngine {
+    pub fn inner_of<'s>(&self, store: &'s Store) -> &'s dyn esker_coord_api::Engine {
         engine(store)
     }
 

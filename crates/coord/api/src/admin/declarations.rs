@@ -151,7 +151,7 @@ impl Declarations {
         {
             let stored = self.stored.schedules.get(name);
             let mut apps = stored
-                .map(|extras| extras.declared_by.clone())
+                .map(|options| options.declared_by.clone())
                 .unwrap_or_default();
             add_owner(&mut apps, &self.app);
             queue.schedule_for(apps, name, spec, job.clone()).await?;
@@ -164,8 +164,8 @@ impl Declarations {
         let find = |name: &str| code.iter().find(|declared| declared.queue.name() == name);
         let mut entries = Vec::new();
 
-        for (name, extras) in &self.stored.schedules {
-            if extras.declared_by.contains(&self.app)
+        for (name, options) in &self.stored.schedules {
+            if options.declared_by.contains(&self.app)
                 && code
                     .iter()
                     .flat_map(|declared| &declared.schedules)

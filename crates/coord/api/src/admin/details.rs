@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Job, JobState, Phase, Queue, Result, Step, Timer,
-    engine::full::FullEngine,
-    queues::{claim_end::Crash, extras::JobExtras},
+    Engine, Job, JobState, Phase, Queue, Result, Step, Timer,
+    queues::{checked_job::JobExtras, claim_end::Crash},
     workflows::step_attempts::StepHistory,
 };
 
@@ -497,7 +496,7 @@ pub async fn queue_reasons(queue: &Queue) -> Result<Vec<Reason>> {
 }
 
 /// Returns the engine behind a queue, and the name that it has there.
-pub fn engine_of(queue: &Queue) -> (&dyn FullEngine, crate::Name) {
+pub fn engine_of(queue: &Queue) -> (&dyn Engine, crate::Name) {
     (&*queue.engine, queue.name.clone())
 }
 

@@ -1,24 +1,22 @@
-//! The internal calls of an engine for the dashboard and the commands.
-//!
-//! An *engine* is a storage backend, such as SQLite or PostgreSQL. Jobs are *live* (scheduled, ready or running),
-//! *dead* (failed permanently) or *done*. A `JobList` selects a queue's jobs in one of these five states. A worker
-//! *declines* a job that it cannot run, which puts the job off for another worker without using an attempt.
+//! The calls of an engine for the dashboard and the commands.
 
 use crate::{
     BoxFuture, Inspection, Name, Result,
     admin::{
         details::{ActivityByQueue, FoundJobs, JobCount, JobDetails, JobList, JobScan},
         old_snapshot::HeldSnapshot,
-        slices::engine::SliceEngine,
         tables::Tables,
     },
     queues::owners::Owners,
     worker::declined_job::DeclinedJob,
 };
 
-/// The part of a [`FullEngine`](crate::internal::FullEngine) for the dashboard and the commands.
+/// The part of an [`Engine`](crate::Engine) for the dashboard and the commands.
 pub trait AdminEngine: Send + Sync {
-    /// Like [`inspect`](crate::Engine::inspect), but may leave out the streams, of which there can be millions (CI-22).
+    /// Returns a summary of the store's contents (CI-01).
+    fn inspect(&self) -> BoxFuture<'_, Result<Inspection>>;
+
+    /// Like [`inspect`](Self::inspect), but may leave out the streams, of which there can be millions (CI-22).
     /// If `counts_jobs` is `false`, it may also leave the queues' job counts at 0.
     fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>>;
 
@@ -51,10 +49,6 @@ pub trait AdminEngine: Send + Sync {
     /// Returns the oldest snapshot that keeps the database from removing deleted rows (CI-20).
     fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>>;
 
-    /// Returns the calls that split a bulk operation into short transactions (CX-16). With `None`, such an operation is
-    /// one atomic call.
-    fn slices(&self) -> Option<&dyn SliceEngine>;
-
-    /// Returns access to the store's raw rows, for a copy to another engine (CX-15). `None` if the engine offers none.
+    /// Returns access to the store's raw rows, for a copy to another engine (CX-15). It is `None` in memory.
     fn tables(&self) -> Option<&dyn Tables>;
 }

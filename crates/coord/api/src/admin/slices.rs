@@ -7,8 +7,7 @@
 //! failed permanently) pending again, and a *purge* deletes them. A *sweep* marks expired jobs as dead. A *trim* deletes a
 //! stream's oldest events, up to an offset called the *horizon*.
 //!
-//! Jobs and events move from `unmeasured` to `measured`, and leave that only after their slice has committed. An engine
-//! (a storage backend) whose `slices` returns `None` does the whole operation in one call instead.
+//! Jobs and events move from `unmeasured` to `measured`, and leave that only after their slice has committed.
 
 pub(crate) mod engine;
 mod pacer;
@@ -16,13 +15,10 @@ mod pacer;
 use std::{collections::VecDeque, fmt, sync::Arc};
 
 use self::{
-    engine::{BulkAction, ItemSize, JobSlice, SliceEngine},
+    engine::{BulkAction, ItemSize, JobSlice},
     pacer::Pacer,
 };
-use crate::{
-    Name, Queue, Result, Stream,
-    engine::{full::FullEngine, lacking},
-};
+use crate::{Engine, Name, Queue, Result, Stream};
 
 /// The most jobs in a slice.
 const MAX_JOBS: usize = 250;
@@ -40,7 +36,7 @@ const MAX_BYTES: u64 = 4 << 20;
 /// early, the finished slices stay committed.
 #[must_use = "nothing changes until you call `finish` or `next_slice`"]
 pub struct BulkOperation {
-    engine: Arc<dyn FullEngine>,
+    engine: Arc<dyn Engine>,
     /// The queue or the stream.
     name: Name,
     unmeasured: Unmeasured,
@@ -98,10 +94,7 @@ impl Queue {
     }
 
     async fn select_for(&self, action: BulkAction) -> Result<BulkOperation> {
-        let (mut ids, selected_at) = match self.engine.slices() {
-            Some(engine) => engine.select_jobs(self.name.clone(), action).await?,
-            None => (Vec::new(), 0),
-        };
+        let (mut ids, selected_at) = self.engine.select_jobs(self.name.clone(), action).await?;
         ids.sort_unstable();
         ids.dedup();
 
@@ -124,13 +117,11 @@ impl Stream {
 
 /// Prepares a trim of the events that a stream has now.
 pub async fn prepare_trim(stream: &Stream, trim: Trim) -> Result<BulkOperation> {
-    let mut horizon = match trim {
+    let horizon = match trim {
         Trim::UpTo(horizon) => horizon,
         Trim::Consumed | Trim::WholeStream => i64::MAX,
     };
-    if stream.engine.slices().is_some() {
-        horizon = horizon.min(stream.newest_offset().await?);
-    }
+    let horizon = horizon.min(stream.newest_offset().await?);
 
     let unmeasured = Unmeasured::Events {
         after: 0,
@@ -141,7 +132,7 @@ pub async fn prepare_trim(stream: &Stream, trim: Trim) -> Result<BulkOperation> 
 }
 
 impl BulkOperation {
-    fn new(engine: &Arc<dyn FullEngine>, name: &Name, unmeasured: Unmeasured) -> Self {
+    fn new(engine: &Arc<dyn Engine>, name: &Name, unmeasured: Unmeasured) -> Self {
         Self {
             engine: Arc::clone(engine),
             name: name.clone(),
@@ -168,15 +159,8 @@ impl BulkOperation {
         if self.is_finished {
             return Ok(false);
         }
-        let engine = Arc::clone(&self.engine);
-        let Some(engine) = engine.slices() else {
-            self.changed = self.run_atomically().await?;
-            self.is_finished = true;
-            return Ok(true);
-        };
-
         if self.measured.is_empty() {
-            self.measured = self.measure_next(engine).await?.into();
+            self.measured = self.measure_next().await?.into();
         }
         let keys = fitting_keys(&self.measured);
         if keys.is_empty() {
@@ -192,11 +176,11 @@ impl BulkOperation {
             return Ok(false);
         }
 
-        if engine.has_single_writer() {
+        if self.engine.has_single_writer() {
             self.pacer.wait().await;
         }
         let length = keys.len();
-        self.commit(engine, keys).await?;
+        self.commit(keys).await?;
         self.measured.drain(..length);
         // `commit` lowers the horizon if a consumer is behind it. The events after the new horizon must stay.
         if let Unmeasured::Events { horizon, .. } = self.unmeasured {
@@ -216,9 +200,8 @@ impl BulkOperation {
         self.blocked
     }
 
-    /// The number of jobs that are still to be handled. It is `None` if unknown, as it is for a trim.
+    /// The number of jobs that are still to be handled. It is `None` for a trim.
     pub fn remaining(&self) -> Option<u64> {
-        self.engine.slices()?;
         match &self.unmeasured {
             Unmeasured::Jobs { ids, .. } => Some((ids.len() + self.measured.len()) as u64),
             Unmeasured::Events { .. } => None,
@@ -226,18 +209,21 @@ impl BulkOperation {
     }
 
     /// Takes the next items out of `unmeasured`, and returns their sizes. The result is empty at the end.
-    async fn measure_next(&mut self, engine: &dyn SliceEngine) -> Result<Vec<ItemSize>> {
+    async fn measure_next(&mut self) -> Result<Vec<ItemSize>> {
         match &mut self.unmeasured {
             Unmeasured::Jobs { ids, .. } if ids.is_empty() => Ok(Vec::new()),
             Unmeasured::Jobs { action, ids, .. } => {
                 let next = ids.iter().copied().take(MAX_JOBS).collect();
-                let sizes = engine.job_sizes(*action, next).await?;
+                let sizes = self.engine.job_sizes(*action, next).await?;
                 ids.drain(..sizes.len());
                 Ok(sizes)
             }
             Unmeasured::Events { after, horizon, .. } => {
                 let stream = self.name.clone();
-                let sizes = engine.event_sizes(stream, *after, *horizon, MAX_ROWS).await?;
+                let sizes = self
+                    .engine
+                    .event_sizes(stream, *after, *horizon, MAX_ROWS)
+                    .await?;
                 *after = sizes.last().map_or(*after, |last| last.key);
                 Ok(sizes)
             }
@@ -246,7 +232,7 @@ impl BulkOperation {
 
     /// Applies the operation to one slice. `keys` has its job ids or event offsets in ascending order, and is not
     /// empty.
-    async fn commit(&mut self, engine: &dyn SliceEngine, keys: Vec<i64>) -> Result<()> {
+    async fn commit(&mut self, keys: Vec<i64>) -> Result<()> {
         let offsets = keys[0]..=keys[keys.len() - 1];
         match self.unmeasured {
             Unmeasured::Jobs {
@@ -258,7 +244,7 @@ impl BulkOperation {
                     ids: keys,
                     selected_at,
                 };
-                let counts = engine.change_jobs(slice).await?;
+                let counts = self.engine.change_jobs(slice).await?;
                 self.changed += counts.changed;
                 self.blocked += counts.blocked;
             }
@@ -268,32 +254,18 @@ impl BulkOperation {
                 ..
             } => {
                 // Each slice checks the consumers itself, because one can be added or moved back meanwhile.
-                let (deleted, consumed) = engine.trim_consumed_slice(self.name.clone(), offsets).await?;
+                let (deleted, consumed) = self
+                    .engine
+                    .trim_consumed_slice(self.name.clone(), offsets)
+                    .await?;
                 self.changed += deleted;
                 *horizon = consumed.min(*horizon);
             }
             Unmeasured::Events { .. } => {
-                self.changed += engine.trim_slice(self.name.clone(), offsets).await?;
+                self.changed += self.engine.trim_slice(self.name.clone(), offsets).await?;
             }
         }
         Ok(())
-    }
-
-    /// Does the whole operation in one transaction, for an application's own engine, which has no calls for slices.
-    async fn run_atomically(&self) -> Result<u64> {
-        let name = self.name.clone();
-        match self.unmeasured {
-            Unmeasured::Jobs { action, .. } => match action {
-                BulkAction::Redrive => self.engine.redrive_all(name).await,
-                BulkAction::Purge => self.engine.purge_dead(name).await,
-                BulkAction::Sweep => self.engine.sweep_expired(name).await,
-            },
-            Unmeasured::Events { trim, .. } => match trim {
-                Trim::UpTo(horizon) => self.engine.trim_to(name, horizon).await,
-                Trim::Consumed => lacking("trim what its consumers have read").await,
-                Trim::WholeStream => self.engine.delete_stream(name).await,
-            },
-        }
     }
 }
 

@@ -12,7 +12,7 @@
 
 use esker_db_api::{Channel, RESERVED};
 
-use crate::{BoxFuture, LocalName, LockAttempt, Name, NextTime, Result};
+use crate::{BoxFuture, LocalName, Name, NextTime, Result};
 
 /// The seconds after which a waiter's entry expires. A request extends it once half of them have passed.
 pub const WAITER_TTL_S: i64 = 60;
@@ -91,10 +91,22 @@ impl From<LockAttempt> for LockReply {
     }
 }
 
-/// The part of a [`FullEngine`](crate::internal::FullEngine) for locks.
+/// The part of an [`Engine`](crate::Engine) for locks.
 ///
 /// Every release wakes the [`lock_channel`] if a waiter is present.
 pub trait LockEngine: Send + Sync {
+    /// Acquires a free lock, with a fence greater than every earlier fence for this name. If this owner already
+    /// holds the lock, nothing changes (CL-01 to CL-03).
+    fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>>;
+
+    /// Gives a lock a full new ttl, if it is still held under this fence (CL-01).
+    fn renew_lock(&self, name: Name, fence: i64, ttl: i64) -> BoxFuture<'_, Result<bool>>;
+
+    /// Releases a lock, if it is still held under this fence (CL-01). The store remembers the fence.
+    ///
+    /// The release of the scheduler's lock wakes a [channel](crate::wakes::channels::released).
+    fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>>;
+
     /// Takes a free lock if the waiter [has its turn](LockRequest::has_turn), and otherwise keeps the waiter in the line.
     ///
     /// A waiter that overtakes others marks the whole line as absent, and wakes it. So any number of frozen waiters
@@ -109,6 +121,20 @@ pub trait LockEngine: Send + Sync {
         holder: Option<LocalName>,
     ) -> BoxFuture<'_, Result<()>>;
 
-    /// Like [`release_lock`](crate::Engine::release_lock), but a power cut may undo it (CL-10).
+    /// Like [`release_lock`](Self::release_lock), but a power cut may undo it (CL-10).
     fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>>;
+}
+
+/// The result of an attempt to take a lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LockAttempt {
+    /// The owner holds the lock.
+    Held {
+        /// The lock's fence.
+        fence: i64,
+        /// When the lock expires. If the same owner already held the lock, its ttl is not reset (CL-02).
+        until: NextTime,
+    },
+    /// Another owner holds the lock, which expires at this time unless it is renewed.
+    HeldByOther(NextTime),
 }

@@ -15,8 +15,7 @@ use esker_db_api::{
 
 use super::lease::Lease;
 use crate::{
-    Error, Name, Result,
-    engine::full::FullEngine,
+    Engine, Error, Name, Result,
     queues::options::{positive, renewable},
 };
 
@@ -25,7 +24,7 @@ use crate::{
 ///
 /// Most programs want [`Store::hold_lock`](crate::Store::hold_lock) instead, whose guard renews and releases its lock.
 pub struct Lock {
-    engine: Arc<dyn FullEngine>,
+    engine: Arc<dyn Engine>,
     pub(crate) name: Name,
     fence: i64,
     /// The ttl with which the lock was requested, in seconds.
@@ -37,7 +36,7 @@ pub struct Lock {
 impl Lock {
     /// Wraps a lock that was requested at `asked`, and that had the time `left` until its expiry.
     pub(crate) fn new(
-        engine: Arc<dyn FullEngine>,
+        engine: Arc<dyn Engine>,
         name: Name,
         fence: i64,
         ttl: i64,

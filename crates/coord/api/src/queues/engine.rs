@@ -1,17 +1,12 @@
-//! The internal calls of an engine for queues and their claims.
-//!
-//! An *engine* implements the store on one kind of database. A *claim* is a worker's temporary hold on a job, and is
-//! *valid* until it expires or ends. A worker claims several jobs with one request, and those claims share a random
-//! *token*. To *acknowledge* a job is to end its claim as done. A job is *live* while it is pending or claimed, and
-//! *dead* once it has failed permanently. A job's *stored crash* records that its previous attempt ended with the death of
-//! a process or a worker.
+//! The calls of an engine for queues and their claims.
 
 use crate::{
-    BoxFuture, Claim, LocalName, Name, QueueSettings, Result,
+    BoxFuture, CheckedJob, Claim, Controls, DeadPage, Job, JobPage, LocalName, Name, NextTime, QueueSettings,
+    Result, StreamEvent,
     queues::{
+        checked_job::JobExtras,
         claim_end::{ClaimEnd, Crash},
         exchange::{Exchange, ExchangeReply, QueuePoll},
-        extras::{FullJob, JobExtras},
         keyed::{Enqueued, KeyKind},
         owners::SettingsEdit,
     },
@@ -20,23 +15,72 @@ use crate::{
 /// A claimed job's id, and its stored crash.
 type FoundClaim = (i64, Option<Crash>);
 
-/// The part of a [`FullEngine`](crate::internal::FullEngine) for queues and their claims.
+/// The part of an [`Engine`](crate::Engine) for queues and their claims.
 pub trait QueueEngine: Send + Sync {
-    /// Like [`enqueue`](crate::Engine::enqueue), with all options.
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>>;
+    /// Deletes the jobs whose claims are still valid, in one transaction. Returns whether each claim was valid
+    /// (CQ-03, CQ-06).
+    fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>>;
 
-    /// Like [`enqueue_full`](Self::enqueue_full) for one job, and says whether an earlier job already had its unique
+    /// Moves the deadline of a valid claim to `extend` seconds from now (CQ-03).
+    fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>>;
+
+    /// Deletes a live job, claimed or not, and returns whether there was one (CQ-06). If a worker has claimed it, wakes
+    /// [`channels::taken`](crate::wakes::channels::taken), which makes workers check whether they have lost a job.
+    fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
+
+    /// Looks up a live or dead job in the queue (CQ-05).
+    fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>>;
+
+    /// Marks all of the queue's jobs as dead where a [reason](crate::death_reason) applies, and returns the count.
+    /// Deletes dead jobs that are past their retention period (CQ-05, CQ-06). Wakes
+    /// [`channels::taken`](crate::wakes::channels::taken) if it marked any job.
+    fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
+
+    /// Turns the queue's journal on or off for jobs that are enqueued from now on (CJ-15).
+    fn keep_journal(&self, queue: Name, keep: bool) -> BoxFuture<'_, Result<()>>;
+
+    /// Reads a job's changes from the queue's journal after this offset, in ascending order, within a
+    /// [`Budget`](crate::Budget). Only an empty result marks the end.
+    fn job_changes(&self, queue: Name, job: i64, after: i64) -> BoxFuture<'_, Result<Vec<StreamEvent>>>;
+
+    /// Stores `report`, which is JSON, as the job's progress, and appends it to the journal if the job is journaled
+    /// (CJ-26). Returns whether the claim is valid.
+    fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>>;
+
+    /// Returns when the next job can be claimed: now if one is already claimable, or `None` if there is nothing to
+    /// wait for (CQ-07). Ignores jobs with no attempts left, and jobs that will expire first.
+    fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>>;
+
+    /// Dead jobs, ordered by id (CI-02), within a [`Budget`](crate::Budget).
+    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>>;
+
+    /// Redrives the dead jobs of the queue, the lowest id first, and returns how many are pending again (CI-02).
+    fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
+
+    /// Deletes all dead jobs in the queue and returns how many there were (CI-02).
+    fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
+
+    /// Returns the settings of the queues, and the paused schedules.
+    fn controls(&self) -> BoxFuture<'_, Result<Controls>>;
+
+    /// Jobs that are not dead, ordered by id (CI-03), within a [`Budget`](crate::Budget).
+    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>>;
+
+    /// Stores jobs and returns their ids, in order (CQ-09).
+    fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>>;
+
+    /// Like [`enqueue`](Self::enqueue) for one job, and says whether an earlier job already had its unique
     /// key or idempotency key (CJ-40).
-    fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>>;
+    fn enqueue_or_find(&self, queue: Name, job: CheckedJob) -> BoxFuture<'_, Result<Enqueued>>;
 
     /// Returns the id of the job that has this unique key or idempotency key (CJ-41).
     fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>>;
 
-    /// Like [`configure`](crate::Engine::configure), and records in the same transaction which apps have declared the
-    /// settings (CD-06).
+    /// Changes a queue's settings and returns them (CQ-11), and records which apps have declared them (CD-06). Wakes the queue and
+    /// [`channels::taken`](crate::wakes::channels::taken).
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>>;
 
-    /// Like [`next_work`](crate::Engine::next_work), for several queues and with their priorities (CQ-20).
+    /// Returns when each queue next has a job to claim or to mark as dead (CQ-07), and that job's priority (CQ-20).
     fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>>;
 
     /// The number of jobs beyond which a worker gains nothing by claiming them from one queue instead of several. A
@@ -44,7 +88,8 @@ pub trait QueueEngine: Send + Sync {
     /// a request costs a search.
     fn longest_turn(&self) -> usize;
 
-    /// Acknowledges jobs and claims others, in one transaction (CQ-20).
+    /// Acknowledges jobs and claims others, in one transaction (CQ-20). A claim takes jobs in the contract's order (CQ-02), within a
+    /// [`Budget`](crate::Budget), and marks jobs as dead where a [reason](crate::death_reason) applies.
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>>;
 
     /// Returns the jobs of a queue that `worker` has claimed under `token` and still holds, each with its stored crash
@@ -80,7 +125,7 @@ pub trait QueueEngine: Send + Sync {
     /// Returns whether a job was cancelled under this claim (CJ-23). The engine may forget that once the claim has expired.
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>>;
 
-    /// Like [`report`](crate::Engine::report), but does not store the value as the job's progress. The value goes only
+    /// Like [`report`](Self::report), but does not store the value as the job's progress. The value goes only
     /// to the queue's journal (the stream of its jobs' changes) and to the job that has spawned this one. If neither
     /// exists, nothing is written.
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>>;

@@ -63,7 +63,7 @@ impl QueuePoll {
 pub enum Admission {
     /// Any job.
     All,
-    /// The claim takes the first suspect and then ends, as in [`Engine::claim_marked`](crate::Engine::claim_marked).
+    /// The claim takes the first suspect and then ends.
     UpToSuspect,
     /// The claim ends before the first suspect.
     NoSuspects,
@@ -201,7 +201,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// One claim, with the arguments of [`Engine::claim`](crate::Engine::claim).
+    /// One claim of up to `count` jobs.
     pub fn claim(queue: Name, worker: LocalName, token: i64, count: usize, admission: Admission) -> Self {
         Self {
             acks: Vec::new(),
@@ -237,10 +237,8 @@ pub struct ExchangeReply {
 }
 
 impl ExchangeReply {
-    /// The answer to [`Exchange::claim`], in the form of [`Engine::claim_marked`](crate::Engine::claim_marked): the
-    /// claimed jobs, and whether the claim has stopped at a risky job.
-    pub fn into_marked(mut self) -> (Vec<Claimed>, bool) {
-        let reply = self.claims.pop().unwrap_or_default();
-        (reply.jobs, reply.risky.is_some())
+    /// The answer to [`Exchange::claim`].
+    pub fn into_claim(mut self) -> ClaimReply {
+        self.claims.pop().unwrap_or_default()
     }
 }

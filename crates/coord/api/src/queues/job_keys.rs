@@ -3,9 +3,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::options::positive;
-use crate::{Name, Result};
-
 /// What happens to a new job when another job in the queue has the same unique key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -48,16 +45,6 @@ pub struct JobKeys {
 }
 
 impl JobKeys {
-    pub(crate) fn check(&self) -> Result<()> {
-        for key in [&self.unique_key, &self.serial_key].into_iter().flatten() {
-            Name::check_key(key)?;
-        }
-        match self.serial_key {
-            Some(_) => positive("serial_limit", self.serial_limit),
-            None => Ok(()),
-        }
-    }
-
     /// The unique key, and whether the job keeps it while it runs.
     pub fn unique(&self) -> Option<(&str, bool)> {
         let key = self.unique_key.as_deref()?;
@@ -75,8 +62,7 @@ impl JobKeys {
         any.then(|| serde_json::to_string(self).expect("text and numbers can be encoded"))
     }
 
-    /// Parses the output of [`to_json`](Self::to_json). Returns `None` if a newer version has written different
-    /// keys.
+    /// Parses the output of [`to_json`](Self::to_json). Returns `None` if it is damaged.
     pub fn from_json(json: Option<&str>) -> Option<Self> {
         json.map_or(Some(Self::default()), |json| serde_json::from_str(json).ok())
     }

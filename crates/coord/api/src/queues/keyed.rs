@@ -3,8 +3,7 @@
 //! Both kinds of keys deduplicate jobs. Only one job of a queue holds a *unique key* at a time. An *idempotency key* is
 //! remembered even after its job is done. An enqueue that finds its key taken, and stores no job, is a *repeat*.
 
-use super::extras::FullJob;
-use crate::{Name, NewJob, Queue, Result};
+use crate::{CheckedJob, Name, NewJob, Queue, Result};
 
 /// The result of [`Queue::enqueue_or_find`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,11 +39,11 @@ impl Queue {
     /// A job that [replaces](crate::Repeat::Replace) another is new, and one that
     /// [postpones](crate::Repeat::Postpone) another is a repeat.
     pub async fn enqueue_or_find(&self, job: impl Into<NewJob>) -> Result<Enqueued> {
-        let mut jobs = FullJob::batch([job], self.options())?;
+        let mut jobs = CheckedJob::batch([job], self.options())?;
         let name = self.name.clone();
 
         if jobs[0].keys.unique_key.is_none() && jobs[0].extras.idempotency_key.is_none() {
-            let ids = self.engine.enqueue_full(name, jobs).await?;
+            let ids = self.engine.enqueue(name, jobs).await?;
             return Ok(Enqueued::new(ids[0], false));
         }
         self.engine.enqueue_or_find(name, jobs.remove(0)).await

@@ -1,12 +1,9 @@
-//! A job to enqueue, and its checked form, which engines store (CQ-01).
+//! A job to enqueue (CQ-01).
 
 use std::time::Duration;
 
-use super::{
-    extras::{FullJob, JobExtras},
-    options::{ceil_seconds, positive},
-};
-use crate::{JobKeys, Name, Payload, QueueOptions, Repeat, Result};
+use super::{job_options::JobOptions, options::ceil_seconds};
+use crate::{CheckedJob, Payload, QueueOptions, Repeat, Result};
 
 /// A job to enqueue: a payload and the job's own options.
 ///
@@ -16,14 +13,8 @@ use crate::{JobKeys, Name, Payload, QueueOptions, Repeat, Result};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NewJob {
     payload: Payload,
-    start: Start,
-    priority: i64,
-    max_attempts: Option<i64>,
-    expires_after: Option<i64>,
-    keys: JobKeys,
-    trace_context: Option<String>,
-    extras: JobExtras,
-    /// Kept outside of `extras`, because it applies only if the job is given to a schedule.
+    options: JobOptions,
+    /// Applies only if the job is given to a schedule.
     pub(crate) latest_only: bool,
 }
 
@@ -42,16 +33,21 @@ pub enum Start {
 impl NewJob {
     /// Creates a job with the default options.
     pub fn new(payload: impl Into<Payload>) -> Self {
+        Self::with_options(payload.into(), JobOptions::default())
+    }
+
+    pub(super) fn with_options(payload: Payload, options: JobOptions) -> Self {
         Self {
-            payload: payload.into(),
-            ..Self::default()
+            payload,
+            options,
+            latest_only: false,
         }
     }
 
     /// Sets the earliest time at which the job can be claimed. Default [`Start::Now`].
     #[must_use]
     pub fn start(mut self, start: Start) -> Self {
-        self.start = start;
+        self.options.set_start(start);
         self
     }
 
@@ -67,14 +63,14 @@ impl NewJob {
     /// (CQ-08).
     #[must_use]
     pub fn priority(mut self, priority: i64) -> Self {
-        self.priority = priority;
+        self.options.priority = Some(priority);
         self
     }
 
     /// Sets the maximum number of attempts, overriding the queue's [`max_attempts`](QueueOptions::max_attempts).
     #[must_use]
     pub fn max_attempts(mut self, attempts: i64) -> Self {
-        self.max_attempts = Some(attempts);
+        self.options.max_attempts = Some(attempts);
         self
     }
 
@@ -82,7 +78,7 @@ impl NewJob {
     /// never expires.
     #[must_use]
     pub fn expires_in(mut self, lifetime: Duration) -> Self {
-        self.expires_after = Some(ceil_seconds(lifetime));
+        self.options.expires_after = Some(ceil_seconds(lifetime));
         self
     }
 
@@ -91,7 +87,7 @@ impl NewJob {
     /// current span, which becomes the parent of the handler's span.
     #[must_use]
     pub fn trace_context(mut self, traceparent: impl Into<String>) -> Self {
-        self.trace_context = Some(traceparent.into());
+        self.options.trace_context = Some(traceparent.into());
         self
     }
 
@@ -108,8 +104,8 @@ impl NewJob {
     /// ```
     #[must_use]
     pub fn unique(mut self, key: impl Into<String>, repeat: Repeat) -> Self {
-        self.keys.unique_key = Some(key.into());
-        self.keys.on_repeat = repeat;
+        self.options.unique_key = Some(key.into());
+        self.options.on_repeat = Some(repeat);
         self
     }
 
@@ -126,7 +122,7 @@ impl NewJob {
     /// ```
     #[must_use]
     pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
-        self.extras.idempotency_key = Some(key.into());
+        self.options.idempotency_key = Some(key.into());
         self
     }
 
@@ -134,7 +130,7 @@ impl NewJob {
     /// is done (CJ-33). It must be positive. The default is one day.
     #[must_use]
     pub fn keep_idempotency_key(mut self, ttl: Duration) -> Self {
-        self.extras.idempotency_ttl_s = Some(ceil_seconds(ttl));
+        self.options.idempotency_ttl_s = Some(ceil_seconds(ttl));
         self
     }
 
@@ -144,8 +140,8 @@ impl NewJob {
     /// counted separately. To share a queue among customers, use [`tenant`](Self::tenant).
     #[must_use]
     pub fn serial(mut self, key: impl Into<String>, limit: i64) -> Self {
-        self.keys.serial_key = Some(key.into());
-        self.keys.serial_limit = limit;
+        self.options.serial_key = Some(key.into());
+        self.options.serial_limit = Some(limit);
         self
     }
 
@@ -158,8 +154,8 @@ impl NewJob {
     /// A *tenant* is a customer whose jobs share this limit, and a *place* is one unit of the limit.
     #[must_use]
     pub fn tenant(mut self, tenant: impl Into<String>, limit: i64) -> Self {
-        self.extras.tenant = Some(tenant.into());
-        self.extras.tenant_limit = Some(limit);
+        self.options.tenant = Some(tenant.into());
+        self.options.tenant_limit = Some(limit);
         self
     }
 
@@ -167,7 +163,7 @@ impl NewJob {
     /// the count, and the current run becomes the first attempt of the next step.
     #[must_use]
     pub fn attempts_per_step(mut self) -> Self {
-        self.extras.attempts_per_step = true;
+        self.options.attempts_per_step = Some(true);
         self
     }
 
@@ -180,137 +176,13 @@ impl NewJob {
     }
 
     /// Validates the job, and combines it with its queue's options.
-    pub(crate) fn check(mut self, queue: QueueOptions) -> Result<FullJob> {
-        let max_attempts = self.max_attempts.unwrap_or(queue.max_attempts);
-        positive("max_attempts", max_attempts)?;
-        self.keys.check()?;
-        self.extras.check()?;
-        self.extras.check_idempotency(&self.keys)?;
-        if let Some(traceparent) = &self.trace_context {
-            // The trace context only has to satisfy the rules for names. Its format is not checked.
-            Name::new(traceparent)?;
-        }
-
-        let job = CheckedJob {
-            payload: self.payload,
-            priority: self.priority,
-            start: self.start,
-            expires_after: self.expires_after,
-            options: QueueOptions {
-                max_attempts,
-                ..queue
-            },
-            boundary: None,
-            keys: self.keys,
-            trace_context: self.trace_context,
-        };
-        Ok(FullJob::new(job, self.extras))
+    pub(crate) fn check(self, queue: QueueOptions) -> Result<CheckedJob> {
+        self.options.check(self.payload, queue)
     }
 }
 
 impl<P: Into<Payload>> From<P> for NewJob {
     fn from(payload: P) -> Self {
         Self::new(payload)
-    }
-}
-
-/// A new job as an engine stores it: validated, and combined with its queue's options.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CheckedJob {
-    /// The bytes for the worker.
-    pub payload: Payload,
-    /// Jobs with a higher priority are claimed first.
-    pub priority: i64,
-    /// The earliest time at which the job can be claimed.
-    pub start: Start,
-    /// Seconds from the start until the job expires.
-    pub expires_after: Option<i64>,
-    /// The queue's options; [`max_attempts`](QueueOptions::max_attempts) is the job's own.
-    pub options: QueueOptions,
-    /// If a schedule enqueues the job: the due time for which it does so, in unix seconds (CD-03).
-    pub boundary: Option<i64>,
-    /// The job's keys (CJ-12).
-    pub keys: JobKeys,
-    /// The job's trace context (CJ-16).
-    pub trace_context: Option<String>,
-}
-
-impl CheckedJob {
-    /// Validates a job for a queue with these options. Returns
-    /// [`Error::InvalidOption`](crate::Error::InvalidOption) if its attempts or its limit are not positive. It also fails for a
-    /// tenant, an idempotency key or attempts per step, which this type cannot hold.
-    pub fn new(job: impl Into<NewJob>, queue: QueueOptions) -> Result<Self> {
-        job.into().check(queue)?.into_plain()
-    }
-
-    /// Validates several jobs for a queue with these options. With the `opentelemetry` feature, jobs without a
-    /// trace context get the current one.
-    pub fn batch(
-        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
-        queue: QueueOptions,
-    ) -> Result<Vec<Self>> {
-        let jobs = FullJob::batch(jobs, queue)?;
-        jobs.into_iter().map(FullJob::into_plain).collect()
-    }
-
-    /// The unix time from which the job can be claimed, if it is enqueued `now`.
-    pub fn run_at(&self, now: i64) -> i64 {
-        match self.start {
-            Start::Now => now,
-            Start::After(delay) => now.saturating_add(delay),
-            Start::At(time) => time,
-        }
-    }
-
-    /// The unix time at which the job expires, if it is enqueued `now`.
-    pub fn expires_at(&self, now: i64) -> Option<i64> {
-        Some(self.run_at(now).saturating_add(self.expires_after?))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::Error;
-
-    fn checked(job: NewJob) -> CheckedJob {
-        CheckedJob::new(job, QueueOptions::default()).unwrap()
-    }
-
-    #[test]
-    fn cx_05_a_job_without_attempts_is_refused() {
-        let refused = CheckedJob::new(NewJob::new("x").max_attempts(0), QueueOptions::default());
-        assert!(matches!(
-            refused,
-            Err(Error::InvalidOption {
-                option: "max_attempts",
-                ..
-            })
-        ));
-    }
-
-    #[test]
-    fn cq_01_the_expiry_counts_from_the_start() {
-        let after = checked(
-            NewJob::new("x")
-                .start(Start::After(10))
-                .expires_in(Duration::from_secs(3)),
-        );
-        assert_eq!((after.run_at(100), after.expires_at(100)), (110, Some(113)));
-        let at = checked(NewJob::new("x").start(Start::At(5)));
-        assert_eq!((at.run_at(100), at.expires_at(100)), (5, None));
-        assert_eq!(checked(NewJob::from("x")).run_at(100), 100);
-    }
-
-    #[test]
-    fn cx_05_times_saturate() {
-        let far = checked(
-            NewJob::new("x")
-                .start(Start::After(i64::MAX))
-                .expires_in(Duration::MAX),
-        );
-        assert_eq!((far.run_at(100), far.expires_at(100)), (i64::MAX, Some(i64::MAX)));
-        let past = checked(NewJob::new("x").start(Start::After(i64::MIN)));
-        assert_eq!(past.run_at(-100), i64::MIN);
     }
 }

@@ -9,8 +9,8 @@ use esker_db_api::RESERVED;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Attempt, Effects, JobError, Name, NewJob, Queue, QueueOptions, Result, Store, WorkOptions, WorkReport,
-    engine::full::FullEngine, worker::outcomes::Observers,
+    Attempt, Effects, Engine, JobError, Name, NewJob, Queue, QueueOptions, Result, Store, WorkOptions,
+    WorkReport, worker::outcomes::Observers,
 };
 
 /// A handle to an outbox: a queue of deliveries with its own options. Applications cannot open the underlying queue
@@ -39,7 +39,7 @@ pub fn queue_or_outbox(store: &Store, name: &str, options: QueueOptions) -> Resu
 }
 
 impl Outbox {
-    pub(crate) fn new(engine: Arc<dyn FullEngine>, name: Name) -> Result<Self> {
+    pub(crate) fn new(engine: Arc<dyn Engine>, name: Name) -> Result<Self> {
         let queue = Queue::new(engine, queue_name(&name), QueueOptions::OUTBOX)?;
         Ok(Self { name, queue })
     }

@@ -11,8 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::extras::JobExtras;
-use crate::{Gate, QueueSettings, SettingsChange};
+use crate::{Gate, QueueSettings, SettingsChange, schedules::schedule::ScheduleOptions};
 
 /// The owner that represents all apps without a name. Such an app is warned of entries that it no longer declares, but
 /// cannot remove them.
@@ -239,5 +238,5 @@ pub struct Owners {
     /// The settings of each queue that has any.
     pub queues: BTreeMap<String, (QueueSettings, SettingOwners)>,
     /// The options of each schedule.
-    pub schedules: BTreeMap<String, JobExtras>,
+    pub schedules: BTreeMap<String, ScheduleOptions>,
 }

@@ -11,18 +11,19 @@ use serde::de::DeserializeOwned;
 
 use super::{
     backoff::backoff,
-    extras::FullJob,
+    claim_end::ClaimEnd,
+    exchange::{Admission, Exchange},
     options::{ceil_seconds, clamp_limit, positive},
 };
 use crate::{
-    Claim, Claimed, Effects, Job, LocalName, Name, NewJob, QueueOptions, Result, WakeReceiver,
-    engine::full::FullEngine, wakes::channels,
+    CheckedJob, Claim, Claimed, Effects, Engine, Job, LocalName, Name, NewJob, QueueOptions, Result,
+    WakeReceiver, wakes::channels, workflows::step_reset::StepReset,
 };
 
 /// A handle to a queue, with the options for new jobs. Cloning is cheap.
 #[derive(Clone)]
 pub struct Queue {
-    pub(crate) engine: Arc<dyn FullEngine>,
+    pub(crate) engine: Arc<dyn Engine>,
     pub(crate) name: Name,
     options: QueueOptions,
     /// True if this handle's workers isolate a job that may have crashed a worker: they run its last attempt while no
@@ -48,7 +49,7 @@ impl Default for DeadPage {
 }
 
 impl Queue {
-    pub(crate) fn new(engine: Arc<dyn FullEngine>, name: Name, options: QueueOptions) -> Result<Self> {
+    pub(crate) fn new(engine: Arc<dyn Engine>, name: Name, options: QueueOptions) -> Result<Self> {
         options.check()?;
         Ok(Self {
             engine,
@@ -76,12 +77,12 @@ impl Queue {
 
     /// Enqueues several jobs in one transaction and returns their ids, in order (CQ-09).
     pub async fn enqueue_batch(&self, jobs: impl IntoIterator<Item = impl Into<NewJob>>) -> Result<Vec<i64>> {
-        let jobs = FullJob::batch(jobs, self.options)?;
+        let jobs = CheckedJob::batch(jobs, self.options)?;
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
 
-        self.engine.enqueue_full(self.name.clone(), jobs).await
+        self.engine.enqueue(self.name.clone(), jobs).await
     }
 
     /// Enqueues a job with this queue's options inside a transaction, and returns its id. The transaction must
@@ -124,10 +125,8 @@ impl Queue {
         }
 
         let asked = Instant::now();
-        let claimed = self
-            .engine
-            .claim(self.name.clone(), worker.clone(), new_token(), n)
-            .await?;
+        let exchange = Exchange::claim(self.name.clone(), worker.clone(), new_token(), n, Admission::All);
+        let claimed = self.engine.exchange(exchange).await?.into_claim().jobs;
 
         let handle = |claimed| JobHandle::new(self.engine.clone(), claimed, worker.clone(), asked);
         Ok(claimed.into_iter().map(handle).collect())
@@ -204,7 +203,9 @@ impl Queue {
     /// Makes a dead job pending again, and returns whether it did (CI-02). Its attempts are reset, it can be claimed
     /// immediately, and it never expires. It stays dead while another job has its unique key.
     pub async fn redrive(&self, id: i64) -> Result<bool> {
-        self.engine.redrive(self.name.clone(), id).await
+        self.engine
+            .redrive(self.name.clone(), id, StepReset::default())
+            .await
     }
 
     /// [Redrives](Self::redrive) all dead jobs and returns how many are pending again (CI-02).
@@ -232,7 +233,7 @@ pub(crate) fn new_token() -> i64 {
 /// Its methods take effect only while the claim is valid, that is, until the deadline passes or the job is
 /// cancelled. After that, they change nothing and return `false` (CQ-03).
 pub struct JobHandle {
-    pub(crate) engine: Arc<dyn FullEngine>,
+    pub(crate) engine: Arc<dyn Engine>,
     job: Job,
     /// Identifies this claim to the store, by the job's id, the worker's name and a random token.
     pub(crate) claim: Claim,
@@ -242,7 +243,7 @@ pub struct JobHandle {
 
 impl JobHandle {
     pub(crate) fn new(
-        engine: Arc<dyn FullEngine>,
+        engine: Arc<dyn Engine>,
         Claimed { job, token }: Claimed,
         worker: LocalName,
         asked: Instant,
@@ -302,9 +303,7 @@ impl JobHandle {
     pub async fn retry(&self, error: Option<&str>, delay: Option<i64>) -> Result<bool> {
         let delay = delay.unwrap_or_else(|| backoff(self.job.attempts, self.job.options.backoff_base_s));
         let error = error.map(str::to_owned);
-        self.engine
-            .retry(self.queue(), self.claim.clone(), error, delay)
-            .await
+        self.end(ClaimEnd::Retry { error, delay }).await
     }
 
     /// Like [`retry`](Self::retry), with a delay that is rounded up to whole seconds.
@@ -315,20 +314,17 @@ impl JobHandle {
     /// Reports a permanent failure, which makes the job dead. For an [`Error`](crate::Error), pass its
     /// [`report`](crate::Error::report), which includes the cause.
     pub async fn fail(&self, error: Option<&str>) -> Result<bool> {
-        let error = error.map(str::to_owned);
-        self.engine.fail(self.queue(), self.claim.clone(), error).await
+        self.end(ClaimEnd::Fail(error.map(str::to_owned))).await
     }
 
     /// Releases the job back to the queue. It becomes pending again, and the attempt does not count.
     pub async fn release(&self) -> Result<bool> {
-        self.engine.release(self.queue(), self.claim.clone()).await
+        self.end(ClaimEnd::Release).await
     }
 
     /// Puts the job off for `delay` seconds, at least one. The attempt does not count (CQ-15).
     pub async fn snooze(&self, delay: i64) -> Result<bool> {
-        self.engine
-            .snooze(self.queue(), self.claim.clone(), delay.max(1))
-            .await
+        self.end(ClaimEnd::Snooze(delay.max(1))).await
     }
 
     /// Like [`snooze`](Self::snooze), with a delay that is rounded up to whole seconds.
@@ -347,6 +343,12 @@ impl JobHandle {
     /// Like [`heartbeat`](Self::heartbeat), with a duration that is rounded up to whole seconds.
     pub async fn heartbeat_for(&self, extend: Duration) -> Result<bool> {
         self.heartbeat(ceil_seconds(extend)).await
+    }
+
+    async fn end(&self, end: ClaimEnd) -> Result<bool> {
+        self.engine
+            .end_claim(self.queue(), self.claim.clone(), end, None)
+            .await
     }
 
     pub(crate) fn queue(&self) -> Name {

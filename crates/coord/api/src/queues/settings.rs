@@ -16,7 +16,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::options::{ceil_seconds, clamp_limit};
+use super::{
+    options::{ceil_seconds, clamp_limit},
+    owners::SettingsEdit,
+};
 use crate::{Error, Name, Queue, Result, Store};
 
 /// The most jobs that one claim of a fair queue moves behind the other ready jobs (CQ-14). Each such move is a *turn*.
@@ -397,7 +400,9 @@ impl Queue {
     /// ```
     pub async fn configure(&self, change: SettingsChange) -> Result<QueueSettings> {
         change.check()?;
-        self.engine.configure(self.name.clone(), change).await
+        self.engine
+            .edit_settings(self.name.clone(), SettingsEdit::Configure(change))
+            .await
     }
 
     /// Stops giving out jobs, on all hosts. Enqueues and claimed jobs go on.

@@ -1,14 +1,23 @@
-//! The internal calls of an engine for schedules.
-//!
-//! An *engine* implements the store on one kind of database. A schedule enqueues a job at each of its due times, or
-//! *boundaries*. Its *owners* are the apps whose code declares it.
+//! The calls of an engine for schedules.
 
-use crate::{BoxFuture, CheckedSchedule, Name, Result, queues::extras::JobExtras};
+use crate::{BoxFuture, CheckedSchedule, Name, NextTime, Result};
 
-/// The part of a [`FullEngine`](crate::internal::FullEngine) for schedules.
+/// The part of an [`Engine`](crate::Engine) for schedules.
 pub trait ScheduleEngine: Send + Sync {
-    /// Like [`schedule`](crate::Engine::schedule), and also stores `extras`. Returns the next boundary in unix seconds.
-    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>>;
+    /// Removes a schedule and returns whether it existed. Wakes
+    /// [`channels::schedules`](crate::wakes::channels::schedules).
+    fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>>;
+
+    /// Enqueues a job for each boundary that has passed and advances the schedules, in one transaction (CD-03). Does
+    /// nothing unless this lock is still held under this fence.
+    fn fire_schedules(&self, lock: Name, fence: i64) -> BoxFuture<'_, Result<Firing>>;
+
+    /// Pauses or resumes a schedule, and returns whether it exists (CD-04). Wakes [`channels::schedules`](crate::wakes::channels::schedules).
+    fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>>;
+
+    /// Adds or changes a schedule (CD-01, CD-03), and returns its next boundary. Wakes
+    /// [`channels::schedules`](crate::wakes::channels::schedules).
+    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>>;
 
     /// Removes an app from the owners of a schedule. If it was the only one, removes the schedule and returns `true`.
     fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>>;
@@ -16,4 +25,21 @@ pub trait ScheduleEngine: Send + Sync {
     /// Repairs the schedules after the clock was set back: each one that is more than a day too far ahead moves to its
     /// next boundary from now (CX-14).
     fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>>;
+}
+
+/// The result of firing the schedules.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Firing {
+    /// The lock is no longer held. Nothing was done.
+    LockLost,
+    /// A job was enqueued for each boundary that had passed.
+    Fired {
+        /// The number of jobs.
+        jobs: u64,
+        /// The earliest next boundary of all schedules, except those in `unknown`.
+        next: Option<NextTime>,
+        /// Schedules that are due but did not fire, because this host cannot parse their specifications. For
+        /// example, it may not know their time zones (CJ-13).
+        unknown: Vec<String>,
+    },
 }

@@ -1,16 +1,14 @@
 //! Schedules, and the jobs of their boundaries (CD-03).
 //!
 //! A *boundary* is a time at which a schedule is due. To *fire* a boundary is to enqueue its job.
-//!
-//! `Schedule` is the handle that an application gets. `CheckedSchedule` is the definition that an *engine* (a storage
-//! backend, such as SQLite) stores and fires. A job's *extras* are its further options, and in a schedule they also
-//! hold the options of the schedule itself.
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
-    Budget, CatchUp, CheckedJob, Name, NewJob, Queue, Result, Spec, Store,
-    queues::extras::{FullJob, JobExtras},
+    Budget, CatchUp, CheckedJob, Error, Name, NewJob, Queue, Result, Spec, Store,
+    queues::checked_job::JobExtras,
 };
 
 /// The number of jobs after which a transaction stops firing further schedules. A schedule is always fired in full,
@@ -66,21 +64,24 @@ impl Queue {
         let name = Name::new(name)?;
         let spec = spec.parse()?;
 
-        // `latest_only` applies only to schedules, so `check` does not copy it into the extras.
-        let latest_only = job.latest_only;
-        let FullJob { job, mut extras } = job.check(self.options())?;
-        extras
-            .refuse_idempotency_key("a schedule cannot have one, because its later jobs would be repeats")?;
-        extras.latest_only = latest_only;
-        extras.declared_by = apps;
+        let options = ScheduleOptions {
+            latest_only: job.latest_only,
+            declared_by: apps,
+        };
+        let job = job.check(self.options())?;
+        if job.extras.idempotency_key.is_some() {
+            let reason = "a schedule cannot have one, because its later jobs would be repeats";
+            return Err(Error::option("idempotency_key", reason));
+        }
 
         let schedule = CheckedSchedule {
             name: name.clone(),
             spec,
             queue: self.name.clone(),
             job,
+            options,
         };
-        let next = self.engine.schedule_full(schedule, extras).await?;
+        let next = self.engine.schedule(schedule).await?;
         Ok(Schedule::new(Store::on(self.engine.clone()), name, next))
     }
 }
@@ -98,6 +99,46 @@ pub struct CheckedSchedule {
     /// The job to enqueue. Each boundary sets its [`start`](CheckedJob::start) and
     /// [`boundary`](CheckedJob::boundary).
     pub job: CheckedJob,
+    /// The options of the schedule itself.
+    pub options: ScheduleOptions,
+}
+
+/// The options of a schedule itself. They share its column `options` with the [`JobExtras`] of its job.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ScheduleOptions {
+    /// Only the latest of the missed boundaries gets a job (CD-05).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub latest_only: bool,
+    /// The apps whose code declares the schedule (CD-06). Writing it in any other way clears this set.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub declared_by: BTreeSet<String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct OptionsColumn {
+    #[serde(flatten)]
+    job: JobExtras,
+    #[serde(flatten)]
+    schedule: ScheduleOptions,
+}
+
+impl ScheduleOptions {
+    /// The text of the column, or `None` if no option is set.
+    pub fn to_json(&self, job: &JobExtras) -> Option<String> {
+        let column = OptionsColumn {
+            job: job.clone(),
+            schedule: self.clone(),
+        };
+        let json = serde_json::to_string(&column).expect("text and numbers can be encoded");
+        (json != "{}").then_some(json)
+    }
+
+    /// Reads the column. Returns `None` if it is damaged.
+    pub fn from_json(json: Option<&str>) -> Option<(Self, JobExtras)> {
+        let column: OptionsColumn = serde_json::from_str(json.unwrap_or("{}")).ok()?;
+        Some((column.schedule, column.job))
+    }
 }
 
 impl CheckedSchedule {
@@ -105,14 +146,8 @@ impl CheckedSchedule {
     /// has not fired. It enqueues nothing, but deducts the jobs and their payloads from `budget`, the remaining
     /// capacity of the caller's transaction.
     pub fn fire(&self, next: i64, now: i64, budget: &mut Budget) -> CatchUp {
-        self.fire_with(&JobExtras::default(), next, now, budget)
-    }
-
-    /// Like [`fire`](Self::fire), but keeps only the newest boundary if `extras` has `latest_only`.
-    #[doc(hidden)]
-    pub fn fire_with(&self, extras: &JobExtras, next: i64, now: i64, budget: &mut Budget) -> CatchUp {
         let mut catch_up = self.spec.catch_up(next, now);
-        if extras.latest_only {
+        if self.options.latest_only {
             catch_up.fire = catch_up.fire.pop().into_iter().collect();
         }
 

@@ -1,15 +1,36 @@
-//! The internal calls of an engine for streams and their consumers.
-//!
-//! An *engine* implements the store on one kind of database. A *consumer* is a named reader of a stream, and its saved
-//! *offset* is the position of the last event that it has handled.
+//! The calls of an engine for streams and their consumers.
+
+use std::ops::RangeInclusive;
 
 use crate::{
-    BoxFuture, LocalName, Name, Result, StreamInspection,
+    BoxFuture, Error, LocalName, Name, NewEvent, ReadFrom, Result, StreamEvent, StreamInspection,
     streams::status::{ConsumerQuery, ConsumerStatus},
 };
 
-/// The part of a [`FullEngine`](crate::internal::FullEngine) for streams.
+/// The part of an [`Engine`](crate::Engine) for streams.
 pub trait StreamEngine: Send + Sync {
+    /// Appends events, in order, and returns their offsets (CS-01, CS-03, CS-04).
+    fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>>;
+
+    /// Reads up to `limit` events in ascending order (CS-05), within a [`Budget`](crate::Budget).
+    fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>>;
+
+    /// Saves a consumer's offset if the previously saved offset is in `from`, or if there is none (CS-06). A
+    /// negative offset is treated as 0.
+    fn save_offset(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>>;
+
+    /// A consumer's saved offset, or 0 (CS-06).
+    fn get_offset(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>>;
+
+    /// Deletes the events up to and including `horizon`, and returns how many were deleted (CS-08).
+    fn trim_to(&self, stream: Name, horizon: i64) -> BoxFuture<'_, Result<u64>>;
+
     /// Returns the offset of the newest event that was ever published, or 0.
     fn newest_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>>;
 
@@ -77,4 +98,33 @@ pub enum ConsumerDeletion {
     Missing,
     /// A worker runs it, so it stays.
     Running,
+}
+
+/// The result of saving a consumer's offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SavedOffset {
+    /// The offset that is saved now.
+    Now(i64),
+    /// The offset is beyond the stream's newest offset, which this variant holds. Nothing was saved.
+    BeyondNewest(i64),
+}
+
+impl SavedOffset {
+    /// Returns the range of lower offsets. Pass it to [`Engine::save_offset`] so that a saved offset never
+    /// decreases.
+    pub fn below(offset: i64) -> RangeInclusive<i64> {
+        0..=offset.saturating_sub(1)
+    }
+
+    /// Returns the offset that is now saved, or an error if `offset` was rejected.
+    pub fn check(self, stream: &Name, offset: i64) -> Result<i64> {
+        match self {
+            Self::Now(saved) => Ok(saved),
+            Self::BeyondNewest(newest) => Err(Error::OffsetBeyondNewest {
+                stream: stream.to_string(),
+                offset,
+                newest,
+            }),
+        }
+    }
 }

@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 
 use super::{feed::FeedReader, receiver::EventReceiver};
 use crate::{
-    Error, LocalName, Name, Payload, Result, SavedOffset, WakeReceiver, engine::full::FullEngine,
-    queues::options::clamp_limit, wakes::channels,
+    Engine, Error, LocalName, Name, Payload, Result, SavedOffset, WakeReceiver, queues::options::clamp_limit,
+    wakes::channels,
 };
 
 /// An event in a stream (CS-02).
@@ -115,12 +115,12 @@ pub enum ReadFrom {
 /// A handle to a stream. Cloning is cheap.
 #[derive(Clone)]
 pub struct Stream {
-    pub(crate) engine: Arc<dyn FullEngine>,
+    pub(crate) engine: Arc<dyn Engine>,
     pub(crate) name: Name,
 }
 
 impl Stream {
-    pub(crate) fn new(engine: Arc<dyn FullEngine>, name: Name) -> Self {
+    pub(crate) fn new(engine: Arc<dyn Engine>, name: Name) -> Self {
         Self { engine, name }
     }
 

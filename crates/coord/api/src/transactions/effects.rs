@@ -1,9 +1,9 @@
 //! Changes that commit with a transaction, the store's own or one of an application (CT-01, CJ-01).
 
 use crate::{
-    EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent, NewJob, Payload, QueueOptions,
-    ReadFrom, Result, SavedOffset, StreamEvent,
-    queues::{extras::FullJob, options::clamp_limit, outbox},
+    CheckedJob, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent, NewJob, Payload,
+    QueueOptions, ReadFrom, Result, SavedOffset, StreamEvent,
+    queues::{options::clamp_limit, outbox},
 };
 
 /// Changes that commit with a transaction, and reads that include them.
@@ -171,12 +171,12 @@ impl Effects<'_> {
         options: QueueOptions,
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<Vec<i64>> {
-        let jobs = FullJob::batch(jobs, options)?;
+        let jobs = CheckedJob::batch(jobs, options)?;
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
 
-        self.engine().enqueue_full(queue.clone(), jobs).await
+        self.engine().enqueue(queue.clone(), jobs).await
     }
 
     async fn read(&mut self, stream: Name, from: ReadFrom, limit: i64) -> Result<Vec<StreamEvent>> {

@@ -15,8 +15,8 @@ use std::{borrow::Cow, error};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    BoxFuture, CheckedJob, Claim, Error, Job, JobKeys, JobState, LocalName, Name, NewEvent, Outcome, Payload,
-    QueueOptions, Result, SavedOffset, Start, StreamEvent, queues::extras::FullJob,
+    BoxFuture, CheckedJob, Claim, Error, Job, JobState, LocalName, Name, NewEvent, Outcome, Payload,
+    QueueOptions, Result, SavedOffset, StreamEvent, queues::job_options::JobOptions,
 };
 
 /// A transaction that an application has opened with its own driver.
@@ -57,55 +57,24 @@ impl From<ForeignError> for Error {
     }
 }
 
-/// A new job in JSON. A job that starts at once has neither `delay` (in seconds) nor `run_at` (a unix time).
+/// A new job in JSON.
 #[derive(Serialize)]
-struct JobToStore<'j> {
+struct JobToStore {
+    /// In hexadecimal.
     payload: String,
-    priority: i64,
-    delay: Option<i64>,
-    run_at: Option<i64>,
-    expires_after: Option<i64>,
-    max_attempts: i64,
-    visibility_timeout_s: i64,
-    backoff_base_s: i64,
-    dead_letter_retention_s: Option<i64>,
     #[serde(flatten)]
-    keys: &'j JobKeys,
-    trace_context: &'j Option<String>,
-    /// The options that have no field of their own, such as the tenant, as JSON text.
+    named: JobOptions,
+    /// The text of the column `options`.
     options: Option<String>,
 }
 
 /// New jobs as a JSON array. Its objects have the names of the arguments in SQL (CJ-04).
 pub fn jobs_to_json(jobs: &[CheckedJob]) -> String {
-    full_jobs_to_json(&FullJob::plain(jobs.to_vec()))
-}
-
-/// Like [`jobs_to_json`], for jobs with further options (`extras`), which are stored in the column `options`.
-#[doc(hidden)]
-pub fn full_jobs_to_json(jobs: &[FullJob]) -> String {
-    fn job(job: &FullJob) -> JobToStore<'_> {
-        let (delay, run_at) = match job.start {
-            Start::Now => (None, None),
-            Start::After(delay) => (Some(delay), None),
-            Start::At(time) => (None, Some(time)),
-        };
-        JobToStore {
-            payload: const_hex::encode(job.payload.as_bytes()),
-            priority: job.priority,
-            delay,
-            run_at,
-            expires_after: job.expires_after,
-            max_attempts: job.options.max_attempts,
-            visibility_timeout_s: job.options.visibility_timeout_s,
-            backoff_base_s: job.options.backoff_base_s,
-            dead_letter_retention_s: job.options.dead_letter_retention_s,
-            keys: &job.keys,
-            trace_context: &job.trace_context,
-            options: job.extras.to_json(),
-        }
-    }
-
+    let job = |job: &CheckedJob| JobToStore {
+        payload: const_hex::encode(job.payload.as_bytes()),
+        named: job.into(),
+        options: job.extras.to_json(),
+    };
     json(&jobs.iter().map(job).collect::<Vec<_>>())
 }
 

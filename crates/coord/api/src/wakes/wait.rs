@@ -10,7 +10,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 use esker_db_api::sleep;
 use futures_util::{FutureExt, future::select, select_biased};
 
-use crate::{BoxFuture, NextTime, WakeReceiver, engine::full::FullEngine};
+use crate::{BoxFuture, Engine, NextTime, WakeReceiver};
 
 /// A wait for a time of the store's clock ends at most this long after `NextTime::wait`, the engine's estimate of its
 /// length, even if that clock has not reached the time.
@@ -20,7 +20,7 @@ const OVERDUE: Duration = Duration::from_secs(2);
 pub(crate) const LAST_CALLS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Resolves when the store's clock reaches `time`. With `None`, it never resolves.
-pub(crate) fn until(engine: &dyn FullEngine, time: Option<NextTime>) -> BoxFuture<'static, ()> {
+pub(crate) fn until(engine: &dyn Engine, time: Option<NextTime>) -> BoxFuture<'static, ()> {
     let Some(time) = time else {
         return Box::pin(pending());
     };
@@ -31,7 +31,7 @@ pub(crate) fn until(engine: &dyn FullEngine, time: Option<NextTime>) -> BoxFutur
 }
 
 /// Resolves after the safety interval, if wakes can be lost.
-pub(crate) fn safety_interval(engine: &dyn FullEngine) -> BoxFuture<'static, ()> {
+pub(crate) fn safety_interval(engine: &dyn Engine) -> BoxFuture<'static, ()> {
     match engine.safety_interval() {
         Some(interval) => Box::pin(sleep(interval)),
         None => Box::pin(pending()),
@@ -49,14 +49,14 @@ pub(crate) enum Woken {
 
 /// A waiting loop and its receiver of wakes.
 pub(crate) struct WorkWaiter {
-    engine: Arc<dyn FullEngine>,
+    engine: Arc<dyn Engine>,
     wakes: WakeReceiver,
     /// `true` if the safety interval ended the last wait. Work that is found now had no wake.
     lacks_wake: bool,
 }
 
 impl WorkWaiter {
-    pub(crate) fn new(engine: Arc<dyn FullEngine>, wakes: WakeReceiver) -> Self {
+    pub(crate) fn new(engine: Arc<dyn Engine>, wakes: WakeReceiver) -> Self {
         Self {
             engine,
             wakes,

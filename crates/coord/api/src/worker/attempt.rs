@@ -46,7 +46,7 @@ use super::{error::JobError, executors::ExecutorSlot, served_queue::ServedQueue}
 use crate::{
     Effects, Error, Job, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
     locks::lease::Lease,
-    queues::{claim_end::Crash, extras::JobExtras},
+    queues::{checked_job::JobExtras, claim_end::Crash},
     workflows::{
         replay::{Replay, probes::Probes, sequencer::Sequencer},
         run_state::TypedRun,

@@ -25,14 +25,14 @@ use super::{
     outcomes::Observers,
     report::RunOutcome,
 };
-use crate::{Claimed, Job, JobHandle, LocalName, Payload, engine::full::FullEngine, locks::lease::Lease};
+use crate::{Claimed, Engine, Job, JobHandle, LocalName, Payload, locks::lease::Lease};
 
 /// The claim token in a dead job's handle. A token identifies one claim of a job, and a real one is never 0.
 const NO_CLAIM: i64 = 0;
 
 /// The dead jobs that a worker has yet to report. Dropping this reports them without their payloads.
 pub(super) struct Deaths {
-    engine: Arc<dyn FullEngine>,
+    engine: Arc<dyn Engine>,
     worker: LocalName,
     observers: Observers,
     unreported: Mutex<VecDeque<Job>>,
@@ -41,7 +41,7 @@ pub(super) struct Deaths {
 }
 
 impl Deaths {
-    pub(super) fn new(engine: Arc<dyn FullEngine>, worker: LocalName, observers: Observers) -> Self {
+    pub(super) fn new(engine: Arc<dyn Engine>, worker: LocalName, observers: Observers) -> Self {
         Self {
             engine,
             worker,

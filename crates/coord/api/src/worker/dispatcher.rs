@@ -48,10 +48,7 @@ use super::{
     served_queue::ServedQueue,
     start::{Assignment, Placement, StartGate},
 };
-use crate::{
-    BoxFuture, Error, JobHandle, LocalName, Queue, Result, engine::full::FullEngine,
-    wakes::wait::LAST_CALLS_TIMEOUT,
-};
+use crate::{BoxFuture, Engine, Error, JobHandle, LocalName, Queue, Result, wakes::wait::LAST_CALLS_TIMEOUT};
 
 /// The way in which a dispatcher runs its handlers. By default, they run inside its own future.
 #[derive(Default)]
@@ -109,7 +106,7 @@ struct ClaimedJob {
 
 /// The state that a dispatcher's claim loop, handlers and maintenance share.
 struct Dispatcher {
-    engine: Arc<dyn FullEngine>,
+    engine: Arc<dyn Engine>,
     queues: Vec<Arc<ServedQueue>>,
     options: WorkOptions,
     /// The worker's name, which its claims carry.

@@ -14,7 +14,7 @@ pub const MAX_PRUNED: usize = 1000;
 /// The seconds from one complete application of the retention to the next.
 const PRUNE_INTERVAL_S: i64 = 60;
 
-/// The part of a [`FullEngine`](crate::internal::FullEngine) for a worker's registration and maintenance.
+/// The part of an [`Engine`](crate::Engine) for a worker's registration and maintenance.
 pub trait WorkerEngine: Send + Sync {
     /// Adds a worker to the registry or renews its entry, and deletes the entries that are stale (CI-12). `description`
     /// is a `LiveWorker` as JSON.

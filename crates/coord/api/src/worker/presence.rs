@@ -13,7 +13,7 @@ use futures_util::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{BoxFuture, Name, Result, Store, engine::full::FullEngine};
+use crate::{BoxFuture, Engine, Name, Result, Store};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -66,7 +66,7 @@ type Renewal = Shared<BoxFuture<'static, ()>>;
 
 /// One worker's entry in the registry.
 pub(crate) struct Presence {
-    engine: Arc<dyn FullEngine>,
+    engine: Arc<dyn Engine>,
     /// The entry's key. It is random, because names need not be unique.
     id: i64,
     worker: LiveWorker,
@@ -76,7 +76,7 @@ pub(crate) struct Presence {
 }
 
 impl Presence {
-    pub(crate) fn new(engine: Arc<dyn FullEngine>, worker: &str, queues: Vec<Name>, slots: usize) -> Self {
+    pub(crate) fn new(engine: Arc<dyn Engine>, worker: &str, queues: Vec<Name>, slots: usize) -> Self {
         let queues = queues.into_iter().map(|queue| queue.to_string());
         Self {
             engine,

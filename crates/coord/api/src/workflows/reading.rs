@@ -1,7 +1,7 @@
 //! Reads all steps or children of a job, which an engine returns in pages.
 
 use super::steps::{Child, Step};
-use crate::{Budget, Name, Queue, Result, engine::full::FullEngine};
+use crate::{Budget, Engine, Name, Queue, Result};
 
 impl Queue {
     /// Returns the steps of a live or dead job, the oldest first. Those of one second are ordered by name.
@@ -20,11 +20,11 @@ impl Queue {
 }
 
 /// The steps of a job, ordered by name, or `None` if it is gone. That is one read, unless their values are large.
-pub(crate) async fn read_all(engine: &dyn FullEngine, queue: &Name, job: i64) -> Result<Option<Vec<Step>>> {
+pub(crate) async fn read_all(engine: &dyn Engine, queue: &Name, job: i64) -> Result<Option<Vec<Step>>> {
     let mut steps: Vec<Step> = Vec::new();
     loop {
         let after = steps.last().map(|step| step.name.clone()).unwrap_or_default();
-        let Some(page) = engine.existing_steps(queue.clone(), job, after).await? else {
+        let Some(page) = engine.steps(queue.clone(), job, after).await? else {
             return Ok(None);
         };
 
@@ -43,7 +43,7 @@ pub(crate) async fn read_all(engine: &dyn FullEngine, queue: &Name, job: i64) ->
 
 /// Reads all children that a job has spawned under a name, page by page.
 pub(crate) async fn read_children(
-    engine: &dyn FullEngine,
+    engine: &dyn Engine,
     queue: &Name,
     job: i64,
     name: Name,

@@ -20,7 +20,7 @@ impl Queue {
             Error::option("step", reason)
         })?;
         let reset = StepReset::from(first, &steps);
-        self.engine.redrive_from(self.name.clone(), id, reset).await
+        self.engine.redrive(self.name.clone(), id, reset).await
     }
 
     /// Moves the start of a scheduled job up to now, and returns whether it did (CI-05).

@@ -14,10 +14,8 @@ mod settings;
 mod show;
 mod work;
 
-use std::time::Duration;
-
-use esker_coord::{NewJob, Payload, Phase, Queue, Repeat, SettingsChange, Start, Store};
-use esker_coord_api::internal::{JobList, inspect_without_streams};
+use esker_coord::{Phase, Queue, SettingsChange, Store};
+use esker_coord_api::internal::{JobList, JobOptions, inspect_without_streams};
 use esker_db_api::internal::parse_seconds;
 use esker_support::time::parse_time;
 use serde_json::json;
@@ -26,7 +24,7 @@ use crate::{
     bulk,
     context::Context,
     exit::Exit,
-    job_options::JobOptions,
+    job_options::JobFlags,
     output::{self, printable},
     payloads::Payloads,
     store::{self, Access},
@@ -154,8 +152,8 @@ pub(crate) struct EnqueueArgs {
     #[arg(long, value_name = "KEY", conflicts_with_all = ["lines", "unique"])]
     idempotency_key: Option<String>,
     /// How long the idempotency key is remembered after the job is done [default: 1d]
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>, requires = "idempotency_key")]
-    idempotency_ttl: Option<u64>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>, requires = "idempotency_key")]
+    idempotency_ttl: Option<i64>,
     /// Run jobs with this key in order
     #[arg(long, value_name = "KEY")]
     serial: Option<String>,
@@ -163,32 +161,21 @@ pub(crate) struct EnqueueArgs {
     #[arg(long, value_name = "N", requires = "serial")]
     serial_limit: Option<i64>,
     #[command(flatten)]
-    options: JobOptions,
+    flags: JobFlags,
 }
 
 impl EnqueueArgs {
-    /// Creates a job with the options of this command.
-    pub(crate) fn job(&self, payload: Payload) -> NewJob {
-        let start = match (self.delay, self.run_at) {
-            (Some(delay), _) => Start::After(delay),
-            (None, Some(time)) => Start::At(time),
-            (None, None) => Start::Now,
-        };
-
-        let mut job = self.options.job(payload).start(start);
-        if let Some(key) = &self.unique {
-            job = job.unique(key, Repeat::Skip);
+    pub(crate) fn options(&self) -> JobOptions {
+        JobOptions {
+            delay: self.delay,
+            run_at: self.run_at,
+            unique_key: self.unique.clone(),
+            idempotency_key: self.idempotency_key.clone(),
+            idempotency_ttl_s: self.idempotency_ttl,
+            serial_key: self.serial.clone(),
+            serial_limit: self.serial_limit,
+            ..self.flags.options()
         }
-        if let Some(key) = &self.idempotency_key {
-            job = job.idempotency_key(key);
-        }
-        if let Some(seconds) = self.idempotency_ttl {
-            job = job.keep_idempotency_key(Duration::from_secs(seconds));
-        }
-        if let Some(key) = &self.serial {
-            job = job.serial(key, self.serial_limit.unwrap_or(1));
-        }
-        job
     }
 }
 
@@ -272,10 +259,11 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
 }
 
 async fn enqueue(queue: &Queue, args: EnqueueArgs) -> anyhow::Result<()> {
+    let options = args.options();
     let mut batches = args.payloads.read();
     while let Some(batch) = batches.recv().await {
-        let jobs = batch?.into_iter().map(|payload| args.job(payload));
-        for id in queue.enqueue_batch(jobs).await? {
+        let jobs = batch?.into_iter().map(|payload| options.job(payload));
+        for id in queue.enqueue_batch(jobs.collect::<Result<Vec<_>, _>>()?).await? {
             output::line(id)?;
         }
     }

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::{
     context::Context,
     exit::Exit,
-    job_options::JobOptions,
+    job_options::JobFlags,
     output::{self, printable},
     payloads,
     store::{self, Access},
@@ -80,7 +80,7 @@ struct AddArgs {
     #[arg(long)]
     latest_only: bool,
     #[command(flatten)]
-    options: JobOptions,
+    flags: JobFlags,
 }
 
 /// Runs the command.
@@ -117,7 +117,7 @@ pub(crate) async fn run(context: Context, args: ScheduleArgs) -> anyhow::Result<
 
 async fn add(store: &Store, args: AddArgs, json: bool) -> anyhow::Result<Exit> {
     let payload = payloads::argument(args.payload)?;
-    let mut job = args.options.job(payload);
+    let mut job = args.flags.options().job(payload)?;
     if args.latest_only {
         job = job.latest_only();
     }
@@ -174,9 +174,9 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
         let mut all = json!(found.schedules);
         for (index, schedule) in found.schedules.iter().enumerate() {
             all[index]["paused"] = paused.contains(&schedule.name).into();
-            let extras = options.remove(&schedule.name).unwrap_or_default();
-            all[index]["latest_only"] = extras.latest_only.into();
-            all[index]["declared_by"] = json!(extras.declared_by);
+            let options = options.remove(&schedule.name).unwrap_or_default();
+            all[index]["latest_only"] = options.latest_only.into();
+            all[index]["declared_by"] = json!(options.declared_by);
         }
         output::line(format_args!("{all:#}"))?;
         return Ok(Exit::Done);

@@ -262,9 +262,7 @@ fn cj_48_a_worker_that_starts_during_an_outage_waits_for_its_end() {
     let (log, _collecting) = Log::of_thread();
     run(async {
         let world = World::new();
-        world
-            .script
-            .fail("schedule_full", [Fault::Aborted, Fault::Unknown]);
+        world.script.fail("schedule", [Fault::Aborted, Fault::Unknown]);
         let id = world.queue.enqueue(r#""hello""#).await.unwrap();
 
         let (worker, _) = world.worker();

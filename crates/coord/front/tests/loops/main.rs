@@ -11,7 +11,6 @@ mod isolation;
 mod lock_guards;
 mod locking;
 mod lost_claims;
-mod own_engine;
 mod result_waits;
 mod retry_warnings;
 mod scheduling;

@@ -27,7 +27,7 @@ fn cp_08_each_run_reads_its_steps_once() {
         }
         // Each round saves its step, and begins, enters and ends its sleep.
         assert_eq!(
-            (world.script.calls("existing_steps"), world.script.calls("step")),
+            (world.script.calls("steps"), world.script.calls("step")),
             (201, 200 * 4)
         );
     });
@@ -67,7 +67,7 @@ fn cp_07_many_steps_run_together_and_a_stream_that_is_not_polled_blocks_none() {
         world.clock.advance(1);
         assert_eq!(queue.work_ready(handler).await.unwrap().acked, 1);
         assert_eq!(
-            (world.script.calls("existing_steps"), world.script.calls("step")),
+            (world.script.calls("steps"), world.script.calls("step")),
             (2, 143)
         );
     });
@@ -91,7 +91,7 @@ fn cp_13_a_save_is_retried_without_repeating_the_work() {
             let world = World::new();
             let queue = world.queue();
             queue.enqueue("x").await.unwrap();
-            world.script.fail("existing_steps", [Fault::Aborted]);
+            world.script.fail("steps", [Fault::Aborted]);
             world.script.fail("step", [fault, Fault::Aborted]);
             let runs = Cell::new(0);
             let handler = async |job: &Attempt| {

@@ -143,7 +143,7 @@ impl Task for Mail {
 #[test]
 fn cj_39_a_typed_worker_stops_within_the_margin_whichever_call_is_the_first_to_hang() {
     for call in [
-        "schedule_full",
+        "schedule",
         "listen",
         "register_worker",
         "try_lock",

@@ -1,22 +1,20 @@
-//! The engine's internal calls for the dashboard and the commands.
-//!
-//! An *inspection* is a summary of the whole store, and an *outline* is one without the streams. The *owners* of a
-//! setting or a schedule are the apps that have declared it.
-//! A *declined* job is one that a worker could not run and has left to other workers.
-//!
-//! `self.view` runs a closure on the store's state, with the current time in unix seconds.
+//! The engine's calls for the dashboard and the commands.
 
 use esker_coord_api::{
     BoxFuture, Inspection, Name, Result,
     internal::{
         ActivityByQueue, AdminEngine, DeclinedJob, FoundJobs, HeldSnapshot, JobCount, JobDetails, JobList,
-        JobScan, Owners, SliceEngine, Tables,
+        JobScan, Owners, Tables,
     },
 };
 
 use crate::{MemoryEngine, admin::inspect::inspect};
 
 impl AdminEngine for MemoryEngine {
+    fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
+        self.view(inspect)
+    }
+
     fn outline(&self, _counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
         self.view(|state, now| Inspection {
             streams: Vec::new(),
@@ -35,8 +33,10 @@ impl AdminEngine for MemoryEngine {
                 );
             }
             for scheduled in state.schedules.all() {
-                all.schedules
-                    .insert(scheduled.schedule.name.to_string(), scheduled.extras.clone());
+                all.schedules.insert(
+                    scheduled.schedule.name.to_string(),
+                    scheduled.schedule.options.clone(),
+                );
             }
             all
         })
@@ -77,12 +77,6 @@ impl AdminEngine for MemoryEngine {
         Box::pin(async { Ok(None) })
     }
 
-    /// Returns the calls that split a bulk operation into short transactions.
-    fn slices(&self) -> Option<&dyn SliceEngine> {
-        Some(self)
-    }
-
-    // This engine does not offer the row-by-row access with which stores are copied.
     fn tables(&self) -> Option<&dyn Tables> {
         None
     }

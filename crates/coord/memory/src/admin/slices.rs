@@ -14,8 +14,8 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, Engine, Job, JobState, Name, Result, channels, death_reason,
-    internal::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine, StepReset},
+    BoxFuture, Job, JobState, Name, Result, channels, death_reason,
+    internal::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine, StepReset, StreamEngine as _},
 };
 
 use crate::{MemoryEngine, queues::is_past_retention};
@@ -32,6 +32,10 @@ fn qualifies(job: &Job, action: BulkAction, now: i64) -> bool {
 }
 
 impl SliceEngine for MemoryEngine {
+    fn has_single_writer(&self) -> bool {
+        false
+    }
+
     /// Returns the ids of the jobs that qualify, and the time of the selection.
     fn select_jobs(&self, queue: Name, action: BulkAction) -> BoxFuture<'_, Result<(Vec<i64>, i64)>> {
         self.view(|state, now| {

@@ -6,12 +6,11 @@
 //! expired lock is acquired.
 
 use esker_coord_api::{
-    BoxFuture, Channel, Engine as _, LocalName, LockAttempt, Name, Result,
-    internal::{LockEngine, LockReply, LockRequest, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel},
+    Channel, LocalName, LockAttempt, Name,
+    internal::{LockReply, LockRequest, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel},
 };
 
 use super::{Holder, LockRow, Locks};
-use crate::MemoryEngine;
 
 #[derive(Clone)]
 pub(super) struct Waiter {
@@ -67,7 +66,7 @@ impl Locks {
 
     /// Gives the waiter the lock if it is free, and the waiter is first or may overtake. Otherwise the waiter stays
     /// in the line.
-    fn request(&mut self, request: &LockRequest, now: i64, wakes: &mut Vec<Channel>) -> LockReply {
+    pub(super) fn request(&mut self, request: &LockRequest, now: i64, wakes: &mut Vec<Channel>) -> LockReply {
         let row = self.row(&request.name);
         let ahead = row.join_line(request.waiter, now);
         let is_free = row.live_holder(now).is_none();
@@ -92,35 +91,25 @@ impl Locks {
             }
         }
     }
-}
 
-impl LockEngine for MemoryEngine {
-    fn request_lock(&self, request: LockRequest) -> BoxFuture<'_, Result<LockReply>> {
-        self.write(|state, now, wakes| state.locks.request(&request, now, wakes))
-    }
-
-    fn cancel_lock_request(
-        &self,
-        name: Name,
+    /// Removes a waiter from the line, and releases the lock if `holder` has it.
+    pub(super) fn cancel_request(
+        &mut self,
+        name: &Name,
         waiter: i64,
-        holder: Option<LocalName>,
-    ) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, wakes| {
-            let row = state.locks.row(&name);
-            let waiters = row.line.len();
-            row.line.retain(|other| other.id != waiter);
-            // The cancelled request may already have got the lock for `holder`.
-            let released = row.holder.take_if(|held| Some(&held.owner) == holder.as_ref());
+        holder: Option<&LocalName>,
+        now: i64,
+        wakes: &mut Vec<Channel>,
+    ) {
+        let row = self.row(name);
+        let waiters = row.line.len();
+        row.line.retain(|other| other.id != waiter);
+        // The cancelled request may already have got the lock for `holder`.
+        let released = row.holder.take_if(|held| Some(&held.owner) == holder);
 
-            let has_changed = released.is_some() || row.line.len() < waiters;
-            if has_changed && row.live_holder(now).is_none() {
-                row.wake_line(&name, now, wakes);
-            }
-        })
-    }
-
-    /// Nothing is flushed in memory, so this is an ordinary release.
-    fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
-        self.release_lock(name, fence)
+        let has_changed = released.is_some() || row.line.len() < waiters;
+        if has_changed && row.live_holder(now).is_none() {
+            row.wake_line(name, now, wakes);
+        }
     }
 }

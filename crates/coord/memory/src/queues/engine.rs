@@ -1,35 +1,134 @@
-//! The in-memory engine's implementation of `QueueEngine`, the internal calls for job queues. The trait documents each
-//! call. Most only pass their arguments to `state.jobs`, which has the jobs of all queues.
-//!
-//! A *claim* is a worker's exclusive, temporary hold on a job. Its *token* tells it from other claims of that job. A
-//! *unique key* or an *idempotency key* makes a repeated enqueue return the existing job.
-//!
-//! Each call runs a closure atomically on the store's state, with the current time in unix seconds:
-//!
-//! - `self.view` only reads.
-//! - `self.write` changes the state. The closure's third argument collects the channels whose listeners are woken
-//!   afterwards. `channels::queue` wakes the workers that wait for jobs, and `channels::taken` makes workers check
-//!   whether they have lost a claimed job.
-//! - `self.write_holding` first waits until no open transaction has locked the new jobs' `keys`, and afterwards wakes
-//!   the given channel.
-//! - `self.with_claim` runs the closure only if the claim is still valid, and returns whether it was.
+//! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, Claim, Enqueued, LocalName, Name, QueueSettings, Result, channels,
+    BoxFuture, CheckedJob, Claim, Controls, DeadPage, Enqueued, Job, JobChange, JobPage, LocalName, Name,
+    NextTime, QueueSettings, Result, StreamEvent, channels,
     internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, KeyKind, QueueEngine, QueuePoll,
-        SettingsEdit,
+        ClaimEnd, Crash, Exchange, ExchangeReply, JobExtras, KeyKind, QueueEngine, QueuePoll, SettingsEdit,
+        StepReset,
     },
 };
 
 use crate::{
     MemoryEngine,
-    engine::{ack, add_report},
+    engine::{ack, add_report, cancel},
     transactions::transaction::keys,
 };
 
 impl QueueEngine for MemoryEngine {
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+    fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        self.write(|state, now, wakes| {
+            claims
+                .iter()
+                .map(|claim| ack(&mut state.jobs, &queue, claim, now, wakes))
+                .collect()
+        })
+    }
+
+    fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
+        self.with_claim(&queue, &claim, |jobs, now| {
+            let deadline = now.saturating_add(extend);
+            let before = jobs
+                .held(&queue, &claim, now)
+                .and_then(|job| job.claim_expires_at.replace(deadline));
+            // If the claim now ends earlier, the job may become claimable sooner.
+            before.is_some_and(|before| deadline < before)
+        })
+    }
+
+    fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
+        self.view(|state, _| {
+            // The result has each queue's settings, which are part of its gate, and the paused schedules.
+            let mut controls = Controls::default();
+            controls.queues.extend(
+                state
+                    .jobs
+                    .gates
+                    .iter()
+                    .map(|(name, gate)| (name.to_string(), gate.settings)),
+            );
+            let paused = state.schedules.all().filter(|scheduled| scheduled.is_paused);
+            controls
+                .paused_schedules
+                .extend(paused.map(|scheduled| scheduled.schedule.name.to_string()));
+            controls
+        })
+    }
+
+    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        self.view(|state, now| state.jobs.live(&queue, page, now))
+    }
+
+    fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, _, wakes| cancel(&mut state.jobs, &queue, id, wakes))
+    }
+
+    fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
+        self.view(|state, _| state.jobs.get(&queue, id).cloned())
+    }
+
+    fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
+        self.write(|state, now, wakes| {
+            // `moved` counts the jobs that became dead. `|_| true` selects all jobs of the queue.
+            let moved = state.jobs.sweep(&queue, now, |_| true);
+            if moved > 0 {
+                wakes.extend([channels::taken(&queue), channels::queue(&queue)]);
+            }
+            moved
+        })
+    }
+
+    fn keep_journal(&self, queue: Name, keep: bool) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, _, _| state.jobs.keep_journal(queue, keep))
+    }
+
+    fn job_changes(&self, queue: Name, job: i64, after: i64) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        self.view(move |state, _| {
+            let journal = Name::journal(&queue);
+            let changes = state.streams.after(&journal, after);
+            let of_job = |event: &&StreamEvent| {
+                let change = event.payload_as::<JobChange>();
+                change.is_ok_and(|change| change.job == job)
+            };
+            changes.filter(of_job).cloned().collect()
+        })
+    }
+
+    fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, now, wakes| {
+            let is_valid = add_report(state, &queue, &claim, &report, now, wakes);
+            if is_valid {
+                state.jobs.set_progress(claim.id, report);
+            }
+            is_valid
+        })
+    }
+
+    fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
+        self.view(|state, now| {
+            let at = state.jobs.next_ready(&queue, now)?;
+            Some(NextTime::new(at, now))
+        })
+    }
+
+    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        self.view(|state, _| state.jobs.dead(&queue, page))
+    }
+
+    fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
+        self.write(|state, now, wakes| {
+            // Make all dead jobs of the queue pending again.
+            let redriven = state.jobs.redrive(&queue, now, &StepReset::default(), |_| true);
+            wakes.extend((redriven > 0).then(|| channels::queue(&queue)));
+            redriven
+        })
+    }
+
+    fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
+        self.write(|state, _, _| state.jobs.purge(&queue))
+    }
+
+    fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_holding(
             keys(&queue, &jobs),
             Some(channels::queue(&queue)),
@@ -40,7 +139,7 @@ impl QueueEngine for MemoryEngine {
         )
     }
 
-    fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>> {
+    fn enqueue_or_find(&self, queue: Name, job: CheckedJob) -> BoxFuture<'_, Result<Enqueued>> {
         let resources = keys(&queue, std::slice::from_ref(&job));
         self.write_holding(resources, Some(channels::queue(&queue)), move |state, now| {
             let last_id = state.jobs.last_id;
@@ -69,13 +168,10 @@ impl QueueEngine for MemoryEngine {
         self.view(|state, now| queues.iter().map(|queue| state.jobs.poll(queue, now)).collect())
     }
 
-    /// The most jobs that a worker with several queues should claim from one of them at a time. This engine sets no
-    /// limit.
     fn longest_turn(&self) -> usize {
         usize::MAX
     }
 
-    /// Acknowledges a worker's finished jobs, and claims new ones in the same step.
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
         self.write(|state, now, wakes| {
             let acked = exchange
@@ -91,8 +187,6 @@ impl QueueEngine for MemoryEngine {
         })
     }
 
-    /// Returns the ids of the jobs that the worker holds under this token, each with the crash that ended its previous
-    /// attempt, if any.
     fn find_claims(
         &self,
         queue: Name,
@@ -102,7 +196,6 @@ impl QueueEngine for MemoryEngine {
         self.view(|state, now| state.jobs.find_claims(&queue, &worker, token, now))
     }
 
-    /// Ends a claim without acknowledging the job, and stores with the job whether a crash ended the attempt.
     fn end_claim(
         &self,
         queue: Name,
@@ -132,14 +225,12 @@ impl QueueEngine for MemoryEngine {
         self.view(|state, _| state.jobs.was_cancelled(&claim))
     }
 
-    /// Passes a job's result to its parent job and to the queue's journal (its log of changes), if those exist.
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
         self.write(|state, now, wakes| {
             add_report(state, &queue, &claim, &result, now, wakes);
         })
     }
 
-    /// Shortens the claims that seem to begin in the future because the clock was set back.
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         self.write(|state, now, _| state.jobs.cut_leases(&queue, now))
     }

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use esker_coord_api::{
-    Name,
-    internal::{FullJob, MAX_PRUNED, MIN_KEY_CHECK_INTERVAL_S},
+    CheckedJob, Name,
+    internal::{MAX_PRUNED, MIN_KEY_CHECK_INTERVAL_S},
 };
 
 use super::Row;
@@ -41,7 +41,7 @@ impl StoredKey {
 
 impl IdempotencyKeys {
     /// The id of the job that a new job repeats.
-    pub(crate) fn first_job(&self, queue: &Name, job: &FullJob, now: i64) -> Option<i64> {
+    pub(crate) fn first_job(&self, queue: &Name, job: &CheckedJob, now: i64) -> Option<i64> {
         self.find(queue, job.extras.idempotency_key.as_deref()?, now)
     }
 

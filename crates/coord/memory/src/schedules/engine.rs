@@ -1,23 +1,46 @@
-//! The engine's internal calls for schedules.
-//!
-//! To *retract* a schedule is to withdraw one app's declaration of it. To *rewind* schedules is to correct their due
-//! times after the clock was set back.
-//!
-//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
-//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
+//! The engine's calls for schedules.
 
 use esker_coord_api::{
-    BoxFuture, CheckedSchedule, Name, Result, channels,
-    internal::{JobExtras, ScheduleEngine},
+    BoxFuture, CheckedSchedule, Firing, Name, NextTime, Result, channels, internal::ScheduleEngine,
 };
 
 use crate::MemoryEngine;
 
 impl ScheduleEngine for MemoryEngine {
-    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
+    fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
         self.write(|state, now, wakes| {
             wakes.push(channels::schedules());
-            state.schedules.set(schedule, extras, now)
+            state.schedules.pause(&name, paused, now)
+        })
+    }
+
+    fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, _, wakes| {
+            let removed = state.schedules.remove(&name);
+            wakes.extend(removed.then(channels::schedules));
+            removed
+        })
+    }
+
+    fn fire_schedules(&self, lock: Name, fence: i64) -> BoxFuture<'_, Result<Firing>> {
+        self.write(|state, now, wakes| {
+            if !state.locks.is_held(&lock, fence, now) {
+                return Firing::LockLost;
+            }
+            let fired = state.schedules.fire(&mut state.jobs, now);
+            wakes.extend(fired.iter().map(channels::queue));
+            Firing::Fired {
+                jobs: fired.len() as u64,
+                next: state.schedules.next().map(|at| NextTime::new(at, now)),
+                unknown: Vec::new(),
+            }
+        })
+    }
+
+    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
+        self.write(|state, now, wakes| {
+            wakes.push(channels::schedules());
+            state.schedules.set(schedule, now)
         })
     }
 

@@ -1,13 +1,10 @@
-//! The in-memory implementation of `StreamEngine`: the state of consumers, and the inspection and deletion of streams.
-//!
-//! A consumer saves the *offset* (position) of the last event that it has processed.
-//!
-//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
-//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
-//! `self.write_holding` first waits until no transaction holds the stream, and afterwards wakes the given channel.
+//! The engine's calls for streams and their consumers.
+
+use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, ConsumerFailure, LocalName, Name, Result, StreamInspection, channels,
+    BoxFuture, ConsumerFailure, LocalName, Name, NewEvent, ReadFrom, Result, SavedOffset, StreamEvent,
+    StreamInspection, channels,
     internal::{
         ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure, StreamEngine,
     },
@@ -17,6 +14,40 @@ use super::{Stream, Streams};
 use crate::{MemoryEngine, admin::inspect, transactions::lock_manager::Resource};
 
 impl StreamEngine for MemoryEngine {
+    fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        let resource = Resource::Stream(stream.clone());
+        self.write_holding(
+            vec![resource],
+            Some(channels::stream(&stream)),
+            move |state, now| {
+                let publish = |event| state.streams.publish(&stream, event, now);
+                events.into_iter().map(publish).collect()
+            },
+        )
+    }
+
+    fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        self.view(|state, _| state.streams.read(&stream, &from, limit))
+    }
+
+    fn save_offset(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>> {
+        self.write(|state, _, _| state.streams.save_offset(&stream, consumer, offset, &from))
+    }
+
+    fn get_offset(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
+        self.view(|state, _| state.streams.offset(&stream, &consumer))
+    }
+
+    fn trim_to(&self, stream: Name, horizon: i64) -> BoxFuture<'_, Result<u64>> {
+        self.write(|state, _, _| state.streams.trim_to(&stream, horizon))
+    }
+
     fn newest_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
         self.view(|state, _| state.streams.last(&stream))
     }

@@ -15,6 +15,7 @@
 //! tell its listeners that something has changed.
 
 use std::{
+    any::Any,
     collections::{BTreeMap, BTreeSet},
     future::ready,
     mem,
@@ -25,7 +26,6 @@ use std::{
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Error, Job, LocalName, Name,
     NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
-    internal::FullJob,
 };
 use tokio::sync::oneshot;
 
@@ -154,7 +154,7 @@ impl MemoryTransaction {
 
     /// Records a new job and returns its id. If the job is a duplicate by its idempotency key or its unique key, this
     /// returns the id of the existing job instead. The caller must hold both keys.
-    fn enqueue_one(&mut self, queue: &Name, job: FullJob) -> Result<i64> {
+    fn enqueue_one(&mut self, queue: &Name, job: CheckedJob) -> Result<i64> {
         let now = self.shared.clock.now();
         if job.extras.idempotency_key.is_some()
             && let Some(first) = self.view(|state| state.jobs.idempotency_keys.first_job(queue, &job, now))?
@@ -211,8 +211,8 @@ impl MemoryTransaction {
 
 /// Returns the resources to hold while these jobs are enqueued: their idempotency keys (CJ-34), and then their unique
 /// keys (CJ-12). The idempotency keys are sorted, so that two batches take them in the same order.
-pub(crate) fn keys(queue: &Name, jobs: &[FullJob]) -> Vec<Resource> {
-    let key = |job: &FullJob| Some(Resource::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
+pub(crate) fn keys(queue: &Name, jobs: &[CheckedJob]) -> Vec<Resource> {
+    let key = |job: &CheckedJob| Some(Resource::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
     let sorted: BTreeSet<_> = jobs
         .iter()
         .filter_map(|job| job.extras.idempotency_key.clone())
@@ -234,10 +234,6 @@ impl Drop for AbandonOnDrop<'_> {
 
 impl EngineEffects for MemoryTransaction {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.enqueue_full(queue, FullJob::plain(jobs))
-    }
-
-    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             for resource in keys(&queue, &jobs) {
                 self.hold(resource).await?;
@@ -365,6 +361,10 @@ impl EngineEffects for MemoryTransaction {
 }
 
 impl EngineTransaction for MemoryTransaction {
+    fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        None
+    }
+
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
         Box::pin(ready(self.record(Some(channel), |_| ())))
     }

@@ -1,25 +1,24 @@
-//! The engine's internal calls for workflows.
-//!
-//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. Its *children* are the
-//! jobs that it has spawned. A *redrive* makes a dead job pending again.
-//!
-//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
-//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
+//! The engine's calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Name, Result, Step, channels,
+    BoxFuture, Child, Name, Result, Step, StepCall, StepReply, channels,
     internal::{StepReset, WorkflowEngine},
 };
 
-use crate::{MemoryEngine, engine::cancel};
+use crate::{MemoryEngine, engine::cancel, workflows::steps};
 
 impl WorkflowEngine for MemoryEngine {
-    fn existing_steps(
-        &self,
-        queue: Name,
-        job: i64,
-        after: String,
-    ) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        // A step is a named part of a job whose result is saved, so that later attempts skip it.
+        let resources = steps::resources(&call);
+        // No channel is named, because `State::change` wakes the queues of the jobs that the step affects.
+        let reply = self.write_holding(resources, None, move |state, now| {
+            state.jobs.step(&call, now).ok_or_else(|| call.unknown())
+        });
+        Box::pin(async move { reply.await? })
+    }
+
+    fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
         self.view(|state, _| {
             let exists = state.jobs.has_steps(&queue, job);
             exists.then(|| state.jobs.steps_after(&queue, job, &after))
@@ -37,7 +36,7 @@ impl WorkflowEngine for MemoryEngine {
         self.view(|state, _| state.jobs.children(&queue, (job, &step), after, limit))
     }
 
-    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+    fn redrive(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
         self.write(|state, now, wakes| {
             let is_redriven = state.jobs.redrive(&queue, now, &reset, |dead| dead == id) > 0;
             if is_redriven {

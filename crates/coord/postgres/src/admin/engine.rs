@@ -1,16 +1,10 @@
-//! The engine's internal calls for the dashboard and the commands.
-//!
-//! An *inspection* is a summary of the whole store, and an *outline* is one without the streams. The *owners* of a
-//! setting or a schedule are the apps that have declared it.
-//! A *declined* job is one that a worker could not run and has left to other workers.
-//!
-//! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
+//! The engine's calls for the dashboard and the commands.
 
 use esker_coord_api::{
     BoxFuture, Inspection, Name, Result,
     internal::{
         ActivityByQueue, AdminEngine, DeclinedJob, FoundJobs, HeldSnapshot, JobCount, JobDetails, JobList,
-        JobScan, Owners, SliceEngine, Tables,
+        JobScan, Owners, Tables,
     },
 };
 
@@ -22,6 +16,11 @@ use crate::{
 };
 
 impl AdminEngine for PostgresEngine {
+    fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
+        // `true` counts the jobs, and `i64::MAX` puts no limit on the number of streams.
+        self.run(move |database| async move { inspect::inspect(&database, true, i64::MAX).await })
+    }
+
     fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
         // The 0 is the number of streams to read.
         self.run(move |database| async move { inspect::inspect(&database, counts_jobs, 0).await })
@@ -35,7 +34,6 @@ impl AdminEngine for PostgresEngine {
         self.run(move |database| async move { details::details(&database, &queue, id).await })
     }
 
-    /// Reads the start of one of a queue's lists, such as that of its dead jobs.
     fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
         self.run(move |database| async move { details::scan(&database, &queue, list).await })
     }
@@ -48,8 +46,6 @@ impl AdminEngine for PostgresEngine {
         self.run(move |database| async move { details::declined(&database, &queues).await })
     }
 
-    /// Finds the jobs that have `text` as their id, key or tenant, or in their payload or error. With `is_thorough` it
-    /// searches all jobs, and otherwise only the newest ones and the one with that id.
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
         self.run(move |database| async move { details::search(&database, &text, is_thorough).await })
     }
@@ -60,20 +56,10 @@ impl AdminEngine for PostgresEngine {
         )
     }
 
-    /// Describes the oldest snapshot that keeps the server from vacuuming deleted rows: who holds it, such as a session
-    /// with a long transaction or a replication slot, and how to release it.
     fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
         self.run(move |database| async move { snapshots::oldest(&database).await })
     }
 
-    /// Returns this engine as a `SliceEngine`, which runs an operation on many jobs as a series of short transactions,
-    /// its *slices*. An engine without that ability returns `None`.
-    fn slices(&self) -> Option<&dyn SliceEngine> {
-        Some(self)
-    }
-
-    /// Returns this engine as `Tables`: raw access to its rows, with which a store is copied to or from another engine.
-    /// An engine without that access returns `None`.
     fn tables(&self) -> Option<&dyn Tables> {
         Some(self)
     }

@@ -68,6 +68,10 @@ const TRIM_CONSUMED: &str = "WITH consumed AS MATERIALIZED (SELECT coalesce(min(
     SELECT count(*), (TABLE consumed) FROM trimmed";
 
 impl SliceEngine for PostgresEngine {
+    fn has_single_writer(&self) -> bool {
+        false
+    }
+
     fn select_jobs(&self, queue: Name, action: BulkAction) -> BoxFuture<'_, Result<(Vec<i64>, i64)>> {
         let select = match action {
             BulkAction::Redrive | BulkAction::Purge => SELECT_DEAD,

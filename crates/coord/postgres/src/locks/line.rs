@@ -11,15 +11,13 @@
 //! `None`, for which the SQL functions read the server's time. `escape` encodes NUL, which PostgreSQL's text lacks.
 
 use esker_coord_api::{
-    BoxFuture, Engine as _, LocalName, Name, Result,
-    internal::{
-        LockEngine, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel,
-    },
+    LocalName, Name, Result,
+    internal::{LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel},
 };
 use esker_db_postgres::{Database, Error as DatabaseError};
 use tokio_postgres::types::Type;
 
-use crate::{Error, PostgresEngine, queues::next_time, text::escape};
+use crate::{Error, queues::next_time, text::escape};
 
 /// Makes one request, and returns one row:
 ///
@@ -34,7 +32,7 @@ const REQUEST: &str = "SELECT held_fence, held_until, wait_ms, last_fence, ahead
     FROM {schema}.request_lock($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
 /// Takes the lock if it is this waiter's turn. Otherwise adds the waiter to the line, or renews its place.
-async fn request_lock(database: &Database, request: &LockRequest) -> Result<LockReply, Error> {
+pub(super) async fn request_lock(database: &Database, request: &LockRequest) -> Result<LockReply, Error> {
     let rows = database
         .write(
             REQUEST,
@@ -75,7 +73,7 @@ async fn request_lock(database: &Database, request: &LockRequest) -> Result<Lock
 const CANCEL: &str = "SELECT {schema}.cancel_lock_request($1, $2, $3, $4)";
 
 /// Removes a waiter from the line, and releases the lock if `holder` has it. Wakes the line if the lock is free.
-async fn cancel(
+pub(super) async fn cancel(
     database: &Database,
     name: &Name,
     waiter: i64,
@@ -97,25 +95,4 @@ async fn cancel(
         database.wake([lock_channel(name)]);
     }
     Ok(())
-}
-
-impl LockEngine for PostgresEngine {
-    fn request_lock(&self, request: LockRequest) -> BoxFuture<'_, Result<LockReply>> {
-        self.run(move |database| async move { request_lock(&database, &request).await })
-    }
-
-    fn cancel_lock_request(
-        &self,
-        name: Name,
-        waiter: i64,
-        holder: Option<LocalName>,
-    ) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { cancel(&database, &name, waiter, holder.as_ref()).await })
-    }
-
-    /// The trait allows this release to skip the flush to disk, but this engine flushes it. Waiters outlive a crash of
-    /// the server, and a release that the crash has undone would block them.
-    fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
-        self.release_lock(name, fence)
-    }
 }

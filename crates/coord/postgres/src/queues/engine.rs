@@ -1,41 +1,100 @@
-//! Implements `QueueEngine`, the internal calls for job queues, on PostgreSQL. Each method forwards to the module that
-//! has its SQL, and the trait documents the details.
-//!
-//! A *claim* is a worker's exclusive, temporary hold on a job, and its *token* is the number under which the worker has
-//! claimed the job. An *exchange* acknowledges a worker's finished jobs and claims new ones in one call. A *dead* job
-//! has failed permanently or expired.
-//!
-//! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
-//! `share` batches concurrent calls into one commit: `self.enqueues` collects the enqueues, and `self.exchanges` the
-//! exchanges. `self.snapshots` detects an old snapshot that blocks the vacuum, so that claims and polls can skip the
-//! rows of finished jobs.
+//! The engine's calls for queues and their claims.
 
 use std::sync::Arc;
 
 use esker_coord_api::{
-    BoxFuture, Claim, Enqueued, LocalName, Name, QueueSettings, Result,
+    BoxFuture, CheckedJob, Claim, Controls, DeadPage, Enqueued, Job, JobPage, LocalName, Name, NextTime,
+    QueueSettings, Result, StreamEvent,
     internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, KeyKind, QueueEngine, QueuePoll,
-        SettingsEdit,
+        ClaimEnd, Crash, Exchange, ExchangeReply, JobExtras, KeyKind, QueueEngine, QueuePoll, SettingsEdit,
     },
 };
+use tokio_postgres::types::Type;
 
 use crate::{
     PostgresEngine,
     admin::rewind,
     engine::share,
-    queues::{self, Enqueue, exchange, exchange::ExchangeCall, settings},
+    queues::{
+        self, Ack, Enqueue,
+        exchange::{self, ExchangeCall},
+        job, settings,
+    },
+    streams,
     worker::maintenance,
     workflows::repair,
 };
 
 impl QueueEngine for PostgresEngine {
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+    fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        share(&self.acks, Ack { queue, claims })
+    }
+
+    fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { queues::heartbeat(&database, &queue, &claim, extend).await })
+    }
+
+    fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { queues::cancel(&database, &queue, id).await })
+    }
+
+    fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
+        self.run(move |database| async move {
+            let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
+            let rows = database.read(queues::GET, &parameters).await?;
+            Ok(rows.first().map(|row| job::read(row, 0, &queue)))
+        })
+    }
+
+    fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
+        self.run(move |database| async move { queues::sweep(&database, &queue).await })
+    }
+
+    fn keep_journal(&self, queue: Name, keep: bool) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { queues::keep_journal(&database, &queue, keep).await })
+    }
+
+    fn job_changes(&self, queue: Name, job: i64, after: i64) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        let journal = Name::journal(&queue);
+        self.run(move |database| async move { streams::job_changes(&database, journal, job, after).await })
+    }
+
+    fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move {
+            queues::report(&database, queues::REPORT_PROGRESS, &queue, &claim, &report).await
+        })
+    }
+
+    fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
+        self.run(move |database| async move { queues::next_ready(&database, &queue).await })
+    }
+
+    fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
+        self.run(move |database| async move { settings::controls(&database).await })
+    }
+
+    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        self.run(move |database| async move { queues::live(&database, &queue, page).await })
+    }
+
+    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        self.run(move |database| async move { queues::dead(&database, &queue, page).await })
+    }
+
+    fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
+        self.run(move |database| async move { queues::redrive_all(&database, &queue).await })
+    }
+
+    fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
+        self.run(move |database| async move { queues::purge(&database, &queue).await })
+    }
+
+    fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         let enqueuing = share(&self.enqueues, Enqueue { queue, jobs });
         Box::pin(async { Ok(enqueuing.await?.iter().map(|job| job.id).collect()) })
     }
 
-    fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>> {
+    fn enqueue_or_find(&self, queue: Name, job: CheckedJob) -> BoxFuture<'_, Result<Enqueued>> {
         let enqueuing = share(
             &self.enqueues,
             Enqueue {
@@ -69,7 +128,6 @@ impl QueueEngine for PostgresEngine {
         share(&self.exchanges, ExchangeCall { exchange, snapshots })
     }
 
-    /// Returns the id and the recorded crash of each job that the worker still holds under `token`.
     fn find_claims(
         &self,
         queue: Name,
@@ -81,7 +139,6 @@ impl QueueEngine for PostgresEngine {
         )
     }
 
-    /// Ends a claim without acknowledging its job, and records `crash` with the job. Returns `false` for a stale claim.
     fn end_claim(
         &self,
         queue: Name,
@@ -108,7 +165,6 @@ impl QueueEngine for PostgresEngine {
         self.run(move |database| async move { queues::was_cancelled(&database, &claim).await })
     }
 
-    /// Passes a job's result to the job that has spawned it, and to the stream that records its queue's changes.
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
         self.run(move |database| async move {
             queues::report(&database, queues::REPORT_RESULT, &queue, &claim, &result)
@@ -117,7 +173,6 @@ impl QueueEngine for PostgresEngine {
         })
     }
 
-    /// Shortens the claims that began in the future, after the clock was set back.
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         self.run(move |database| async move { rewind::cut_leases(&database, &queue).await })
     }

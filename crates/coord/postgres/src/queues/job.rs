@@ -9,9 +9,7 @@
 //! A job can have three kinds of keys. A *unique key* or an *idempotency key* keeps a duplicate of the job from being
 //! enqueued. Jobs with the same *serial key* run in order.
 
-use esker_coord_api::{
-    Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Start, internal::FullJob,
-};
+use esker_coord_api::{CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Start};
 use esker_db_postgres::{Database, Error, Parameter};
 use tokio_postgres::{
     Row,
@@ -166,7 +164,7 @@ impl<'a> NewJobs<'a> {
     }
 
     /// Adds a job to the batch.
-    pub(crate) fn push(&mut self, queue: &'a Name, job: &'a FullJob) {
+    pub(crate) fn push(&mut self, queue: &'a Name, job: &'a CheckedJob) {
         let name = queue.as_str();
         let index = self
             .names

@@ -8,7 +8,9 @@
 
 use esker_coord_api::{
     Controls, Gate, Name, QueueSettings, Rate, channels,
-    internal::{JobExtras, Owners, SettingOwners, SettingsEdit, settings_from_options, settings_to_options},
+    internal::{
+        Owners, ScheduleOptions, SettingOwners, SettingsEdit, settings_from_options, settings_to_options,
+    },
 };
 use esker_db_postgres::{Database, internal::begin_short_waiting};
 use tokio_postgres::{Row, types::Type};
@@ -79,7 +81,7 @@ pub(crate) async fn controls(database: &Database) -> Result<Controls, Error> {
     Ok(controls)
 }
 
-/// Reads the owners of all settings and schedules. A schedule's options (`JobExtras`) name its owners.
+/// Reads the owners of all settings and schedules. A schedule's options (`ScheduleOptions`) name its owners.
 pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
     let mut all = Owners::default();
     for row in database.read(GATES, &[(&None::<&str>, Type::TEXT)]).await? {
@@ -89,8 +91,8 @@ pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
     }
 
     for row in database.read(SCHEDULE_OPTIONS, &[]).await? {
-        let extras = JobExtras::from_json(row.get(1)).unwrap_or_default();
-        all.schedules.insert(row.get(0), extras);
+        let (options, _) = ScheduleOptions::from_json(row.get(1)).unwrap_or_default();
+        all.schedules.insert(row.get(0), options);
     }
     Ok(all)
 }

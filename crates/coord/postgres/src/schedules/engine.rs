@@ -1,21 +1,24 @@
-//! The engine's internal calls for schedules.
-//!
-//! To *retract* a schedule is to withdraw one app's declaration of it. To *rewind* schedules is to correct their due
-//! times after the clock was set back.
-//!
-//! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
-//! `ScheduleEngine` documents each method.
+//! The engine's calls for schedules.
 
-use esker_coord_api::{
-    BoxFuture, CheckedSchedule, Name, Result,
-    internal::{JobExtras, ScheduleEngine},
-};
+use esker_coord_api::{BoxFuture, CheckedSchedule, Firing, Name, Result, internal::ScheduleEngine};
 
 use crate::{PostgresEngine, admin::rewind, schedules};
 
 impl ScheduleEngine for PostgresEngine {
-    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
-        self.run(move |database| async move { schedules::set(&database, &schedule, &extras).await })
+    fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { schedules::pause(&database, &name, paused).await })
+    }
+
+    fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { schedules::remove(&database, &name).await })
+    }
+
+    fn fire_schedules(&self, lock: Name, fence: i64) -> BoxFuture<'_, Result<Firing>> {
+        self.run(move |database| async move { schedules::fire(&database, &lock, fence).await })
+    }
+
+    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
+        self.run(move |database| async move { schedules::set(&database, &schedule).await })
     }
 
     fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {

@@ -1,27 +1,67 @@
-//! The engine's internal calls for streams.
-//!
-//! An *offset* is an event's position in its stream. A *consumer* is a named reader of a stream, with a saved offset.
-//! The statements about consumers are in `consumers.rs`. `StreamEngine` documents each method.
-//!
-//! `self.run` runs an operation with the database handle, and lets it finish even if the caller drops the future.
-//! `write_waiting` is for a statement that may wait for an open transaction, and so must not use the pool's reserved
-//! connections.
+//! The engine's calls for streams and their consumers.
+
+use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, LocalName, Name, Result, StreamInspection, channels,
+    BoxFuture, LocalName, Name, NewEvent, ReadFrom, Result, SavedOffset, StreamEvent, StreamInspection,
+    channels,
     internal::{
         ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure, StreamEngine,
     },
 };
 use tokio_postgres::types::Type;
 
-use super::{Consumer, consumers};
-use crate::{PostgresEngine, admin::inspect, queues::job::one};
+use super::consumers;
+use crate::{
+    PostgresEngine,
+    admin::inspect,
+    engine::share,
+    queues::job::one,
+    streams::{self, Consumer, GET_OFFSET, Publish, SAVE_OFFSET, StreamRead, save_answer, saved},
+};
 
 const NEWEST_OFFSET: &str = "SELECT coalesce(max(last_offset), 0) FROM {schema}.streams WHERE name = $1";
 const DELETE_STREAM: &str = "SELECT {schema}.delete_stream($1)";
 
 impl StreamEngine for PostgresEngine {
+    fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        share(&self.publishes, Publish { stream, events })
+    }
+
+    fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        self.run(move |database| async move {
+            let reading = StreamRead::new(stream, from, limit);
+            let rows = database.read(StreamRead::SQL, &reading.parameters()).await?;
+            Ok(reading.events(&rows))
+        })
+    }
+
+    fn save_offset(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>> {
+        self.run(move |database| async move {
+            let consumer = Consumer::new(&stream, &consumer);
+            let saving = consumer.saving(&offset, &from);
+            let rows = database.write_waiting(SAVE_OFFSET, &saving).await?;
+            Ok(save_answer(&rows, offset)?)
+        })
+    }
+
+    fn get_offset(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
+        self.run(move |database| async move {
+            let consumer = Consumer::new(&stream, &consumer);
+            Ok(saved(&database.read(GET_OFFSET, &consumer.parameters()).await?))
+        })
+    }
+
+    fn trim_to(&self, stream: Name, horizon: i64) -> BoxFuture<'_, Result<u64>> {
+        self.run(move |database| async move { streams::trim(&database, &stream, horizon).await })
+    }
+
     fn newest_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
         self.run(move |database| async move {
             let rows = database

@@ -22,16 +22,15 @@ use esker_coord_api::{
     LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, Store,
     StreamEvent, channels,
     foreign::{
-        StoredEvent, StoredJob, StoredOffset, claims_to_json, events_to_json, from_json, full_jobs_to_json,
+        StoredEvent, StoredJob, StoredOffset, claims_to_json, events_to_json, from_json, jobs_to_json,
     },
-    internal::FullJob,
 };
 use esker_db_postgres::Database;
 use tokio_postgres::{Transaction, types::Type};
 
 use crate::{
-    Error as EngineError, queues,
-    queues::job,
+    Error as EngineError,
+    queues::{self, job},
     single_row,
     streams::MAX_BYTES,
     text::{escape, key, unescape},
@@ -167,10 +166,6 @@ impl<'t> Joined<'t> {
 
 impl EngineEffects for Joined<'_> {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.enqueue_full(queue, FullJob::plain(jobs))
-    }
-
-    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             // Commits that send `NOTIFY` slow each other down, so under load this one does not.
             let notifies = self.database.should_notify();
@@ -180,7 +175,7 @@ impl EngineEffects for Joined<'_> {
             };
             if stored.is_none() {
                 let now = self.now();
-                let jobs = full_jobs_to_json(&jobs);
+                let jobs = jobs_to_json(&jobs);
                 let notifies = notifies.to_string();
                 stored = self
                     .query(

@@ -13,7 +13,7 @@ use std::{any::Any, collections::BTreeMap, future::Future, ops::RangeInclusive};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent,
-    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels, internal::FullJob,
+    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
 };
 use esker_db_postgres::HeldTransaction;
 use tokio_postgres::{Client, types::Type};
@@ -133,10 +133,6 @@ impl PostgresTransaction {
 
 impl EngineEffects for PostgresTransaction {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.enqueue_full(queue, FullJob::plain(jobs))
-    }
-
-    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.if_open(move |this| async move {
             let mut all = NewJobs::new(this.held.now());
             for job in &jobs {

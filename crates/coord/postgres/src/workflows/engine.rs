@@ -1,32 +1,42 @@
-//! The engine's internal calls for workflows.
-//!
-//! A workflow is a job with *steps*: named parts whose results are saved, so that later attempts skip them. A step
-//! may spawn child jobs. `PostgresEngine::run` lets an operation continue if its future is dropped.
+//! The engine's calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Name, Result, Step,
+    BoxFuture, Child, Name, Result, Step, StepAction, StepCall, StepReply,
     internal::{StepReset, WorkflowEngine},
 };
 
 use crate::{
     PostgresEngine,
     engine::share,
-    workflows::{repair, step_batches::LoadSteps, steps},
+    workflows::{
+        repair,
+        step_batches::{LoadSteps, SaveStep},
+        steps::{self, StepStatement},
+    },
 };
 
 impl WorkflowEngine for PostgresEngine {
-    /// Returns a page of the job's steps whose names come after `after`, or `None` if the job is gone.
-    fn existing_steps(
-        &self,
-        queue: Name,
-        job: i64,
-        after: String,
-    ) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let now = self.database.now();
+            // A call that saves a result can share a commit. Any other call runs by itself.
+            let reply = match SaveStep::of(now, &call) {
+                Some(save) => share(&self.saves, save),
+                None => {
+                    let statement = StepStatement::new(now, &call)?;
+                    let reads = call.action == StepAction::Read;
+                    self.run(move |database| statement.run(database, reads))
+                }
+            };
+            StepReply::parse(reply.await?.as_deref())
+        })
+    }
+
+    fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
         // `self.loads` batches the concurrent loads of many jobs into one statement.
         share(&self.loads, LoadSteps { queue, job, after })
     }
 
-    /// Returns up to `limit` of the jobs that `step` has spawned, with ids above `after`.
     fn children(
         &self,
         queue: Name,
@@ -40,8 +50,7 @@ impl WorkflowEngine for PostgresEngine {
         })
     }
 
-    /// Makes one dead job pending, and resets some of its steps so that they run again.
-    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+    fn redrive(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
         self.run(move |database| async move { repair::redrive_from(&database, &queue, id, &reset).await })
     }
 

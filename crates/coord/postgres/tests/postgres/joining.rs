@@ -103,7 +103,7 @@ async fn open(database: &Arc<Database>, clock: &Clock, join: Join) -> Store {
             Ok(transaction)
         })
     };
-    Store::new(Joining::new(engine, begin).join_with(join))
+    Joining::new(engine, begin).join_with(join).store()
 }
 
 impl esker_coord_suite::Engine for InTheirs {

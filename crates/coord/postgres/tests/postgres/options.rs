@@ -4,6 +4,7 @@ use esker_coord_api::{
     Claim, Engine as _, LocalName, Name, QueueOptions,
     internal::{JobExtras, QueueEngine as _},
 };
+use esker_coord_suite::Shortcuts as _;
 
 use crate::support::{Database, engine};
 

@@ -4,6 +4,7 @@ use esker_coord_api::{
     Claim, Engine as _, Name, Payload, QueueOptions, StepAction, StepCall, StepReply, Store,
 };
 use esker_coord_postgres::Options;
+use esker_coord_suite::Shortcuts as _;
 use futures_util::future::join_all;
 
 use crate::support::{Database, engine, stats};

@@ -98,8 +98,8 @@ pub(super) fn check_starts(entries: &[Entry]) -> Result<(), Breach> {
     let mut hindered = BTreeSet::new();
     for (position, entry) in entries.iter().enumerate() {
         match &entry.event {
-            Event::Call("schedule_full", Delivery::Answered) => drop(hindered.remove(&entry.process)),
-            Event::Call("schedule_full", _) => drop(hindered.insert(entry.process)),
+            Event::Call("schedule", Delivery::Answered) => drop(hindered.remove(&entry.process)),
+            Event::Call("schedule", _) => drop(hindered.insert(entry.process)),
             Event::Exited(Some(error)) if hindered.contains(&entry.process) => {
                 Breach::at(
                     position,

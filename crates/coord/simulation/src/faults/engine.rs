@@ -3,16 +3,17 @@
 use std::{any::Any, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine, EngineEffects,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine, EngineEffects,
     EngineTransaction, Enqueued, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName,
     LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step,
     StepCall, StepReply, StreamEvent, StreamInspection, WakeReceiver,
     internal::{
-        Activity, ActivityByQueue, AdminEngine, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
-        Crash, DeclinedJob, Exchange, ExchangeReply, FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount,
-        JobDetails, JobExtras, JobList, JobScan, KeyKind, LockEngine, LockReply, LockRequest, Owners,
-        QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, StoredConsumer,
-        StoredFailure, StreamEngine, Tables, WakeEngine, WorkerEngine, WorkflowEngine, engine,
+        Activity, ActivityByQueue, AdminEngine, BulkAction, ClaimEnd, ConsumerDeletion, ConsumerQuery,
+        ConsumerStatus, Crash, DeclinedJob, Exchange, ExchangeReply, FoundJobs, HeldSnapshot, ItemSize,
+        JobCount, JobDetails, JobExtras, JobList, JobScan, JobSlice, KeyKind, LockEngine, LockReply,
+        LockRequest, Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceCounts, SliceEngine,
+        StepReset, StoredConsumer, StoredFailure, StreamEngine, Tables, TransactionEngine, WakeEngine,
+        WorkerEngine, WorkflowEngine, engine,
     },
 };
 
@@ -39,98 +40,9 @@ macro_rules! forward {
     )*};
 }
 
-impl FullEngine for FaultyEngine {
-    fn released(&self) -> &dyn Engine {
-        self
-    }
-}
-
-// A default would silently replace the wrapped engine's method.
-#[deny(clippy::missing_trait_methods)]
 impl Engine for FaultyEngine {
-    esker_coord_api::derived_engine_calls!();
-
     forward! {
-        notify(channel: Name, payload: Payload) -> ();
-        publish(stream: Name, events: Vec<NewEvent>) -> Vec<i64>;
-        read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
-        save_offset(stream: Name, consumer: LocalName, offset: i64, from: RangeInclusive<i64>) -> SavedOffset;
-        get_offset(stream: Name, consumer: LocalName) -> i64;
-        trim_to(stream: Name, horizon: i64) -> u64;
-        cancel(queue: Name, id: i64) -> bool;
-        get_job(queue: Name, id: i64) -> Option<Job>;
-        sweep_expired(queue: Name) -> u64;
-        keep_journal(queue: Name, keep: bool) -> ();
-        job_changes(queue: Name, job: i64, after: i64) -> Vec<StreamEvent>;
-        report(queue: Name, claim: Claim, report: String) -> bool;
-        next_ready(queue: Name) -> Option<NextTime>;
-        dead_jobs(queue: Name, page: DeadPage) -> Vec<Job>;
-        redrive_all(queue: Name) -> u64;
-        purge_dead(queue: Name) -> u64;
-        try_lock(name: Name, owner: LocalName, ttl: i64) -> LockAttempt;
-        renew_lock(name: Name, fence: i64, ttl: i64) -> bool;
-        release_lock(name: Name, fence: i64) -> bool;
-        unschedule(name: Name) -> bool;
-        fire_schedules(lock: Name, fence: i64) -> Firing;
-        inspect() -> Inspection;
         secret(name: Name, new: Vec<u8>) -> Vec<u8>;
-        pause_schedule(name: Name, paused: bool) -> bool;
-        controls() -> Controls;
-        live_jobs(queue: Name, page: JobPage) -> Vec<Job>;
-        steps(queue: Name, job: i64, after: String) -> Vec<Step>;
-    }
-
-    fn listen(&self, channel: Channel) -> BoxFuture<'_, Result<WakeReceiver>> {
-        send!(self, listen, |inner, faults| {
-            let wakes = inner.listen(channel.clone()).await?;
-            Ok(faults.disturb_wakes(channel, wakes))
-        })
-    }
-
-    fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
-        send!(self, ack, |inner, faults| {
-            let acked = inner.ack(queue, claims.clone()).await?;
-            for (claim, _) in claims.iter().zip(&acked).filter(|(_, was_valid)| **was_valid) {
-                faults.observe(Effect::Acked(claim));
-            }
-            Ok(acked)
-        })
-    }
-
-    fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
-        send!(self, heartbeat, |inner, faults| {
-            let was_valid = inner.heartbeat(queue, claim.clone(), extend).await?;
-            if was_valid {
-                faults.observe(Effect::Renewed(&claim));
-            }
-            Ok(was_valid)
-        })
-    }
-
-    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
-        send!(self, step, |inner, faults| {
-            let reply = inner.step(call.clone()).await?;
-            if matches!(reply, StepReply::Stored(_)) {
-                faults.observe(Effect::Step(&call));
-            }
-            Ok(reply)
-        })
-    }
-
-    fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {
-        let layer = self.layer.clone();
-        send!(self, begin, |inner, _| Ok(FaultyTransaction::around(
-            inner.begin().await?,
-            layer
-        )))
-    }
-
-    fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
-        engine(&self.store).continue_held(held)
-    }
-
-    fn join<'t>(&self, transaction: Box<dyn ForeignTransaction + 't>) -> Result<Box<dyn EngineEffects + 't>> {
-        engine(&self.store).join(transaction)
     }
 
     fn kind(&self) -> &'static str {
@@ -141,21 +53,8 @@ impl Engine for FaultyEngine {
         self.store.counters()
     }
 
-    fn wake_here(&self, channel: &Channel) {
-        engine(&self.store).wake_here(channel);
-    }
-
     fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {
         engine(&self.store).sleep_until(time)
-    }
-
-    fn safety_interval(&self) -> Option<Duration> {
-        let injected = self.layer.0.safety_interval();
-        injected.or(engine(&self.store).safety_interval())
-    }
-
-    fn note_lost_wake(&self) {
-        engine(&self.store).note_lost_wake();
     }
 
     fn is_closed(&self) -> bool {
@@ -168,6 +67,10 @@ impl Engine for FaultyEngine {
 }
 
 impl WakeEngine for FaultyEngine {
+    forward! {
+        notify(channel: Name, payload: Payload) -> ();
+    }
+
     fn shares_wakes(&self) -> bool {
         self.safety_interval().is_some()
     }
@@ -179,12 +82,44 @@ impl WakeEngine for FaultyEngine {
             self.layer.0.wake_others(&channel);
         }
     }
+
+    fn listen(&self, channel: Channel) -> BoxFuture<'_, Result<WakeReceiver>> {
+        send!(self, listen, |inner, faults| {
+            let wakes = inner.listen(channel.clone()).await?;
+            Ok(faults.disturb_wakes(channel, wakes))
+        })
+    }
+
+    fn wake_here(&self, channel: &Channel) {
+        engine(&self.store).wake_here(channel);
+    }
+
+    fn safety_interval(&self) -> Option<Duration> {
+        let injected = self.layer.0.safety_interval();
+        injected.or(engine(&self.store).safety_interval())
+    }
+
+    fn note_lost_wake(&self) {
+        engine(&self.store).note_lost_wake();
+    }
 }
 
 impl QueueEngine for FaultyEngine {
     forward! {
-        enqueue_full(queue: Name, jobs: Vec<FullJob>) -> Vec<i64>;
-        enqueue_or_find(queue: Name, job: FullJob) -> Enqueued;
+        cancel(queue: Name, id: i64) -> bool;
+        get_job(queue: Name, id: i64) -> Option<Job>;
+        sweep_expired(queue: Name) -> u64;
+        keep_journal(queue: Name, keep: bool) -> ();
+        job_changes(queue: Name, job: i64, after: i64) -> Vec<StreamEvent>;
+        report(queue: Name, claim: Claim, report: String) -> bool;
+        next_ready(queue: Name) -> Option<NextTime>;
+        dead_jobs(queue: Name, page: DeadPage) -> Vec<Job>;
+        redrive_all(queue: Name) -> u64;
+        purge_dead(queue: Name) -> u64;
+        controls() -> Controls;
+        live_jobs(queue: Name, page: JobPage) -> Vec<Job>;
+        enqueue(queue: Name, jobs: Vec<CheckedJob>) -> Vec<i64>;
+        enqueue_or_find(queue: Name, job: CheckedJob) -> Enqueued;
         find_by_key(queue: Name, kind: KeyKind, key: String) -> Option<i64>;
         edit_settings(queue: Name, edit: SettingsEdit) -> QueueSettings;
         poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;
@@ -257,10 +192,33 @@ impl QueueEngine for FaultyEngine {
             Ok(was_valid)
         })
     }
+
+    fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        send!(self, ack, |inner, faults| {
+            let acked = inner.ack(queue, claims.clone()).await?;
+            for (claim, _) in claims.iter().zip(&acked).filter(|(_, was_valid)| **was_valid) {
+                faults.observe(Effect::Acked(claim));
+            }
+            Ok(acked)
+        })
+    }
+
+    fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
+        send!(self, heartbeat, |inner, faults| {
+            let was_valid = inner.heartbeat(queue, claim.clone(), extend).await?;
+            if was_valid {
+                faults.observe(Effect::Renewed(&claim));
+            }
+            Ok(was_valid)
+        })
+    }
 }
 
 impl LockEngine for FaultyEngine {
     forward! {
+        try_lock(name: Name, owner: LocalName, ttl: i64) -> LockAttempt;
+        renew_lock(name: Name, fence: i64, ttl: i64) -> bool;
+        release_lock(name: Name, fence: i64) -> bool;
         request_lock(request: LockRequest) -> LockReply;
         cancel_lock_request(name: Name, waiter: i64, holder: Option<LocalName>) -> ();
         release_lock_unflushed(name: Name, fence: i64) -> bool;
@@ -269,7 +227,10 @@ impl LockEngine for FaultyEngine {
 
 impl ScheduleEngine for FaultyEngine {
     forward! {
-        schedule_full(schedule: CheckedSchedule, extras: JobExtras) -> i64;
+        unschedule(name: Name) -> bool;
+        fire_schedules(lock: Name, fence: i64) -> Firing;
+        pause_schedule(name: Name, paused: bool) -> bool;
+        schedule(schedule: CheckedSchedule) -> i64;
         retract_schedule(name: Name, app: String) -> bool;
         rewind_schedules() -> ();
     }
@@ -287,15 +248,30 @@ impl WorkerEngine for FaultyEngine {
 
 impl WorkflowEngine for FaultyEngine {
     forward! {
-        existing_steps(queue: Name, job: i64, after: String) -> Option<Vec<Step>>;
+        steps(queue: Name, job: i64, after: String) -> Option<Vec<Step>>;
         children(queue: Name, job: i64, step: Name, after: i64, limit: usize) -> Vec<Child>;
-        redrive_from(queue: Name, id: i64, reset: StepReset) -> bool;
+        redrive(queue: Name, id: i64, reset: StepReset) -> bool;
         cancel_with_children(queue: Name, id: i64) -> u64;
+    }
+
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        send!(self, step, |inner, faults| {
+            let reply = inner.step(call.clone()).await?;
+            if matches!(reply, StepReply::Stored(_)) {
+                faults.observe(Effect::Step(&call));
+            }
+            Ok(reply)
+        })
     }
 }
 
 impl StreamEngine for FaultyEngine {
     forward! {
+        publish(stream: Name, events: Vec<NewEvent>) -> Vec<i64>;
+        read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
+        save_offset(stream: Name, consumer: LocalName, offset: i64, from: RangeInclusive<i64>) -> SavedOffset;
+        get_offset(stream: Name, consumer: LocalName) -> i64;
+        trim_to(stream: Name, horizon: i64) -> u64;
         newest_offset(stream: Name) -> i64;
         consumer(stream: Name, consumer: LocalName) -> Option<StoredConsumer>;
         set_consumer_failure(stream: Name, consumer: LocalName, failure: Option<StoredFailure>) -> ();
@@ -308,6 +284,7 @@ impl StreamEngine for FaultyEngine {
 
 impl AdminEngine for FaultyEngine {
     forward! {
+        inspect() -> Inspection;
         outline(counts_jobs: bool) -> Inspection;
         owners() -> Owners;
         job_details(queue: Name, id: i64) -> Option<JobDetails>;
@@ -319,11 +296,40 @@ impl AdminEngine for FaultyEngine {
         oldest_snapshot() -> Option<HeldSnapshot>;
     }
 
-    fn slices(&self) -> Option<&dyn SliceEngine> {
-        engine(&self.store).slices()
-    }
-
     fn tables(&self) -> Option<&dyn Tables> {
         engine(&self.store).tables()
+    }
+}
+
+impl TransactionEngine for FaultyEngine {
+    fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {
+        let layer = self.layer.clone();
+        send!(self, begin, |inner, _| Ok(FaultyTransaction::around(
+            inner.begin().await?,
+            layer
+        )))
+    }
+
+    fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
+        engine(&self.store).continue_held(held)
+    }
+
+    fn join<'t>(&self, transaction: Box<dyn ForeignTransaction + 't>) -> Result<Box<dyn EngineEffects + 't>> {
+        engine(&self.store).join(transaction)
+    }
+}
+
+impl SliceEngine for FaultyEngine {
+    forward! {
+        select_jobs(queue: Name, action: BulkAction) -> (Vec<i64>, i64);
+        job_sizes(action: BulkAction, ids: Vec<i64>) -> Vec<ItemSize>;
+        change_jobs(slice: JobSlice) -> SliceCounts;
+        event_sizes(stream: Name, after: i64, horizon: i64, limit: u32) -> Vec<ItemSize>;
+        trim_slice(stream: Name, offsets: RangeInclusive<i64>) -> u64;
+        trim_consumed_slice(stream: Name, offsets: RangeInclusive<i64>) -> (u64, i64);
+    }
+
+    fn has_single_writer(&self) -> bool {
+        engine(&self.store).has_single_writer()
     }
 }

@@ -4,7 +4,7 @@ use std::{any::Any, ops::RangeInclusive, sync::Arc};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent,
-    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, internal::FullJob,
+    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
 };
 
 use super::{Effect, Layer};
@@ -37,7 +37,6 @@ macro_rules! forward {
     )*};
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl EngineEffects for FaultyTransaction {
     forward! {
         enqueue(queue: Name, jobs: Vec<CheckedJob>) -> Vec<i64>;
@@ -47,7 +46,6 @@ impl EngineEffects for FaultyTransaction {
         get_job(queue: Name, id: i64) -> Option<Job>;
         read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
         step(call: StepCall) -> StepReply;
-        enqueue_full(queue: Name, jobs: Vec<FullJob>) -> Vec<i64>;
     }
 
     fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {

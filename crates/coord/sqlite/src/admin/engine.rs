@@ -1,15 +1,10 @@
-//! The engine's internal calls for the dashboard and the commands.
-//!
-//! `read_at` runs a closure on a snapshot, and passes it the current time. The traits document each method.
-//!
-//! An *outline* is an overview of the store that may omit its streams. *Owners* are the apps whose code declares a
-//! queue's settings or a schedule. A *declined* job is one that a worker has put back instead of running it.
+//! The engine's calls for the dashboard and the commands.
 
 use esker_coord_api::{
     BoxFuture, Inspection, Name, Result,
     internal::{
         ActivityByQueue, AdminEngine, DeclinedJob, FoundJobs, HeldSnapshot, JobCount, JobDetails, JobList,
-        JobScan, Owners, SliceEngine, Tables,
+        JobScan, Owners, Tables,
     },
 };
 
@@ -21,6 +16,16 @@ use crate::{
 };
 
 impl AdminEngine for SqliteEngine {
+    fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
+        Box::pin(async move {
+            let inspect = self.read_at(|snapshot, now| inspect::inspect(snapshot.connection(), now));
+            Ok(Inspection {
+                size_bytes: Some(self.database.disk_bytes()),
+                ..inspect.await?
+            })
+        })
+    }
+
     fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
         self.read_at(move |snapshot, now| inspect::outline(snapshot.connection(), counts_jobs, now))
     }
@@ -59,11 +64,6 @@ impl AdminEngine for SqliteEngine {
         // This asks for a snapshot that keeps deleted rows from being vacuumed, which the SQLite engine does not
         // report.
         Box::pin(async { Ok(None) })
-    }
-
-    fn slices(&self) -> Option<&dyn SliceEngine> {
-        // Bulk operations in bounded parts: see `slices.rs`.
-        Some(self)
     }
 
     fn tables(&self) -> Option<&dyn Tables> {

@@ -20,8 +20,8 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, Engine, Name, Result, channels,
-    internal::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine},
+    BoxFuture, Name, Result, channels,
+    internal::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine, StreamEngine as _},
 };
 use rusqlite::{Connection, OptionalExtension, Params, Row};
 
@@ -33,8 +33,7 @@ use crate::{
         jobs::{find_queue, live_jobs_without_payload, move_if_dead, read_live},
         state::{State, state},
     },
-    streams,
-    streams::event_key,
+    streams::{self, event_key},
     worker::maintenance::PAST_OWN_RETENTION,
 };
 

@@ -11,15 +11,13 @@
 //! lock.
 
 use esker_coord_api::{
-    BoxFuture, LocalName, LockAttempt, Name, Result,
-    internal::{
-        LockEngine, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel,
-    },
+    LocalName, LockAttempt, Name, Result,
+    internal::{LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel},
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{find, release, try_lock};
-use crate::{Error, Savepoint, SqliteEngine};
+use super::{find, try_lock};
+use crate::{Error, Savepoint};
 
 /// Selects a waiter's ticket, and whether it will still be present at the time `?3`.
 pub(crate) const PLACE: &str = "SELECT ticket, NOT is_absent AND expires_at > ?3 FROM esker_lock_waiters \
@@ -104,13 +102,21 @@ fn reply_while_waiting(
 }
 
 /// Answers a request that changes nothing, without the write lock. Returns `None` if the request needs a write.
-fn read_reply(conn: &Connection, request: &LockRequest, now: i64) -> Result<Option<LockReply>, Error> {
+pub(super) fn read_reply(
+    conn: &Connection,
+    request: &LockRequest,
+    now: i64,
+) -> Result<Option<LockReply>, Error> {
     let place = PlaceInLine::of(conn, request, now)?;
     Ok(reply_while_waiting(conn, request, place.ahead, now)?.filter(|_| place.is_current))
 }
 
 /// Answers a request in a write: the waiter takes the lock and leaves the line, or its entry is written.
-fn write_reply(tx: &mut Savepoint<'_>, request: &LockRequest, now: i64) -> Result<LockReply, Error> {
+pub(super) fn write_reply(
+    tx: &mut Savepoint<'_>,
+    request: &LockRequest,
+    now: i64,
+) -> Result<LockReply, Error> {
     let conn = tx.connection();
     let name = request.name.as_str();
     let PlaceInLine { ahead, has_entry, .. } = PlaceInLine::of(conn, request, now)?;
@@ -155,7 +161,7 @@ pub(super) fn wake(tx: &mut Savepoint<'_>, name: &Name, now: i64) -> Result<(), 
 
 /// Removes a waiter from the line. With `holder`, also releases the lock if that owner has it. Wakes the other
 /// waiters if the lock is then free.
-fn cancel(
+pub(super) fn cancel(
     tx: &mut Savepoint<'_>,
     name: &Name,
     waiter: i64,
@@ -177,35 +183,4 @@ fn cancel(
         wake(tx, name, now)?;
     }
     Ok(())
-}
-
-impl LockEngine for SqliteEngine {
-    fn request_lock(&self, request: LockRequest) -> BoxFuture<'_, Result<LockReply>> {
-        Box::pin(async move {
-            // A first request always writes. Later ones try a read first, so that waiting takes SQLite's write lock
-            // only twice a minute.
-            if !request.is_first {
-                let request = request.clone();
-                let read =
-                    self.read_at(move |snapshot, now| read_reply(snapshot.connection(), &request, now));
-                if let Some(reply) = read.await? {
-                    return Ok(reply);
-                }
-            }
-            self.write_at(move |tx, now| write_reply(tx, &request, now)).await
-        })
-    }
-
-    fn cancel_lock_request(
-        &self,
-        name: Name,
-        waiter: i64,
-        holder: Option<LocalName>,
-    ) -> BoxFuture<'_, Result<()>> {
-        self.write_unflushed_at(move |tx, now| cancel(tx, &name, waiter, holder.as_ref(), now))
-    }
-
-    fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write_unflushed_at(move |tx, now| release(tx, &name, fence, now))
-    }
 }

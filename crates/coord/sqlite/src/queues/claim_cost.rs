@@ -33,7 +33,7 @@ impl Backlog {
     }
 
     fn enqueue(&self, count: usize, job: impl Into<NewJob>) {
-        let job = esker_coord_api::internal::FullJob::batch([job], QueueOptions::default())
+        let job = esker_coord_api::CheckedJob::batch([job], QueueOptions::default())
             .unwrap()
             .remove(0);
         jobs::insert(&self.conn, &self.queue, &vec![job; count], NOW).unwrap();

@@ -1,19 +1,10 @@
-//! Implements `QueueEngine`, the internal interface through which queues and workers reach the database, for SQLite.
-//! Each method delegates to the module that has the SQL.
-//!
-//! A *claim*, or lease, is a worker's temporary hold on a job. The claims from one request share a random *token*. A
-//! `Crash` is stored with a job whose last attempt ended with the death of a process. A job is *dead* once it has
-//! failed permanently. An enqueue can carry a *unique key* or an *idempotency key*, by which a repeated enqueue is
-//! recognised.
-//!
-//! `read_at` runs a closure in a snapshot, and `write_at` in the next commit. Both pass it the current time. Some
-//! methods read first, so that they take SQLite's write lock only if there is something to write.
+//! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, Claim, Enqueued, LocalName, Name, QueueSettings, Result,
+    BoxFuture, CheckedJob, Claim, Controls, DeadPage, Enqueued, Job, JobPage, LocalName, Name, NextTime,
+    QueueSettings, Result, StreamEvent, channels,
     internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, KeyKind, QueueEngine, QueuePoll,
-        SettingsEdit,
+        ClaimEnd, Crash, Exchange, ExchangeReply, JobExtras, KeyKind, QueueEngine, QueuePoll, SettingsEdit,
     },
 };
 
@@ -25,13 +16,79 @@ use crate::{
 };
 
 impl QueueEngine for SqliteEngine {
-    /// Stores jobs with all their options, and returns their ids.
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+    fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
+    }
+
+    fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| queues::heartbeat(tx, &queue, &claim, extend, now))
+    }
+
+    fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| queues::cancel(tx, &queue, id, now))
+    }
+
+    fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
+        self.read_at(move |snapshot, _| queues::get_job(snapshot.connection(), &queue, id))
+    }
+
+    fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
+        self.write_alone_at(move |tx, now| {
+            let moved = dead::sweep_expired(tx.connection(), &queue, now)?;
+            if moved > 0 {
+                // Workers must check whether they still hold their jobs, and whether other jobs can start.
+                tx.wake(&channels::taken(&queue));
+                tx.wake(&channels::queue(&queue));
+            }
+            Ok(moved)
+        })
+    }
+
+    fn keep_journal(&self, queue: Name, keep: bool) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, _| journal::keep(tx.connection(), &queue, keep))
+    }
+
+    fn job_changes(&self, queue: Name, job: i64, after: i64) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        let journal = Name::journal(&queue);
+        self.read_flushed(move |snapshot| journal::changes(snapshot.connection(), &journal, job, after))
+    }
+
+    fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| journal::report_progress(tx, &queue, &claim, &report, now))
+    }
+
+    fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
+        self.read_at(move |snapshot, now| {
+            let next = claims::next_ready(snapshot.connection(), &queue, now)?;
+            Ok(next.map(|at| NextTime::new(at, now)))
+        })
+    }
+
+    fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
+        self.read_at(|snapshot, _| settings::controls(snapshot.connection()))
+    }
+
+    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        self.read_at(move |snapshot, now| queues::list(snapshot.connection(), &queue, page, now))
+    }
+
+    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
+        self.read_at(move |snapshot, _| dead::page(snapshot.connection(), &queue, page))
+    }
+
+    fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
+        self.write_alone_at(move |tx, now| dead::redrive(tx, &queue, &dead::ALL, None, now))
+    }
+
+    fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
+        self.write_alone_at(move |tx, _| dead::purge(tx.connection(), &queue))
+    }
+
+    fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
     }
 
-    /// Stores a job, or returns the earlier job that has its unique key or idempotency key.
-    fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>> {
+    fn enqueue_or_find(&self, queue: Name, job: CheckedJob) -> BoxFuture<'_, Result<Enqueued>> {
         self.write_at(move |tx, now| keyed::enqueue_or_find(tx, &queue, job, now))
     }
 
@@ -43,7 +100,6 @@ impl QueueEngine for SqliteEngine {
         self.write_at(move |tx, _| settings::edit(tx, &queue, &edit))
     }
 
-    /// Tells for each queue when it next has work, and with which priority.
     fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
         self.read_at(move |snapshot, now| {
             queues
@@ -53,20 +109,16 @@ impl QueueEngine for SqliteEngine {
         })
     }
 
-    /// Returns the most jobs that a worker claims from one queue before the next queue has its turn.
-    ///
-    /// The number is small, because a claim from one more queue costs little on SQLite. The jobs of all queues are
-    /// stored in the order of their enqueues, so taking many from a single queue writes more pages.
+    /// A claim from one more queue costs little on SQLite. The jobs of all queues are stored in the order of their enqueues, so
+    /// taking many from a single queue writes more pages.
     fn longest_turn(&self) -> usize {
         10
     }
 
-    /// Acknowledges finished jobs and claims new ones, in one commit.
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
         Box::pin(exchange::run(self, exchange))
     }
 
-    /// Returns the id and the stored crash of each job that `worker` still holds under `token`.
     fn find_claims(
         &self,
         queue: Name,
@@ -76,7 +128,6 @@ impl QueueEngine for SqliteEngine {
         self.read_at(move |snapshot, now| claims::find(snapshot.connection(), &queue, &worker, token, now))
     }
 
-    /// Makes a claimed job pending or dead. Returns `false` if the claim is no longer valid.
     fn end_claim(
         &self,
         queue: Name,
@@ -99,8 +150,6 @@ impl QueueEngine for SqliteEngine {
         self.read_at(move |snapshot, _| queues::was_cancelled(snapshot.connection(), &claim))
     }
 
-    /// Passes a job's result to its readers: the queue's journal (the stream of its jobs' changes), and the job that
-    /// has spawned it. Without a reader, nothing is written.
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let id = claim.id;
@@ -113,8 +162,6 @@ impl QueueEngine for SqliteEngine {
         })
     }
 
-    /// Repairs a queue after the clock was set back: each claim that began in the future is shortened to last only its
-    /// own length from now.
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let name = queue.clone();
@@ -128,7 +175,6 @@ impl QueueEngine for SqliteEngine {
         })
     }
 
-    /// Makes a job with a future start ready now, and returns whether it did.
     fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
         self.write_at(move |tx, now| repair::run_now(tx, &queue, id, now))
     }

@@ -19,8 +19,7 @@
 use std::collections::BTreeSet;
 
 use esker_coord_api::{
-    CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason,
-    internal::{Crash, FullJob},
+    CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason, internal::Crash,
     is_claimable, last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
@@ -177,7 +176,12 @@ pub(crate) fn find_or_add_queue(conn: &Connection, queue: &Name) -> rusqlite::Re
 
 /// Stores jobs, and returns their ids in order. A job whose unique key or idempotency key is taken gets the
 /// id of the job that has the key (CJ-12).
-pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64) -> Result<Vec<i64>, Error> {
+pub(crate) fn insert(
+    conn: &Connection,
+    queue: &Name,
+    jobs: &[CheckedJob],
+    now: i64,
+) -> Result<Vec<i64>, Error> {
     let count = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
     let found = conn
         .prepare_cached(QUEUE_OF_NEW)?
@@ -204,7 +208,7 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
 
         let unique = job.keys.unique();
         if let Some((key, _)) = unique
-            && let Some(standing) = take_key(conn, queue, key, Some(&job.job), now)?
+            && let Some(standing) = take_key(conn, queue, key, Some(job), now)?
         {
             *id = standing;
             continue;

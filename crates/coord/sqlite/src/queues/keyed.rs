@@ -3,10 +3,7 @@
 //! Two kinds of keys deduplicate enqueues. A unique key is held by one live job at a time. An idempotency key is also
 //! remembered for a while after its job has ended.
 
-use esker_coord_api::{
-    Enqueued, Name,
-    internal::{FullJob, KeyKind},
-};
+use esker_coord_api::{CheckedJob, Enqueued, Name, internal::KeyKind};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{enqueue, idempotency::FIRST_JOB, jobs::find_queue};
@@ -19,7 +16,7 @@ const HOLDER: &str = "SELECT job_id FROM esker_job_keys WHERE queue_id = ?1 AND 
 pub(super) fn enqueue_or_find(
     tx: &mut Savepoint<'_>,
     queue: &Name,
-    job: FullJob,
+    job: CheckedJob,
     now: i64,
 ) -> Result<Enqueued, Error> {
     let last_id: i64 = tx

@@ -11,7 +11,7 @@
 
 use esker_coord_api::{
     Controls, Gate, MAX_TURNS_PER_CLAIM, Name, QueueSettings, channels,
-    internal::{JobExtras, Owners, SettingOwners, SettingsEdit},
+    internal::{Owners, ScheduleOptions, SettingOwners, SettingsEdit},
 };
 use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
 
@@ -122,8 +122,9 @@ pub(crate) fn owners(conn: &Connection) -> Result<Owners, Error> {
     let mut schedules = conn.prepare(SCHEDULE_OPTIONS)?;
     let mut rows = schedules.query([])?;
     while let Some(row) = rows.next()? {
-        let extras = JobExtras::from_json(row.get::<_, Option<String>>(1)?.as_deref());
-        all.schedules.insert(row.get(0)?, extras.unwrap_or_default());
+        let (options, _) =
+            ScheduleOptions::from_json(row.get::<_, Option<String>>(1)?.as_deref()).unwrap_or_default();
+        all.schedules.insert(row.get(0)?, options);
     }
     Ok(all)
 }

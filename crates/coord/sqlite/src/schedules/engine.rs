@@ -1,18 +1,24 @@
-//! The engine's internal calls for schedules.
-//!
-//! `write_at` runs a closure in the next commit, and passes it the current time. `ScheduleEngine` documents each
-//! method.
+//! The engine's calls for schedules.
 
-use esker_coord_api::{
-    BoxFuture, CheckedSchedule, Name, Result,
-    internal::{JobExtras, ScheduleEngine},
-};
+use esker_coord_api::{BoxFuture, CheckedSchedule, Firing, Name, Result, internal::ScheduleEngine};
 
 use crate::{SqliteEngine, admin::rewind, schedules};
 
 impl ScheduleEngine for SqliteEngine {
-    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
-        self.write_at(move |tx, now| schedules::schedule(tx, &schedule, &extras, now))
+    fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| schedules::pause(tx, &name, paused, now))
+    }
+
+    fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, _| schedules::unschedule(tx, &name))
+    }
+
+    fn fire_schedules(&self, lock: Name, fence: i64) -> BoxFuture<'_, Result<Firing>> {
+        self.write_at(move |tx, now| schedules::fire(tx, &lock, fence, now))
+    }
+
+    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
+        self.write_at(move |tx, now| schedules::schedule(tx, &schedule, now))
     }
 
     fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {

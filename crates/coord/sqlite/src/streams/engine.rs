@@ -1,23 +1,47 @@
-//! The engine's internal calls for streams.
-//!
-//! `read_at` and `write_at` run a closure in a snapshot or in the next commit, and pass it the current time. A
-//! *consumer* is a named reader of a stream, which a worker runs while it holds the consumer's lock. `StreamEngine`
-//! documents each method.
+//! The engine's calls for streams and their consumers.
+
+use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, LocalName, Name, Result, StreamInspection,
+    BoxFuture, LocalName, Name, NewEvent, ReadFrom, Result, SavedOffset, StreamEvent, StreamInspection,
     internal::{
         ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure, StreamEngine,
     },
 };
 
 use super::consumers;
-use crate::{SqliteEngine, admin::inspect};
+use crate::{SqliteEngine, admin::inspect, streams};
 
 /// The aggregate makes the statement return a row, with 0, even if the stream does not exist.
 const NEWEST_OFFSET: &str = "SELECT ifnull(max(last_offset), 0) FROM esker_streams WHERE name = ?1";
 
 impl StreamEngine for SqliteEngine {
+    fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.write_at(move |tx, now| streams::publish(tx, &stream, &events, now))
+    }
+
+    fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        self.read_flushed(move |snapshot| streams::read(snapshot.connection(), &stream, &from, limit))
+    }
+
+    fn save_offset(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>> {
+        self.write_at(move |tx, _| streams::save_offset(tx.connection(), &stream, &consumer, offset, &from))
+    }
+
+    fn get_offset(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
+        self.read_at(move |snapshot, _| streams::get_offset(snapshot.connection(), &stream, &consumer))
+    }
+
+    fn trim_to(&self, stream: Name, horizon: i64) -> BoxFuture<'_, Result<u64>> {
+        self.write_at(move |tx, _| streams::trim_to(tx.connection(), &stream, horizon))
+    }
+
     fn newest_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
         self.read_at(move |snapshot, _| {
             let mut newest = snapshot.connection().prepare_cached(NEWEST_OFFSET)?;

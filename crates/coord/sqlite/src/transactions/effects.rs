@@ -4,9 +4,8 @@
 //! listeners of a channel, sent after that commit. A *consumer* is a named reader of a stream, with a saved offset.
 
 use esker_coord_api::{
-    Job, LocalName, Name, NewEvent, NewJob, Outbox, Payload, QueueOptions, ReadFrom, Result, SavedOffset,
-    StreamEvent, channels, clamp_limit,
-    internal::{FullJob, OffsetAdvance},
+    CheckedJob, Job, LocalName, Name, NewEvent, NewJob, Outbox, Payload, QueueOptions, ReadFrom, Result,
+    SavedOffset, StreamEvent, channels, clamp_limit, internal::OffsetAdvance,
 };
 use esker_db_sqlite::Savepoint;
 
@@ -174,7 +173,7 @@ impl<'t, 'c> Effects<'t, 'c> {
         options: QueueOptions,
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<Vec<i64>> {
-        let jobs = FullJob::batch(jobs, options)?;
+        let jobs = CheckedJob::batch(jobs, options)?;
         Ok(queues::enqueue(self.savepoint, queue, &jobs, self.now)?)
     }
 

@@ -17,8 +17,7 @@ use esker_coord_api::{
     BoxFuture, Budget, CheckedJob, Claim, Clock, Effects, EngineEffects, Error, ForeignError,
     ForeignTransaction, Job, JobState, LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset,
     StepCall, StepReply, Store, StreamEvent,
-    foreign::{StoredEvent, StoredJob, events_to_json, from_json, full_jobs_to_json, text_from_hex},
-    internal::FullJob,
+    foreign::{StoredEvent, StoredJob, events_to_json, from_json, jobs_to_json, text_from_hex},
 };
 use esker_db_sqlite::Database;
 use rusqlite::{Connection, OptionalExtension, params_from_iter};
@@ -41,9 +40,9 @@ const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, 
      SELECT ?1, unhex(value ->> 'payload'), value ->> 'priority', value ->> 'delay', value ->> 'run_at', \
      value ->> 'expires_after', value ->> 'max_attempts', value ->> 'visibility_timeout_s', value ->> 'backoff_base_s', \
      value ->> 'dead_letter_retention_s', CAST(?3 AS INTEGER), value ->> 'unique_key', value ->> 'on_repeat', \
-     value ->> 'serial_key', iif(value ->> 'serial_key' IS NULL, NULL, value ->> 'serial_limit'), value ->> 'trace_context', \
-     value ->> 'options' ->> 'tenant', value ->> 'options' ->> 'tenant_limit', value ->> 'options', \
-     value ->> 'options' ->> 'idempotency_key', value ->> 'options' ->> 'idempotency_ttl_s' \
+     value ->> 'serial_key', value ->> 'serial_limit', value ->> 'trace_context', \
+     value ->> 'tenant', value ->> 'tenant_limit', value ->> 'options', \
+     value ->> 'idempotency_key', value ->> 'idempotency_ttl_s' \
      FROM json_each(?2) ORDER BY key";
 /// The id that the last enqueued job has got.
 const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
@@ -168,20 +167,16 @@ async fn newest(count: usize, last: impl Future<Output = Result<i64>>) -> Result
 
 impl EngineEffects for Joined<'_> {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.enqueue_full(queue, FullJob::plain(jobs))
-    }
-
-    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             // Only the last id of a statement can be read, and the others are derived from it, because new jobs get
             // consecutive ids. A job with a unique or idempotency key may be a duplicate, and then gets the existing
             // job's id. So it is sent alone.
-            let is_new = |job: &FullJob| job.keys.unique().is_none() && job.extras.idempotency().is_none();
+            let is_new = |job: &CheckedJob| job.keys.unique().is_none() && job.extras.idempotency().is_none();
             let parts = jobs.chunk_by(|one, next| is_new(one) && is_new(next));
 
             let mut ids = Vec::with_capacity(jobs.len());
             for part in parts {
-                let json = full_jobs_to_json(part);
+                let json = jobs_to_json(part);
                 self.run_at_current_time(ENQUEUE, queue.as_str(), &json).await?;
                 let last = async { from_json(self.query(NEWEST_JOB, &[]).await?) };
                 ids.extend(newest(part.len(), last).await?);

@@ -13,7 +13,6 @@ use std::{any::Any, ops::RangeInclusive};
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, Clock, EngineEffects, EngineTransaction, Job, LocalName, Name,
     NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
-    internal::FullJob,
 };
 use esker_db_sqlite::{HeldTransaction, Savepoint};
 
@@ -64,12 +63,8 @@ impl SqliteTransaction {
 }
 
 impl EngineEffects for SqliteTransaction {
-    fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.enqueue_full(queue, FullJob::plain(jobs))
-    }
-
     /// Like `enqueue`, for jobs with further options, such as a tenant.
-    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+    fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
     }
 

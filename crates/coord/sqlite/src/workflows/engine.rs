@@ -1,11 +1,7 @@
-//! The engine's internal calls for workflows.
-//!
-//! A workflow is a job with *steps*: named parts whose results are saved, so that later attempts skip them. A step
-//! may spawn child jobs. `read_at` and `write_at` run a closure in a snapshot or in the next commit, and pass it the
-//! current time. `write_alone_at` uses a transaction of its own, for many changes.
+//! The engine's calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Name, Result, Step,
+    BoxFuture, Child, Name, Result, Step, StepAction, StepCall, StepReply,
     internal::{StepReset, WorkflowEngine},
 };
 
@@ -16,13 +12,19 @@ use crate::{
 };
 
 impl WorkflowEngine for SqliteEngine {
-    /// Returns a page of the job's steps whose names come after `after`, or `None` if the job is gone.
-    fn existing_steps(
-        &self,
-        queue: Name,
-        job: i64,
-        after: String,
-    ) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let statements = steps::statements(&call)?;
+            let answer = if call.action == StepAction::Read {
+                self.read_at(move |snapshot, now| steps::run(snapshot.connection(), statements, &call, now))
+            } else {
+                self.write_at(move |tx, now| steps::run(tx.connection(), statements, &call, now))
+            };
+            StepReply::parse(answer.await?.as_deref())
+        })
+    }
+
+    fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
         self.read_at(move |snapshot, _| {
             let conn = snapshot.connection();
             let page = steps::page(conn, &queue, job, &after)?;
@@ -31,7 +33,6 @@ impl WorkflowEngine for SqliteEngine {
         })
     }
 
-    /// Returns up to `limit` of the jobs that `step` has spawned, with ids above `after`.
     fn children(
         &self,
         queue: Name,
@@ -45,7 +46,7 @@ impl WorkflowEngine for SqliteEngine {
         })
     }
 
-    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+    fn redrive(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
         // Makes one dead job pending, and resets some of its steps so that they run again.
         self.write_at(move |tx, now| Ok(dead::redrive(tx, &queue, &(id..=id), Some(&reset), now)? > 0))
     }

@@ -5,6 +5,7 @@ use esker_coord_api::{
     internal::{JobExtras, QueueEngine as _},
 };
 use esker_coord_sqlite::rusqlite::Connection;
+use esker_coord_suite::Shortcuts as _;
 
 use crate::support::{Fixture, engine};
 

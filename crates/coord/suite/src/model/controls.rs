@@ -2,7 +2,8 @@
 
 use esker_coord_api::{
     Claim, Engine, JobPage, Name, Phase, Result, SettingsChange, StepAction, StepCall, StepReply,
-    internal::{ClaimEnd, Crash, FullEngine, JobExtras, Timer},
+    internal::{ClaimEnd, Crash, JobExtras, SettingsEdit, StepReset, Timer},
+    internal::WorkflowEngine as _,
 };
 use esker_testing::random::Random;
 
@@ -11,7 +12,10 @@ use super::{
     same::{Verdict, answered, same},
     step::{NewJobStep, QUEUES, SCHEDULES},
 };
-use crate::world::{name, secs};
+use crate::{
+    Shortcuts as _,
+    world::{name, secs},
+};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Control {
@@ -114,7 +118,7 @@ impl Run {
     pub(crate) async fn control(&mut self, handle: usize, control: &Control) -> Verdict {
         match control {
             Control::Configure(queue, change) => equal!("settings", self, handle, |side| side
-                .configure(name(queue), *change))?,
+                .edit_settings(name(queue), SettingsEdit::Configure(*change)))?,
             Control::PauseSchedule(schedule, paused) => equal!("paused", self, handle, |side| side
                 .pause_schedule(name(schedule), *paused))?,
             Control::List(queue, phase) => {
@@ -172,7 +176,7 @@ fn told(answer: impl std::fmt::Display) -> StepReply {
 
 /// Returns the reply, and the ids of new jobs.
 async fn run(
-    engine: &dyn FullEngine,
+    engine: &dyn Engine,
     queue: &Name,
     claim: &Claim,
     step: &str,
@@ -181,7 +185,11 @@ async fn run(
     let call = |action| StepCall::new(queue.clone(), claim.id, name(step), action);
     let mut ids = Vec::new();
     let reply = match act {
-        Act::Snooze(delay) if engine.snooze(queue.clone(), claim.clone(), *delay).await? => {
+        Act::Snooze(delay)
+            if engine
+                .end(queue.clone(), claim.clone(), ClaimEnd::Snooze(*delay))
+                .await? =>
+        {
             StepReply::Stored(None)
         }
         Act::Snooze(_) => StepReply::Refused,
@@ -203,8 +211,14 @@ async fn run(
             let mut note = call(StepAction::Save(claim.clone(), "true".into()));
             note.name = name(&format!("{step} (fatal)"));
             engine.step(note).await?;
-            engine.fail(queue.clone(), claim.clone(), None).await?;
-            told(engine.redrive(queue.clone(), claim.id).await?)
+            engine
+                .end(queue.clone(), claim.clone(), ClaimEnd::Fail(None))
+                .await?;
+            told(
+                engine
+                    .redrive(queue.clone(), claim.id, StepReset::default())
+                    .await?,
+            )
         }
         Act::Read => engine.step(call(StepAction::Read)).await?,
         Act::Save(value) => {
@@ -246,8 +260,8 @@ async fn run(
             let mut transaction = engine.begin().await?;
             let reply = transaction.step(call(StepAction::Spawn(claim.clone()))).await?;
             if matches!(reply, StepReply::Stored(_)) && !children.is_empty() {
-                let children = children.iter().map(|child| child.full_job(true)).collect();
-                ids = transaction.enqueue_full(name(of), children).await?;
+                let children = children.iter().map(|child| child.checked_job(true)).collect();
+                ids = transaction.enqueue(name(of), children).await?;
                 transaction.step(call(StepAction::Adopt(ids.clone()))).await?;
             }
             transaction.commit().await?;

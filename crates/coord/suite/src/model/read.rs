@@ -1,6 +1,8 @@
 //! Reading and comparing the stored data of both sides.
 
-use esker_coord_api::{DeadPage, Engine, JobChange, NextTime, ReadFrom, Result, StreamEvent};
+use esker_coord_api::{
+    DeadPage, Engine, JobChange, NextTime, ReadFrom, Result, StreamEvent, internal::QueueEngine as _,
+};
 
 use super::{
     run::{Run, both, equal},

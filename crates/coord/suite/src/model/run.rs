@@ -1,7 +1,10 @@
 //! The run of a history on an engine and on memory, with a comparison of every answer.
 
 use esker_coord_api::{
-    Claim, Claimed, Engine, Firing, LockAttempt, Name, ReadFrom, Store, internal::FullEngine,
+    Claim, Claimed, Engine, Firing, LockAttempt, Name, ReadFrom, Store,
+    internal::{ClaimEnd, StepReset},
+    internal::QueueEngine as _,
+    internal::WorkflowEngine as _,
 };
 use esker_coord_memory::{MemoryEngine, Options};
 
@@ -11,7 +14,7 @@ use super::{
     step::{End, History, NewEventStep, QUEUES, Step, WORKERS, Wrong, new_schedule},
 };
 use crate::{
-    World,
+    Shortcuts as _, World,
     world::{local, name},
 };
 
@@ -41,7 +44,7 @@ macro_rules! both {
     ($run:expr, $handle:expr, |$side:ident| $call:expr) => {{
         let $side = $run.engine($handle);
         let engine = answered("the engine", $call.await)?;
-        let $side: &dyn esker_coord_api::internal::FullEngine = &$run.memory;
+        let $side: &dyn esker_coord_api::Engine = &$run.memory;
         let memory = answered("memory", $call.await)?;
         (engine, memory)
     }};
@@ -103,7 +106,7 @@ impl Run {
         self.world.as_ref().expect("a world between steps")
     }
 
-    pub(crate) fn engine(&self, handle: usize) -> &dyn FullEngine {
+    pub(crate) fn engine(&self, handle: usize) -> &dyn Engine {
         let store = &self.handles[handle % self.handles.len()];
         self.world().inner_of(store)
     }
@@ -215,9 +218,11 @@ impl Run {
     async fn of_a_queue(&mut self, step: &Step) -> Verdict {
         match step {
             Step::Enqueue { handle, queue, jobs } => {
-                let jobs: Vec<_> = jobs.iter().map(|job| job.full_job(self.is_controlled)).collect();
-                let (engine, memory) =
-                    both!(self, *handle, |side| side.enqueue_full(name(queue), jobs.clone()));
+                let jobs: Vec<_> = jobs
+                    .iter()
+                    .map(|job| job.checked_job(self.is_controlled))
+                    .collect();
+                let (engine, memory) = both!(self, *handle, |side| side.enqueue(name(queue), jobs.clone()));
                 self.ids.given(&engine, &memory)
             }
             Step::Cancel { handle, queue, job } => {
@@ -250,9 +255,16 @@ impl Run {
                 let (engine, memory) = self.ids.back(*job);
                 let engine = answered(
                     "the engine",
-                    self.engine(*handle).redrive(name(queue), engine).await,
+                    self.engine(*handle)
+                        .redrive(name(queue), engine, StepReset::default())
+                        .await,
                 )?;
-                let memory = answered("memory", self.memory.redrive(name(queue), memory).await)?;
+                let memory = answered(
+                    "memory",
+                    self.memory
+                        .redrive(name(queue), memory, StepReset::default())
+                        .await,
+                )?;
                 same("redriven", &engine, &memory)
             }
             Step::RedriveAll { handle, queue } => {
@@ -454,9 +466,20 @@ async fn end(engine: &dyn Engine, queue: &Name, claim: Claim, end: End) -> esker
     let text = |error: Option<&str>| error.map(str::to_owned);
     match end {
         End::Ack => Ok(engine.ack(queue, vec![claim]).await? == [true]),
-        End::Retry { error, delay } => engine.retry(queue, claim, text(error), delay).await,
-        End::Fail { error } => engine.fail(queue, claim, text(error)).await,
-        End::Release => engine.release(queue, claim).await,
+        End::Retry { error, delay } => {
+            engine
+                .end(
+                    queue,
+                    claim,
+                    ClaimEnd::Retry {
+                        error: text(error),
+                        delay,
+                    },
+                )
+                .await
+        }
+        End::Fail { error } => engine.end(queue, claim, ClaimEnd::Fail(text(error))).await,
+        End::Release => engine.end(queue, claim, ClaimEnd::Release).await,
         End::Heartbeat(extend) => engine.heartbeat(queue, claim, extend).await,
     }
 }

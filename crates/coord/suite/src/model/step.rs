@@ -4,7 +4,7 @@ use std::{fmt, ops::RangeInclusive};
 
 use esker_coord_api::{
     CheckedJob, CheckedSchedule, JobKeys, Name, NewEvent, Payload, QueueOptions, Start,
-    internal::{FullJob, JobExtras},
+    internal::{JobExtras, ScheduleOptions},
 };
 use esker_testing::histories;
 
@@ -315,7 +315,7 @@ fn without<T>(parts: &mut Vec<T>, part: usize) -> Option<()> {
 
 impl NewJobStep {
     /// With `has_extras`, the payload also chooses a tenant and attempts per step.
-    pub(crate) fn full_job(&self, has_extras: bool) -> FullJob {
+    pub(crate) fn checked_job(&self, has_extras: bool) -> CheckedJob {
         let mut extras = JobExtras::default();
         if has_extras {
             let tenant = [
@@ -332,7 +332,10 @@ impl NewJobStep {
             (extras.tenant, extras.tenant_limit) = (tenant.map(str::to_owned), limit);
             extras.attempts_per_step = self.payload & 256 != 0;
         }
-        FullJob::new(self.new_job(), extras)
+        CheckedJob {
+            extras,
+            ..self.new_job()
+        }
     }
 
     fn new_job(&self) -> CheckedJob {
@@ -345,6 +348,7 @@ impl NewJobStep {
             boundary: None,
             keys: self.keys.clone(),
             trace_context: self.trace_context.map(str::to_owned),
+            extras: JobExtras::default(),
         }
     }
 }
@@ -366,6 +370,7 @@ pub(crate) fn new_schedule(schedule: &str, spec: &str, job: &NewJobStep) -> Chec
         spec: spec.parse().expect("a valid specification"),
         queue: queue_of(schedule),
         job: job.new_job(),
+        options: ScheduleOptions::default(),
     }
 }
 

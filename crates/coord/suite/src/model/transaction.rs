@@ -51,8 +51,8 @@ impl Run {
         match part {
             Part::Enqueue { queue, jobs } => {
                 let has_extras = self.is_controlled;
-                let new = || jobs.iter().map(|job| job.full_job(has_extras)).collect();
-                let (engine, memory) = inside!(|side| side.enqueue_full(name(queue), new()));
+                let new = || jobs.iter().map(|job| job.checked_job(has_extras)).collect();
+                let (engine, memory) = inside!(|side| side.enqueue(name(queue), new()));
                 self.ids.given(&engine, &memory)
             }
             Part::Publish {

@@ -1,6 +1,7 @@
 //! An engine that passes every operation to memory, through a fault.
 
 use std::{
+    any::Any,
     marker::PhantomData,
     ops::RangeInclusive,
     sync::{Arc, Mutex},
@@ -8,10 +9,15 @@ use std::{
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Clock, DeadPage, Engine, EngineEffects,
-    EngineTransaction, Firing, Inspection, Job, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload,
-    ReadFrom, Result, SavedOffset, Store, StreamEvent, WakeReceiver,
+    EngineTransaction, Firing, Job, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload, ReadFrom,
+    Result, SavedOffset, StepCall, StepReply, Store, StreamEvent,
+    internal::{
+        ClaimEnd, Crash, Exchange, ExchangeReply, LockEngine as _, QueueEngine as _, ScheduleEngine as _,
+        StreamEngine as _, TransactionEngine as _, WakeEngine as _,
+    },
 };
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_suite::{Wrapped, Wrapper};
 
 use crate::Tokens;
 
@@ -30,15 +36,8 @@ pub(crate) trait Fault: Send + Sync + 'static {
     ) -> impl Future<Output = Claim> + Send {
         async { claim }
     }
-    fn error(error: Option<String>) -> Option<String> {
-        error
-    }
-    fn release(
-        memory: &MemoryEngine,
-        queue: Name,
-        claim: Claim,
-    ) -> impl Future<Output = Result<bool>> + Send {
-        memory.release(queue, claim)
+    fn end(end: ClaimEnd) -> ClaimEnd {
+        end
     }
     fn heartbeat(
         memory: &MemoryEngine,
@@ -119,18 +118,18 @@ impl<F: Fault> Faulty<F> {
             saved: Arc::default(),
             fault: PhantomData,
         };
-        Self(Store::new(inner), clock, PhantomData)
+        Self(Store::new(Wrapped(inner)), clock, PhantomData)
     }
 
     fn another(&self) -> Store {
-        let inner: &Inner<F> = self.0.engine().expect("the faulty engine");
-        Store::new(Inner::<F> {
+        let Wrapped::<Inner<F>>(inner) = self.0.engine().expect("the faulty engine");
+        Store::new(Wrapped(Inner::<F> {
             memory: inner.memory.open_again(),
             clock: inner.clock.clone(),
             tokens: inner.tokens.clone(),
             saved: inner.saved.clone(),
             fault: PhantomData,
-        })
+        }))
     }
 }
 
@@ -158,15 +157,9 @@ impl<F: Fault> esker_coord_suite::Engine for Faulty<F> {
     }
 }
 
-impl<F: Fault> Engine for Inner<F> {
-    fn kind(&self) -> &'static str {
-        self.memory.kind()
-    }
-    fn notify(&self, channel: Name, payload: Payload) -> BoxFuture<'_, Result<()>> {
-        self.memory.notify(channel, payload)
-    }
-    fn listen(&self, channel: Channel) -> BoxFuture<'_, Result<WakeReceiver>> {
-        self.memory.listen(channel)
+impl<F: Fault> Wrapper for Inner<F> {
+    fn inner(&self) -> &dyn Engine {
+        &self.memory
     }
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.memory
@@ -214,20 +207,6 @@ impl<F: Fault> Engine for Inner<F> {
         let jobs = jobs.into_iter().map(|job| F::job(job, &self.clock)).collect();
         self.memory.enqueue(queue, jobs)
     }
-    fn claim(
-        &self,
-        queue: Name,
-        worker: LocalName,
-        token: i64,
-        n: usize,
-    ) -> BoxFuture<'_, Result<Vec<Claimed>>> {
-        Box::pin(async move {
-            let claimed = self.memory.claim(queue, worker, token, n).await?;
-            let tokens = claimed.iter().map(|claimed| (claimed.job.id, claimed.token));
-            self.tokens.lock().expect("no panic").extend(tokens);
-            Ok(F::claimed(claimed))
-        })
-    }
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         Box::pin(async move {
             let mut held = Vec::new();
@@ -237,44 +216,14 @@ impl<F: Fault> Engine for Inner<F> {
             self.memory.ack(queue, held).await
         })
     }
-    fn retry(
-        &self,
-        queue: Name,
-        claim: Claim,
-        error: Option<String>,
-        delay: i64,
-    ) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(async move {
-            let claim = F::held(&self.memory, &queue, claim, &self.tokens).await;
-            self.memory.retry(queue, claim, F::error(error), delay).await
-        })
-    }
-    fn fail(&self, queue: Name, claim: Claim, error: Option<String>) -> BoxFuture<'_, Result<bool>> {
-        self.memory.fail(queue, claim, error)
-    }
-    fn release(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(F::release(&self.memory, queue, claim))
-    }
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
         Box::pin(F::heartbeat(&self.memory, &self.clock, queue, claim, extend))
     }
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
         Box::pin(F::cancel(&self.memory, queue, id))
     }
-    fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
-        self.memory.get_job(queue, id)
-    }
     fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         Box::pin(F::sweep_expired(&self.memory, queue))
-    }
-    fn keep_journal(&self, queue: Name, keep: bool) -> BoxFuture<'_, Result<()>> {
-        self.memory.keep_journal(queue, keep)
-    }
-    fn job_changes(&self, queue: Name, job: i64, after: i64) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
-        self.memory.job_changes(queue, job, after)
-    }
-    fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>> {
-        self.memory.report(queue, claim, report)
     }
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
         Box::pin(async move { Ok(F::next(self.memory.next_ready(queue).await?, &self.clock)) })
@@ -282,35 +231,14 @@ impl<F: Fault> Engine for Inner<F> {
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
         self.memory.dead_jobs(queue, F::page(page))
     }
-    fn redrive(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.memory.redrive(queue, id)
-    }
-    fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.memory.redrive_all(queue)
-    }
-    fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.memory.purge_dead(queue)
-    }
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {
         Box::pin(F::try_lock(&self.memory, name, owner, ttl))
-    }
-    fn renew_lock(&self, name: Name, fence: i64, ttl: i64) -> BoxFuture<'_, Result<bool>> {
-        self.memory.renew_lock(name, fence, ttl)
-    }
-    fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
-        self.memory.release_lock(name, fence)
     }
     fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
         Box::pin(F::schedule(&self.memory, schedule))
     }
-    fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {
-        self.memory.unschedule(name)
-    }
     fn fire_schedules(&self, lock: Name, fence: i64) -> BoxFuture<'_, Result<Firing>> {
         Box::pin(F::fire(&self.memory, lock, fence))
-    }
-    fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.memory.inspect()
     }
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {
         Box::pin(async move {
@@ -323,18 +251,28 @@ impl<F: Fault> Engine for Inner<F> {
             })
         })
     }
-    fn wake_here(&self, channel: &Channel) {
-        self.memory.wake_here(channel);
+    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
+        Box::pin(async move {
+            let mut reply = self.memory.exchange(exchange).await?;
+            for claim in &mut reply.claims {
+                let tokens = claim.jobs.iter().map(|claimed| (claimed.job.id, claimed.token));
+                self.tokens.lock().expect("no panic").extend(tokens);
+                claim.jobs = F::claimed(std::mem::take(&mut claim.jobs));
+            }
+            Ok(reply)
+        })
     }
-
-    fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {
-        self.memory.sleep_until(time)
-    }
-    fn is_closed(&self) -> bool {
-        self.memory.is_closed()
-    }
-    fn close(&self) -> BoxFuture<'_, ()> {
-        self.memory.close()
+    fn end_claim(
+        &self,
+        queue: Name,
+        claim: Claim,
+        end: ClaimEnd,
+        crash: Option<Crash>,
+    ) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let claim = F::held(&self.memory, &queue, claim, &self.tokens).await;
+            self.memory.end_claim(queue, claim, F::end(end), crash).await
+        })
     }
 }
 
@@ -342,6 +280,9 @@ impl<F: Fault> Engine for Inner<F> {
 struct Leaky(Box<dyn EngineTransaction>, MemoryEngine);
 
 impl EngineEffects for Leaky {
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        self.0.step(call)
+    }
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.0.enqueue(queue, jobs)
     }
@@ -383,6 +324,9 @@ impl EngineEffects for Leaky {
 }
 
 impl EngineTransaction for Leaky {
+    fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        self.0.held()
+    }
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
         self.0.wake(channel)
     }

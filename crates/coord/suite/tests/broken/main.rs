@@ -8,8 +8,9 @@ use std::{
 };
 
 use esker_coord_api::{
-    CheckedJob, CheckedSchedule, Claim, Claimed, Clock, DeadPage, Engine as _, Firing, LocalName,
-    LockAttempt, Name, NewEvent, NextTime, ReadFrom, Result,
+    CheckedJob, CheckedSchedule, Claim, Claimed, Clock, DeadPage, Firing, LocalName, LockAttempt, Name,
+    NewEvent, NextTime, ReadFrom, Result,
+    internal::{ClaimEnd, LockEngine as _, QueueEngine as _, ScheduleEngine as _},
 };
 use esker_coord_memory::MemoryEngine;
 use esker_coord_suite::{block_on, run, run_model};
@@ -90,8 +91,11 @@ fn a_claim_that_is_known_by_its_worker_alone_is_found() {
 
 struct ForgottenError;
 impl Fault for ForgottenError {
-    fn error(_error: Option<String>) -> Option<String> {
-        None
+    fn end(end: ClaimEnd) -> ClaimEnd {
+        match end {
+            ClaimEnd::Retry { delay, .. } => ClaimEnd::Retry { error: None, delay },
+            other => other,
+        }
     }
 }
 
@@ -104,8 +108,14 @@ fn a_retry_that_forgets_the_error_is_found() {
 
 struct ReleaseCounts;
 impl Fault for ReleaseCounts {
-    async fn release(memory: &MemoryEngine, queue: Name, claim: Claim) -> Result<bool> {
-        memory.retry(queue, claim, None, 0).await
+    fn end(end: ClaimEnd) -> ClaimEnd {
+        match end {
+            ClaimEnd::Release => ClaimEnd::Retry {
+                error: None,
+                delay: 0,
+            },
+            other => other,
+        }
     }
 }
 

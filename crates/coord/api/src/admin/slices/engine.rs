@@ -56,9 +56,7 @@ pub struct SliceCounts {
 /// The storage behind a [`BulkOperation`](crate::BulkOperation).
 pub trait SliceEngine: Send + Sync {
     /// True if a write makes all other writers wait, so that they need pauses.
-    fn has_single_writer(&self) -> bool {
-        false
-    }
+    fn has_single_writer(&self) -> bool;
 
     /// Returns the ids of the jobs that qualify in one snapshot, and its time. The ids may have any order,
     /// and duplicates.

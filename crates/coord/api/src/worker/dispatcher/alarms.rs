@@ -17,15 +17,13 @@ use futures_util::{
     stream::{self, BoxStream, FuturesUnordered, SelectAll},
 };
 
-use crate::{
-    BoxFuture, Channel, Error, NextTime, Result, WakeReceiver, engine::full::FullEngine, wakes::wait,
-};
+use crate::{BoxFuture, Channel, Engine, Error, NextTime, Result, WakeReceiver, wakes::wait};
 
 /// The wakes of several channels, each as the position of its channel. It ends when the store is closed.
 pub(super) type Wakes = SelectAll<BoxStream<'static, usize>>;
 
 /// Listens on all `channels`, and merges their wakes into one stream.
-pub(super) async fn listen(engine: &dyn FullEngine, channels: Vec<Channel>) -> Result<Wakes> {
+pub(super) async fn listen(engine: &dyn Engine, channels: Vec<Channel>) -> Result<Wakes> {
     let listening: Vec<_> = channels
         .into_iter()
         .map(|channel| engine.listen(channel))
@@ -57,7 +55,7 @@ pub(super) enum Alarm {
 
 /// The sources of one dispatcher's alarms. Each queue has at most one active timer.
 pub(super) struct Alarms {
-    engine: Arc<dyn FullEngine>,
+    engine: Arc<dyn Engine>,
     wakes: Wakes,
     /// The timers of all queues. Each resolves to its queue's position, or to an error if it was replaced.
     timers: FuturesUnordered<Abortable<BoxFuture<'static, usize>>>,
@@ -68,7 +66,7 @@ pub(super) struct Alarms {
 }
 
 impl Alarms {
-    pub(super) fn new(engine: Arc<dyn FullEngine>, wakes: Wakes) -> Self {
+    pub(super) fn new(engine: Arc<dyn Engine>, wakes: Wakes) -> Self {
         Self {
             safety: wait::safety_interval(&*engine),
             current: vec![None; wakes.len()],

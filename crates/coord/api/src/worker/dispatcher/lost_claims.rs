@@ -26,8 +26,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Claim, LocalName, Name, Result,
-    engine::full::FullEngine,
+    Claim, Engine, LocalName, Name, Result,
     queues::claim_end::{ClaimEnd, Crash},
 };
 
@@ -51,7 +50,7 @@ pub(super) struct UnansweredClaim {
 
 /// The unanswered claims of one worker.
 pub(super) struct LostClaims {
-    engine: Arc<dyn FullEngine>,
+    engine: Arc<dyn Engine>,
     worker: LocalName,
     unanswered: Mutex<Vec<UnansweredClaim>>,
     /// Signals a new entry in `unanswered`.
@@ -59,7 +58,7 @@ pub(super) struct LostClaims {
 }
 
 impl LostClaims {
-    pub(super) fn new(engine: Arc<dyn FullEngine>, worker: LocalName) -> Self {
+    pub(super) fn new(engine: Arc<dyn Engine>, worker: LocalName) -> Self {
         Self {
             engine,
             worker,

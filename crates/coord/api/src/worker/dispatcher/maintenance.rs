@@ -30,8 +30,7 @@ use tokio::sync::Notify;
 
 use super::{Dispatcher, alarms};
 use crate::{
-    Name, NextTime, Result, admin::details::Activity, engine::full::FullEngine, wakes::channels,
-    worker::report::RunOutcome,
+    Engine, Name, NextTime, Result, admin::details::Activity, wakes::channels, worker::report::RunOutcome,
 };
 
 /// The most queues whose retention one call of an engine applies.
@@ -245,7 +244,7 @@ async fn prune(
 }
 
 /// Prunes until nothing is left to delete, and returns when to do so again.
-async fn prune_queues(engine: &dyn FullEngine, mut due: Vec<Name>) -> Result<Option<NextTime>> {
+async fn prune_queues(engine: &dyn Engine, mut due: Vec<Name>) -> Result<Option<NextTime>> {
     let mut next = None;
     while !due.is_empty() {
         let batch: Vec<Name> = due.drain(..due.len().min(QUEUES_PER_PRUNING)).collect();

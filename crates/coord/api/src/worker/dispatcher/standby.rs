@@ -39,7 +39,7 @@ use esker_db_api::{
 use futures_util::{FutureExt as _, StreamExt as _, future::try_join_all};
 
 use super::alarms::Wakes;
-use crate::{BoxFuture, Name, NextTime, Result, engine::full::FullEngine, wakes::channels};
+use crate::{BoxFuture, Engine, Name, NextTime, Result, wakes::channels};
 
 /// A worker stands by after this many *misses*: wakes in a row without a job. A single miss may be a delayed job's wake.
 const MISSES_BEFORE_STANDBY: u32 = 2;
@@ -176,7 +176,7 @@ impl QueueRole {
 
 /// A worker's roles for all queues that it serves. Queues are identified by their positions in `queues`.
 pub(super) struct Standby {
-    engine: Arc<dyn FullEngine>,
+    engine: Arc<dyn Engine>,
     queues: Vec<Name>,
     roles: Vec<QueueRole>,
     /// Yields the position of each queue that another worker announces.
@@ -189,7 +189,7 @@ pub(super) struct Standby {
 
 impl Standby {
     /// Listens for the queues' announcements, if the engine supports them.
-    pub(super) async fn listen(engine: Arc<dyn FullEngine>, queues: Vec<Name>) -> Result<Self> {
+    pub(super) async fn listen(engine: Arc<dyn Engine>, queues: Vec<Name>) -> Result<Self> {
         let mut announcements = Wakes::new();
         if engine.shares_wakes() {
             let listening: Vec<_> = queues

@@ -26,8 +26,7 @@ use std::{
 
 use super::{finish, held, lasting, other_use, step_name};
 use crate::{
-    Child, Effects, Joined, Name, NewJob, Queue, Step, StepAction, StepReply, Transaction,
-    queues::extras::FullJob,
+    CheckedJob, Child, Effects, Joined, Name, NewJob, Queue, Step, StepAction, StepReply, Transaction,
     worker::{attempt::Attempt, error::JobError},
     workflows::{reading::read_children, replay::rank::Rank},
 };
@@ -137,7 +136,7 @@ impl Attempt {
         effects: &mut Effects<'_>,
         name: &Name,
         queue: &Queue,
-        jobs: Vec<FullJob>,
+        jobs: Vec<CheckedJob>,
     ) -> Result<bool, JobError> {
         let spawn = StepAction::Spawn(self.handle.claim.clone());
         let StepReply::Stored(parent_key) = self.write_in(effects, name, spawn).await? else {
@@ -156,7 +155,7 @@ impl Attempt {
 
         if !jobs.is_empty() {
             // `Adopt` makes the enqueued jobs the children of the step.
-            let ids = effects.engine().enqueue_full(queue.name.clone(), jobs).await?;
+            let ids = effects.engine().enqueue(queue.name.clone(), jobs).await?;
             let adopt = self.step_call(name, StepAction::Adopt(ids));
             held(effects.engine().step(adopt).await?)?;
         }
@@ -231,8 +230,8 @@ impl Attempt {
 fn check_children(
     queue: &Queue,
     jobs: impl IntoIterator<Item = impl Into<NewJob>>,
-) -> Result<Vec<FullJob>, JobError> {
-    let jobs = FullJob::batch(jobs, queue.options()).map_err(lasting)?;
+) -> Result<Vec<CheckedJob>, JobError> {
+    let jobs = CheckedJob::batch(jobs, queue.options()).map_err(lasting)?;
     if jobs.iter().any(|job| job.keys.unique_key.is_some()) {
         return Err(JobError::fail(
             "a child must not have a unique key, because another job could take its place",

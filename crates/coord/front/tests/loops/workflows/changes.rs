@@ -192,10 +192,7 @@ fn cp_17_the_check_costs_no_statement() {
         assert_eq!(worker.run_ready().await.unwrap().acked, 1);
 
         // Each step is saved, and the sleep is begun, entered and ended.
-        assert_eq!(
-            (world.script.calls("existing_steps"), world.script.calls("step")),
-            (2, 5)
-        );
+        assert_eq!((world.script.calls("steps"), world.script.calls("step")), (2, 5));
     });
 }
 
