@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use comfy_table::Table;
-use esker_coord_api::{Payload, Store};
+use esker_coord_runtime::{Payload, Store};
 use esker_support::{format::counted, progress, table};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use esker_coord_api::Store;
+use esker_coord_runtime::Store;
 use esker_events_api::EventStore;
 use futures_util::future::LocalBoxFuture;
 

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::ensure;
 use clap::ValueEnum;
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, CancellationToken, NewJob, Queue, QueueOptions, SettingsChange, Start, WorkOptions,
 };
 use esker_support::{format::counted, table};

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use esker_coord_api::{Payload, Stream};
+use esker_coord_runtime::{Payload, Stream};
 use esker_support::table;
 use tokio::sync::mpsc;
 

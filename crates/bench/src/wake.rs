@@ -7,7 +7,7 @@
 use std::{io::Write as _, path::PathBuf, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, ensure};
-use esker_coord_api::{Payload, Store};
+use esker_coord_runtime::{Payload, Store};
 use esker_support::{progress, table};
 use serde_json::{Map, Value, json};
 use tokio::{

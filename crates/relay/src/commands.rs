@@ -19,7 +19,7 @@ mod rooms;
 
 use std::sync::Arc;
 
-use esker_coord_api::Store;
+use esker_coord_runtime::Store;
 use esker_events_api::{Clock, EventStore};
 use esker_nostr::EventId;
 

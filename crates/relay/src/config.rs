@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use esker_coord_api::Store;
+use esker_coord_runtime::Store;
 use esker_events_api::Clock;
 use esker_nostr::kind;
 

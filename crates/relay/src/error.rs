@@ -38,7 +38,7 @@ pub enum Error {
     },
     /// The coordination store failed.
     #[error("cannot read the relay's settings: {0}")]
-    Coordination(#[from] esker_coord_api::Error),
+    Coordination(#[from] esker_coord_runtime::Error),
     /// The event store failed.
     #[error("cannot read the rooms, or the contact lists for groups: {0}")]
     Events(#[from] esker_events_api::Error),

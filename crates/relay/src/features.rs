@@ -51,7 +51,7 @@ impl crate::node::Node {
         let clock = esker_events_api::Clock::manual(crate::settings::tests::NOW);
         Self::new(
             store,
-            esker_coord_api::Store::new(engine),
+            esker_coord_runtime::Store::new(engine),
             clock,
             settings,
             extensions(&[]),

@@ -22,7 +22,7 @@ mod web;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use esker_coord_api::{Attempt, CancellationToken, JobError, Name, Queue, QueueOptions, WorkOptions};
+use esker_coord_runtime::{Attempt, CancellationToken, JobError, Name, Queue, QueueOptions, WorkOptions};
 use esker_events_api::{Guard as _, audience};
 use esker_external::internal::Connector;
 use esker_nostr::{Canonical, Event, Filter, Keys, nip19};
@@ -196,7 +196,7 @@ impl Hook {
     }
 
     /// Opens the queue of its jobs.
-    fn jobs(&self, node: &Node) -> esker_coord_api::Result<Queue> {
+    fn jobs(&self, node: &Node) -> esker_coord_runtime::Result<Queue> {
         let mut options = QueueOptions {
             max_attempts: self.attempts.into(),
             ..QueueOptions::default()
@@ -208,7 +208,7 @@ impl Hook {
     }
 
     /// Loads the key of a program, or creates it.
-    async fn load_keys(&self, node: &Node) -> esker_coord_api::Result<()> {
+    async fn load_keys(&self, node: &Node) -> esker_coord_runtime::Result<()> {
         if self.is_program() {
             let name = format!("hook.{}.key", self.name);
             let load = async || {

@@ -1,9 +1,6 @@
 //! The relay's secret keys, which all its nodes share through the store (RELAY-14).
 
-use esker_coord_api::{
-    Error, Outcome, Store,
-    internal::{Table, engine},
-};
+use esker_coord_runtime::{Error, Outcome, Store, Table, engine};
 use esker_events_api::Clock;
 use esker_nostr::{Event, Keys, PublicKey};
 

@@ -29,7 +29,7 @@ use std::sync::{
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
-use esker_coord_api::{Store, Stream};
+use esker_coord_runtime::{Store, Stream};
 use esker_events::{Turn, TurnError};
 use esker_events_api::{Clock, EventStore, Refused, quarantine::Destination};
 use esker_nostr::{Event, EventId};
@@ -157,7 +157,7 @@ impl Node {
     }
 
     /// Returns the relay's signer. The first call loads its key, or creates it.
-    pub(crate) async fn own_signer(&self) -> Result<&Signer, esker_coord_api::Error> {
+    pub(crate) async fn own_signer(&self) -> Result<&Signer, esker_coord_runtime::Error> {
         let load = async || {
             let signer = Signer::load(&self.coordination, RELAY_KEY, self.clock.clone()).await?;
             // Put the public key into the settings. That is a change only if they had none.
@@ -174,7 +174,7 @@ impl Node {
     }
 
     /// Loads the relay's public key, but does not create one if the store has none.
-    async fn read_own_key(&self) -> Result<(), esker_coord_api::Error> {
+    async fn read_own_key(&self) -> Result<(), esker_coord_runtime::Error> {
         if let Some(keys) = stored_keys(&self.coordination).await? {
             self.swap(|settings| settings.own_key.replace(keys.public()).is_none());
         }

@@ -44,7 +44,7 @@ impl PrefixedReason {
         if causes.any(is_from_database) {
             return Self::error(STORE_FAILED);
         }
-        Self::error(&esker_coord_api::with_sources(error))
+        Self::error(&esker_coord_runtime::with_sources(error))
     }
 
     /// Returns whether an event was accepted, and the text of its `OK`.
@@ -123,7 +123,7 @@ fn is_from_database(error: &(dyn Error + 'static)) -> bool {
             error => matches!(error, TurnError::Coordination(_)),
         };
     }
-    error.downcast_ref().is_some_and(is_from_engine) || error.is::<esker_coord_api::Error>()
+    error.downcast_ref().is_some_and(is_from_engine) || error.is::<esker_coord_runtime::Error>()
 }
 
 /// Returns `true` for the failures that clients may know: a store that is closed or full. The database engines word
@@ -156,8 +156,9 @@ mod tests {
         struct Wrapped(#[source] TurnError);
 
         let engine = || StoreError::Engine("db1:5432 is down".into());
-        let coordination =
-            || esker_coord_api::Error::database("db1:5432 is down", esker_coord_api::Outcome::Aborted);
+        let coordination = || {
+            esker_coord_runtime::Error::database("db1:5432 is down", esker_coord_runtime::Outcome::Aborted)
+        };
         let hidden: [HandlerError; 5] = [
             engine().into(),
             coordination().into(),

@@ -228,7 +228,7 @@ async fn load(site: &Site) {
         site.services.prepare(&site.node).await
     };
     while let Err(error) = load().await {
-        let error = esker_coord_api::with_sources(&*error);
+        let error = esker_coord_runtime::with_sources(&*error);
         tracing::warn!(%error, "cannot load the relay's settings; clients have to wait");
         sleep(START_PAUSE).await;
     }

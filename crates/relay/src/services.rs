@@ -171,7 +171,7 @@ impl Service {
             let work = AssertUnwindSafe(async { (self.work)(Arc::clone(&node)).await });
             let error = match work.catch_unwind().await {
                 Ok(Ok(())) => break,
-                Ok(Err(error)) => esker_coord_api::with_sources(&*error),
+                Ok(Err(error)) => esker_coord_runtime::with_sources(&*error),
                 Err(_) => "it panicked".into(),
             };
 

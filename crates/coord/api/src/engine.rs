@@ -10,7 +10,7 @@ use crate::{
     admin::{
         details::{ACTIVITY_MINUTES, Activity},
         engine::AdminEngine,
-        slices::engine::SliceEngine,
+        slices::SliceEngine,
     },
     locks::engine::LockEngine,
     queues::engine::QueueEngine,

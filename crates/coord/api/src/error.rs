@@ -4,6 +4,8 @@ use std::{error, result};
 
 use esker_db_api::{Closed, Outcome};
 
+use crate::Name;
+
 /// The result of the store's operations.
 pub type Result<T, E = Error> = result::Result<T, E>;
 
@@ -81,7 +83,7 @@ pub enum Error {
         /// The offset that is saved.
         found: i64,
     },
-    /// A [rewind](crate::Stream::rewind) could not replay the whole stream, so the consumer has not moved (CS-26).
+    /// A rewind could not replay the whole stream, so the consumer has not moved (CS-26).
     #[error("the consumer {consumer:?} of the stream {stream:?} was not rewound: {reason}")]
     #[non_exhaustive]
     RewindRefused {
@@ -102,7 +104,7 @@ pub enum Error {
         consumer: String,
     },
     /// A schedule runner is no longer the leader, the one process that fires the schedules.
-    /// [`Store::run_schedules`](crate::Store::run_schedules) does not return this, but waits to become the leader again
+    /// `Store::run_schedules` does not return this, but waits to become the leader again
     /// (CD-02).
     #[error("another runner is the scheduler leader")]
     LeadershipLost,
@@ -142,7 +144,8 @@ impl Error {
     }
 
     /// Returns `true` if the same call may succeed later.
-    pub(crate) fn is_transient(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Database { .. } | Self::Conflict(_))
     }
 
@@ -166,8 +169,26 @@ impl Error {
         Self::option("the transaction", reason)
     }
 
+    #[doc(hidden)]
+    pub fn rewind_refused(stream: &Name, consumer: &str, reason: String) -> Self {
+        Self::RewindRefused {
+            stream: stream.to_string(),
+            consumer: consumer.to_owned(),
+            reason,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn consumer_running(stream: &Name, consumer: &str) -> Self {
+        Self::ConsumerRunning {
+            stream: stream.to_string(),
+            consumer: consumer.to_owned(),
+        }
+    }
+
     /// Creates an `InvalidOption` error.
-    pub(crate) fn option(option: &'static str, reason: impl Into<String>) -> Self {
+    #[doc(hidden)]
+    pub fn option(option: &'static str, reason: impl Into<String>) -> Self {
         Self::InvalidOption {
             option,
             reason: reason.into(),

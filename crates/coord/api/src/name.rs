@@ -6,6 +6,9 @@ use esker_db_api::RESERVED;
 
 use crate::{Error, Result};
 
+/// The start of the names of outboxes' queues, after the reserved prefix.
+pub const OUTBOX_PREFIX: &str = "outbox:";
+
 /// The most bytes of a `Name`.
 const LONGEST: usize = 200;
 
@@ -23,7 +26,8 @@ impl Name {
     }
 
     /// Validates the key of a job. It follows the rules of names, but may be as long as a URL.
-    pub(crate) fn check_key(key: &str) -> Result<()> {
+    #[doc(hidden)]
+    pub fn check_key(key: &str) -> Result<()> {
         Self::check(key, 2048, "a key must not be longer than 2048 bytes")
     }
 
@@ -68,13 +72,21 @@ impl Name {
     }
 
     /// The name of the lock that elects the one process that fires the schedules (CD-02).
-    pub(crate) fn scheduler() -> Self {
+    #[doc(hidden)]
+    pub fn scheduler() -> Self {
         Self::reserved("scheduler")
+    }
+
+    /// The name of an outbox's queue, which applications cannot use (CO-01).
+    #[doc(hidden)]
+    pub fn outbox_queue(outbox: &Self) -> Self {
+        Self::reserved(&format!("{OUTBOX_PREFIX}{outbox}"))
     }
 
     /// The name of the lock that lets only one process at a time run a stream's consumer (CS-14). The escapes keep
     /// different pairs of names apart.
-    pub(crate) fn consumer_lock(stream: &str, consumer: &str) -> Self {
+    #[doc(hidden)]
+    pub fn consumer_lock(stream: &str, consumer: &str) -> Self {
         let consumer = consumer
             .replace('%', "%25")
             .replace('@', "%40")

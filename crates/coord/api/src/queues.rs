@@ -1,8 +1,7 @@
-//! Queues and outboxes: jobs, their options and their claims (CQ-*, CO-*).
+//! Jobs, their options and their claims (CQ-*).
 //!
 //! A *claim* is a worker's exclusive hold on a job, for a limited time.
 //!
-//! - `queue.rs`, `outbox.rs` and `task.rs`: the handles.
 //! - `new_job.rs`, `checked_job.rs` and `job.rs`: a job before, during and after its enqueue. `job_options.rs` validates it.
 //! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
 //! - `exchange.rs` and `claim_end.rs`: how a worker's claims begin and end.
@@ -22,12 +21,9 @@ pub mod last_error;
 pub(crate) mod listing;
 pub(crate) mod new_job;
 pub(crate) mod options;
-pub(crate) mod outbox;
 pub(crate) mod owners;
-pub(crate) mod queue;
-mod serialize;
+pub(crate) mod serialize;
 pub(crate) mod settings;
 pub(crate) mod settings_column;
-pub(crate) mod task;
 #[cfg(feature = "opentelemetry")]
-pub(crate) mod telemetry;
+pub mod telemetry;

@@ -1,9 +1,6 @@
 //! Streams: ordered events, and the saved offsets of their consumers (CS-*).
 
-pub(crate) mod batch;
 pub(crate) mod engine;
-pub(crate) mod feed;
-mod managing;
-pub(crate) mod receiver;
+pub(crate) mod event;
+pub(crate) mod offset_advance;
 pub(crate) mod status;
-pub(crate) mod stream;

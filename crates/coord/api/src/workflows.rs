@@ -1,32 +1,9 @@
-//! Workflows: jobs that save steps, and continue from them in a later run (CP-*).
+//! What the engines store for workflows (CP-*).
 //!
-//! Each layer uses only those before it:
-//!
-//! 1. `steps.rs`, `step_attempts.rs`, `replay_notes.rs`, `step_reset.rs` and `engine.rs`: what the engines store.
-//! 2. `reading.rs`, `signals.rs`, `repair.rs` and `retry_warning.rs` read and change it from outside the job.
-//! 3. `replay.rs` and `run_state.rs`: the state of one run, which its [`Attempt`](crate::Attempt) holds.
-//! 4. `calls.rs`: the attempt's methods that run steps, wait and spawn. `drive.rs` polls the handler that calls them.
-//! 5. `retries.rs`: steps with their own attempts and saved errors, for all languages.
-//! 6. `typed_run.rs` gives them to Rust, and `saving.rs` has `Attempt::step`, which uses them inside a workflow.
-//!
-//! A *step* is a named value that is stored with a job, such as the result of some work, a timer or a signal. Each
-//! *run* of the job starts its handler from the top, and saved steps return their values at once: this is a *replay*. A
-//! value that the handler gets from a step is an *answer*.
+//! A *step* is a named value that is stored with a job, such as the result of some work, a timer or a signal.
 
-pub(crate) mod calls;
-mod drive;
 pub(crate) mod engine;
-mod reading;
-mod repair;
-pub(crate) mod replay;
 pub(crate) mod replay_notes;
-pub(crate) mod retries;
-pub(crate) mod retry_warning;
-pub(crate) mod run_state;
-mod saving;
-mod signals;
 pub(crate) mod step_attempts;
-pub(crate) mod step_error;
 pub(crate) mod step_reset;
 pub(crate) mod steps;
-mod typed_run;

@@ -1,6 +1,6 @@
 //! The options of a job, for each command that enqueues one.
 
-use esker_coord_api::internal::JobOptions;
+use esker_coord_runtime::JobOptions;
 use esker_db_api::internal::parse_seconds;
 
 /// The options of a job, however it is enqueued.

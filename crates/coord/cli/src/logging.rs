@@ -8,7 +8,7 @@ use crate::{exit::Usage, secrets::Stderr};
 
 /// The levels of a command unless the user sets them: warnings, and a stopping worker's messages about its grace
 /// period, the time that its running jobs get to finish (CJ-36).
-pub const DEFAULT_LEVELS: &str = "warn,esker_coord_api::worker::dispatcher=info";
+pub const DEFAULT_LEVELS: &str = "warn,esker_coord_runtime::worker::dispatcher=info";
 
 /// Starts logging. `levels` is one level, or a list such as `warn,esker_relay=debug`.
 pub fn start(levels: &str, as_json: bool) -> Result<(), Usage> {

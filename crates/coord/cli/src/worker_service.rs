@@ -20,7 +20,7 @@ use axum::{
     routing::get,
 };
 use esker_coord::{CancellationToken, Store};
-use esker_coord_api::internal::engine;
+use esker_coord_runtime::engine;
 use esker_dashboard::internal::Metrics;
 use tokio::time::timeout;
 

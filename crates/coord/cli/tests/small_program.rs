@@ -605,7 +605,7 @@ async fn ci_18_an_interrupted_redrive_prints_its_exact_count() {
 /// The fewest statements or reads that the overview and the metrics take. Background work can only add some.
 async fn cost_of_overview(store: &Store, counter: &str) -> u64 {
     let read_counter = || {
-        let counters = esker_coord_api::internal::engine(store).counters();
+        let counters = esker_coord_runtime::engine(store).counters();
         counters.iter().find(|(name, _)| *name == counter).unwrap().1
     };
     let mut fewest = u64::MAX;

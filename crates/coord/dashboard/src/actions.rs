@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
     response::Redirect,
 };
-use esker_coord_api::{Queue, Store};
+use esker_coord_runtime::{Queue, Store};
 
 use crate::{
     bulk::{self, BulkState},

@@ -13,7 +13,7 @@ use std::{
 };
 
 use axum::http::StatusCode;
-use esker_coord_api::BulkOperation;
+use esker_coord_runtime::BulkOperation;
 use maud::{Markup, html};
 use tokio::{runtime::Handle, sync::watch};
 

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use esker_coord_api::internal::Activity;
+use esker_coord_runtime::Activity;
 use maud::{Markup, html};
 
 use crate::page::{duration, number};

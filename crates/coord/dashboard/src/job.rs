@@ -9,11 +9,9 @@
 //! such as `SHORT` or `LONG`.
 
 use axum::http::StatusCode;
-use esker_coord_api::{
-    JobChange, Phase, Queue,
-    internal::{
-        JobDetails, JobList, Reason, RetryWarning, StepHistory, engine_of, queue_reasons, replay_warning,
-    },
+use esker_coord_runtime::{
+    JobChange, JobDetails, JobList, Phase, Queue, Reason, RetryWarning, StepHistory, engine_of,
+    queue_reasons, replay_warning,
 };
 use maud::{Markup, html};
 

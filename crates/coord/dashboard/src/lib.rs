@@ -24,7 +24,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::get,
 };
-use esker_coord_api::{Store, internal::engine};
+use esker_coord_runtime::{Store, engine};
 
 pub use metrics::metrics;
 use page::{Problem, Query, View};
@@ -51,7 +51,7 @@ pub mod internal {
     };
 
     /// Renders the page that a URL's query names.
-    pub async fn show(store: &esker_coord_api::Store, query: &str) -> Result<View, Problem> {
+    pub async fn show(store: &esker_coord_runtime::Store, query: &str) -> Result<View, Problem> {
         crate::show(store, query).await
     }
 }

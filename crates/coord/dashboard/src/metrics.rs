@@ -15,11 +15,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use esker_coord_api::{
-    Name, Store,
-    internal::{
-        ConsumerStatus, JobMetrics, Measurement, inspect_without_streams, slowest_consumers, worker_waits,
-    },
+use esker_coord_runtime::{
+    ConsumerStatus, JobMetrics, Measurement, Name, Store, inspect_without_streams, slowest_consumers,
+    worker_waits,
 };
 use esker_support::prometheus::{Histogram, MetricFamily};
 
@@ -138,7 +136,7 @@ fn append_runs(queues: &BTreeMap<String, QueueRuns>, text: &mut String) {
 }
 
 /// Reads the metrics that come from the store, and are therefore the same in every process.
-async fn store_metrics(store: &Store) -> esker_coord_api::Result<String> {
+async fn store_metrics(store: &Store) -> esker_coord_runtime::Result<String> {
     let queues = inspect_without_streams(store).await?.queues;
     let controls = store.controls().await?;
     let names = queues.iter().map(|queue| Name::trusted(queue.name.as_str()));

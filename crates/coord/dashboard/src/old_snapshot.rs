@@ -4,7 +4,7 @@
 //! An administrator can deny access to the server's views. The rest of the page must still work then, so
 //! errors are left to `doctor`.
 
-use esker_coord_api::{Store, internal::old_snapshot};
+use esker_coord_runtime::{Store, old_snapshot};
 use esker_support::prometheus::MetricFamily;
 use maud::{Markup, html};
 

@@ -3,10 +3,7 @@
 //! A table heading that begins with `#` marks a column of numbers. A lock's *fence* is its fencing token, which
 //! increases with each new holder. A worker's *slots* are the number of jobs that it can run at once.
 
-use esker_coord_api::{
-    Controls, Inspection, Store,
-    internal::{LiveWorker, live_workers},
-};
+use esker_coord_runtime::{Controls, Inspection, LiveWorker, Store, live_workers};
 use maud::{Markup, html};
 
 use crate::{

@@ -6,7 +6,7 @@ use axum::{
     http::{StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
-use esker_coord_api::{Error, Outbox};
+use esker_coord_runtime::{Error, Outbox};
 pub(crate) use esker_support::format::{duration, number};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 

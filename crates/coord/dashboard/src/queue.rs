@@ -4,12 +4,9 @@
 //! if the list goes on beyond `MAX_SCANNED` jobs, which bounds the cost of a page.
 
 use axum::http::StatusCode;
-use esker_coord_api::{
-    DeadPage, Phase, Queue, QueueSettings, Store,
-    internal::{
-        JobCount, JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Reason, engine, engine_of,
-        live_workers, override_warnings, queue_reasons, worker_waits,
-    },
+use esker_coord_runtime::{
+    DeadPage, JobCount, JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Phase, Queue, QueueSettings,
+    Reason, Store, engine, engine_of, live_workers, override_warnings, queue_reasons, worker_waits,
 };
 use maud::{Markup, html};
 

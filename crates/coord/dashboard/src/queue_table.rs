@@ -1,8 +1,8 @@
 //! The overview's table of queues, with those that need attention first (CI-17).
 
-use esker_coord_api::{
-    Controls, Inspection, Name, Phase, QueueSettings, Store,
-    internal::{Activity, JobCount, JobList, LiveWorker, engine, is_unserved, worker_waits},
+use esker_coord_runtime::{
+    Activity, Controls, Inspection, JobCount, JobList, LiveWorker, Name, Phase, QueueSettings, Store, engine,
+    is_unserved, worker_waits,
 };
 use maud::{Markup, html};
 

@@ -4,10 +4,7 @@
 //! step that has failed. That is risky if other steps ran after the failure, such as a refund. A `RetryWarning`
 //! describes those steps.
 
-use esker_coord_api::{
-    Job, Queue,
-    internal::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings},
-};
+use esker_coord_runtime::{Job, MAX_CHECKED_JOBS, Queue, RetryWarning, RetryWarnings};
 use maud::{Markup, html};
 
 use crate::page::{Problem, SHORT, View, action_form, excerpt, link, number, question, queue_name};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{QueueSettings, SettingsChange};
+use esker_coord_runtime::{QueueSettings, SettingsChange};
 use esker_db_api::internal::parse_duration;
 use maud::{Markup, html};
 

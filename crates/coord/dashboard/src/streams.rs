@@ -6,9 +6,9 @@
 //! In the headings that `table` takes, a leading `#` marks a column of numbers.
 
 use axum::http::StatusCode;
-use esker_coord_api::{
-    ConsumerFailure, Name, ReadFrom, Store, StreamEvent, StreamInspection,
-    internal::{ConsumerQuery, ConsumerStatus, engine},
+use esker_coord_runtime::{
+    ConsumerFailure, ConsumerQuery, ConsumerStatus, Name, ReadFrom, Store, StreamEvent, StreamInspection,
+    engine,
 };
 use maud::{Markup, html};
 

@@ -8,9 +8,8 @@
 //! result or its wait) unless all have failed. A step is *exhausted* if it has no attempts left. A job is *dead* once
 //! it has failed permanently, and a *redrive* is an operator's retry of a dead job.
 
-use esker_coord_api::{
-    ChangedTo, Child, Name, Queue, Step,
-    internal::{AttemptFailure, JobDetails, StepHistory, Timer, engine_of},
+use esker_coord_runtime::{
+    AttemptFailure, ChangedTo, Child, JobDetails, Name, Queue, Step, StepHistory, Timer, engine_of,
 };
 use maud::{Markup, html};
 

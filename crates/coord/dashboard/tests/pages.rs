@@ -7,12 +7,11 @@ use axum::{
     body::{Body, to_bytes},
     http::Request,
 };
-use esker_coord_api::{
-    Clock, JobError, LocalName, Name, NewJob, Queue, QueueOptions, SettingsChange, Start, StepOptions, Store,
-    Task, Worker, WorkflowContext,
-    internal::{Activity, StoredFailure, decline, engine},
-};
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::{
+    Activity, Clock, JobError, LocalName, Name, NewJob, Queue, QueueOptions, SettingsChange, Start,
+    StepOptions, Store, StoredFailure, Task, Worker, WorkflowContext, decline, engine,
+};
 use esker_dashboard::{SignIn, pages};
 use serde::{Deserialize, Serialize};
 use tower_service::Service as _;
@@ -112,7 +111,7 @@ async fn ci_04_the_pages_show_all_of_a_store_and_its_text_stays_text() {
     let (store, queue, mut browser) = open(ODD).await;
     queue.keep_journal(true).await.unwrap();
     let id = queue.enqueue(ODD).await.unwrap();
-    let handler = async |job: &esker_coord_api::Attempt| {
+    let handler = async |job: &esker_coord_runtime::Attempt| {
         job.step("<b>charge", async || Ok("<b>paid".to_owned())).await?;
         Err(JobError::fail("<b>no stock"))
     };
@@ -278,7 +277,7 @@ async fn ci_04_cancelling_and_deleting_ask_first() {
     }
     assert!(
         queue
-            .jobs(esker_coord_api::JobPage::default())
+            .jobs(esker_coord_runtime::JobPage::default())
             .await
             .unwrap()
             .is_empty()
@@ -675,7 +674,8 @@ async fn ci_21_the_pages_and_the_metrics_show_a_job_that_waits_for_another_worke
 
     for seconds in [0, 90] {
         clock.advance(seconds);
-        let refuse = async |job: &esker_coord_api::Attempt| Err(decline(job, "<b>no task", 3600).unwrap());
+        let refuse =
+            async |job: &esker_coord_runtime::Attempt| Err(decline(job, "<b>no task", 3600).unwrap());
         queue.work_ready(refuse).await.unwrap();
         browser.sees("", &[">refused<"]).await;
     }
@@ -754,7 +754,7 @@ async fn ci_17_the_overview_has_charts_and_puts_queues_that_need_attention_first
 async fn ci_17_a_queue_is_ranked_by_its_worst_concern() {
     let (store, _, mut browser) = open_with_clock();
     let queue = |name| store.queue(name, QueueOptions::default()).unwrap();
-    let refuse = async |job: &esker_coord_api::Attempt| Err(decline(job, "no task", 3600).unwrap());
+    let refuse = async |job: &esker_coord_runtime::Attempt| Err(decline(job, "no task", 3600).unwrap());
 
     for name in ["a-failing", "b-refused", "c-unserved"] {
         add_dead_job(&queue(name)).await;

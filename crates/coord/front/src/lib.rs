@@ -458,13 +458,17 @@
 
 mod location;
 mod open;
+#[cfg(feature = "postgres")]
+mod postgres_join;
+#[cfg(feature = "sqlite")]
+mod sqlite_join;
 #[cfg(feature = "sqlite")]
 mod sqlite_url;
 
 #[cfg(feature = "tower")]
-pub use esker_coord_api::serve;
+pub use esker_coord_runtime::serve;
 #[doc(inline)]
-pub use esker_coord_api::{
+pub use esker_coord_runtime::{
     Attempt, CancellationToken, ChangedTo, Clock, Closed, DeadPage, Effects, Error, EventReceiver,
     Inspection, Job, JobChange, JobError, JobHandle, JobOutcome, JobState, LocalName, Lock, Name, NewEvent,
     NewJob, Outbox, Outcome, Payload, Queue, QueueOptions, RECONNECTED, Repeat, Result, Schedule,
@@ -472,14 +476,14 @@ pub use esker_coord_api::{
     WorkOptions, WorkReport, last_error,
 };
 #[doc(inline)]
-pub use esker_coord_api::{BatchContext, ConsumerFailure, ConsumerOptions, EventBatch};
+pub use esker_coord_runtime::{BatchContext, ConsumerFailure, ConsumerOptions, EventBatch};
 #[doc(inline)]
-pub use esker_coord_api::{
+pub use esker_coord_runtime::{
     BulkOperation, Child, Controls, Enqueued, FailureCause, JobContext, JobFailure, JobPage, Joined, Next,
     Phase, QueueSettings, Rate, SettingsChange, Step, StepError, StepOptions, Worker, WorkflowContext,
 };
 #[doc(inline)]
-pub use esker_coord_api::{LockGuard, LockLost};
+pub use esker_coord_runtime::{LockGuard, LockLost};
 pub use location::Location;
 pub use open::{adopt, open, open_existing};
 
@@ -495,10 +499,11 @@ pub mod memory {
 /// The engine on PostgreSQL: its options and statistics, and its transactions for your own SQL.
 #[cfg(feature = "postgres")]
 pub mod postgres {
+    pub use crate::postgres_join::Join;
     pub use esker_coord_postgres::tokio_postgres;
     #[doc(inline)]
     pub use esker_coord_postgres::{
-        Database, Error, Join, Options, PostgresEngine, PostgresTransaction, SCHEMA, Stats, WakeMode,
+        Database, Error, Options, PostgresEngine, PostgresTransaction, SCHEMA, Stats, WakeMode,
     };
     #[doc(hidden)]
     pub use esker_coord_postgres::{HeldTransaction, Schema};
@@ -507,12 +512,13 @@ pub mod postgres {
 /// The engine on SQLite: its options and statistics, and its transactions for your own SQL.
 #[cfg(feature = "sqlite")]
 pub mod sqlite {
+    pub use crate::sqlite_join::Join;
     pub use esker_coord_sqlite::rusqlite;
     #[doc(hidden)]
     pub use esker_coord_sqlite::{Clock, HeldTransaction, Outcome, Schema};
     #[doc(inline)]
     pub use esker_coord_sqlite::{
-        Database, Effects, Error, Join, Options, SCHEMA, Savepoint, Settings, Snapshot, SqliteEngine,
+        Database, Effects, Error, Options, SCHEMA, Savepoint, Settings, Snapshot, SqliteEngine,
         SqliteTransaction, Stats, Synchronous,
     };
 }
@@ -520,27 +526,18 @@ pub mod sqlite {
 /// The parts of an [`Inspection`].
 pub mod inspection {
     #[doc(inline)]
-    pub use esker_coord_api::{
+    pub use esker_coord_runtime::{
         ConsumerInspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
     };
 }
 
-/// The interface of engines and of adapters for database libraries, and the rules that engines share. You need it only to write
-/// or wrap one. [`Engine`](engine::Engine) lists the features that such an engine loses.
+/// What an adapter for a database library implements, and the bound of [`Store::new`].
 pub mod engine {
+    /// One of Esker's engines. The trait is sealed, and its methods are internal.
+    #[doc(no_inline)]
+    pub use esker_coord_runtime::Engine;
     #[doc(inline)]
-    pub use esker_coord_api::{
-        BoxFuture, Budget, CatchUp, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Engine,
-        EngineEffects, EngineTransaction, Firing, ForeignError, ForeignTransaction, Gate, JobKeys,
-        LockAttempt, MAX_EXPIRED_PER_CLAIM, MAX_FIRED, MAX_REPLAYED, MAX_STEP_BYTES, MAX_TURNS_PER_CLAIM,
-        NextTime, ReadFrom, SavedOffset, Spec, StepAction, StepCall, StepReply, WakeHub, backoff, channels,
-        claim_sort_key, clamp_limit, death_reason, is_claim_expired, is_claimable, is_suspect,
-        last_attempt_error, sleep, with_sources,
-    };
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `CheckedJob`")]
-    pub type NewJob = CheckedJob;
+    pub use esker_coord_runtime::{BoxFuture, ForeignError, ForeignTransaction, with_sources};
 }
 
 /// The examples of the crate's page.

@@ -2,7 +2,7 @@
 
 use std::{fmt, path::PathBuf};
 
-use esker_coord_api::{Error, Result};
+use esker_coord_runtime::{Error, Result};
 use esker_db_api::location::Location as Parsed;
 
 /// The location of a store, which [`open`](crate::open()) parses from its URL. Programs that open an engine

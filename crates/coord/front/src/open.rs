@@ -1,6 +1,6 @@
 //! Opening a store by its path or URL (CX-02).
 
-use esker_coord_api::{Error, Result, Store};
+use esker_coord_runtime::{Error, Result, Store};
 
 use crate::location::Location;
 

@@ -1,6 +1,6 @@
 //! The options in the URL of a SQLite file.
 
-use esker_coord_api::Result;
+use esker_coord_runtime::Result;
 use esker_coord_sqlite::Settings;
 
 use crate::location::invalid;

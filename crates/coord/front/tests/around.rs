@@ -78,7 +78,7 @@ async fn cj_16_a_handler_runs_in_a_span_that_names_the_job() {
 #[tokio::test]
 async fn cj_16_a_service_handles_jobs() {
     use esker_coord::Job;
-    use esker_coord_api::serve;
+    use esker_coord_runtime::serve;
 
     let queue = queue(&["hello", ""]).await;
     let service = tower::service_fn(async |job: Job| match job.payload.as_bytes() {

@@ -259,23 +259,3 @@ fn cj_10_a_worker_of_typed_jobs_can_be_spawned(store: esker_coord::Store) {
             .await
     });
 }
-
-/// Applications depend on this crate alone.
-#[test]
-fn every_name_of_the_api_is_in_this_crate() {
-    let here = include_str!("../src/lib.rs");
-    let here: Vec<&str> = here.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
-    let api = include_str!("../../api/src/lib.rs");
-    for exported in api
-        .split("\npub use ")
-        .skip(1)
-        .filter_map(|rest| rest.split(';').next())
-    {
-        let paths = exported.split(['{', '}', ',', ' ', '\n']);
-        let names = paths.filter_map(|path| path.rsplit("::").next());
-        // Only Esker's own engines need the module `foreign`. Its items for adapters have paths of their own.
-        for name in names.filter(|name| !["", "foreign"].contains(name)) {
-            assert!(here.contains(&name), "{name}");
-        }
-    }
-}

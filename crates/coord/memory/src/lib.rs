@@ -5,11 +5,11 @@
 //! It is written to be obviously right, not fast: it has no files and no indexes.
 //!
 //! ```
-//! use esker_coord_api::{QueueOptions, Store};
+//! use esker_coord_runtime::{QueueOptions, Store};
 //! use esker_coord_memory::{MemoryEngine, Options};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> esker_coord_api::Result<()> {
+//! # async fn main() -> esker_coord_runtime::Result<()> {
 //! let store = Store::new(MemoryEngine::open(Options::default()));
 //! let mails = store.queue("mails", QueueOptions::default())?;
 //!

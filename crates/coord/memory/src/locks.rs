@@ -8,7 +8,7 @@ mod line;
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{Channel, LocalName, LockAttempt, Name, NextTime, channels, internal::cut_lease};
+use esker_coord_api::{Channel, LocalName, LockAttempt, Name, NextTime, channels, cut_lease};
 
 /// The locks by name.
 #[derive(Clone, Default)]

@@ -31,9 +31,8 @@ mod maintenance;
 use std::collections::{BTreeMap, BTreeSet};
 
 use esker_coord_api::{
-    Budget, CheckedJob, Claim, DeadPage, Gate, Job, JobPage, JobState, Name, Phase, Repeat, clamp_limit,
-    death_reason,
-    internal::{Activity, CLOCK_TOLERANCE, ClaimEnd, Crash, ItemSize, JobExtras, SettingOwners, StepReset},
+    Activity, Budget, CLOCK_TOLERANCE, CheckedJob, Claim, ClaimEnd, Crash, DeadPage, Gate, ItemSize, Job,
+    JobExtras, JobPage, JobState, Name, Phase, Repeat, SettingOwners, StepReset, clamp_limit, death_reason,
     is_claim_expired, last_attempt_error, last_error,
 };
 
@@ -265,7 +264,7 @@ impl Jobs {
         }
     }
 
-    /// [`Engine::retry`](esker_coord_api::Engine::retry) for a valid claim.
+    /// Makes the job of a valid claim pending again, or dead if no attempt is left (CQ-03).
     fn retry(&mut self, id: i64, error: Option<String>, delay: i64, now: i64) {
         let Some(row) = self.rows.get_mut(&id) else { return };
         let job = &mut row.job;

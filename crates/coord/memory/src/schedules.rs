@@ -6,7 +6,7 @@ mod engine;
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{Budget, CheckedSchedule, MAX_FIRED, Name, internal::rewind_schedule};
+use esker_coord_api::{Budget, CheckedSchedule, MAX_FIRED, Name, rewind_schedule};
 
 use crate::queues::Jobs;
 

@@ -7,9 +7,7 @@ mod engine;
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
-use esker_coord_api::{
-    Budget, LocalName, Name, NewEvent, ReadFrom, SavedOffset, StreamEvent, internal::StoredFailure,
-};
+use esker_coord_api::{Budget, LocalName, Name, NewEvent, ReadFrom, SavedOffset, StoredFailure, StreamEvent};
 
 /// The streams by name.
 #[derive(Clone, Default)]

@@ -1,8 +1,8 @@
 //! The contract's suite on the engine in memory. The model test compares the engine with itself, which checks the
 //! comparison.
 
-use esker_coord_api::{Clock, Store};
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::{Clock, Store};
 use esker_coord_suite::Engine;
 
 struct Memory(Store);

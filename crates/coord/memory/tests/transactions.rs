@@ -5,8 +5,8 @@
     reason = "test names say what they test, and tests fail by panicking"
 )]
 
-use esker_coord_api::{Error, Outcome, Store};
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::{Error, Outcome, Store};
 
 fn two_handles() -> (Store, Store) {
     let engine = MemoryEngine::open(Options::default());

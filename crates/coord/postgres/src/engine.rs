@@ -16,7 +16,7 @@ use crate::{
     workflows::step_batches::{LoadSteps, SaveStep},
 };
 
-/// A coordination store on one Postgres schema, for many hosts. Consumers use it through [`esker_coord_api::Store`].
+/// A coordination store on one Postgres schema, for many hosts. Consumers use it through a `Store`.
 pub struct PostgresEngine {
     pub(crate) database: Database,
     pub(crate) publishes: Batcher<Publish>,

@@ -4,12 +4,12 @@
 //! listeners that something has committed.
 //!
 //! A [`PostgresEngine`] has streams, queues, locks, wakes and schedules; consumers use it through
-//! [`esker_coord_api::Store`]. Frequent operations are functions in the database. Calls that are made at the same time share a
+//! a `Store`. Frequent operations are functions in the database. Calls that are made at the same time share a
 //! statement and a commit.
 //!
 //! ```no_run
 //! # async fn tour() -> Result<(), Box<dyn std::error::Error>> {
-//! use esker_coord_api::Store;
+//! use esker_coord_runtime::Store;
 //! use esker_coord_postgres::{Options, PostgresEngine, PostgresTransaction};
 //!
 //! let engine = PostgresEngine::open("postgres://app@localhost/app", Options::default()).await?;
@@ -63,4 +63,4 @@ pub use engine::PostgresEngine;
 pub use error::Error;
 pub use esker_db_postgres::{Database, HeldTransaction, Options, Schema, Stats, WakeMode, tokio_postgres};
 pub use schema::SCHEMA;
-pub use transactions::{joined::Join, transaction::PostgresTransaction};
+pub use transactions::transaction::PostgresTransaction;

@@ -10,7 +10,7 @@
 mod engine;
 mod line;
 
-use esker_coord_api::{LocalName, LockAttempt, Name, channels, internal::lock_channel};
+use esker_coord_api::{LocalName, LockAttempt, Name, channels, lock_channel};
 use esker_db_postgres::{Database, Error as DatabaseError};
 use tokio_postgres::types::Type;
 

@@ -26,8 +26,8 @@ pub(crate) mod settings;
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
-    CheckedJob, Claim, DeadPage, Enqueued, Job, JobPage, Name, NextTime, Phase, channels,
-    internal::{ClaimEnd, Crash, JobExtras, KeyKind},
+    CheckedJob, Claim, ClaimEnd, Crash, DeadPage, Enqueued, Job, JobExtras, JobPage, KeyKind, Name, NextTime,
+    Phase, channels,
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};

@@ -13,8 +13,8 @@
 mod engine;
 
 use esker_coord_api::{
-    Budget, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, Payload, QueueOptions, Spec,
-    Start, channels, internal::ScheduleOptions,
+    Budget, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, Payload, QueueOptions,
+    ScheduleOptions, Spec, Start, channels,
 };
 use esker_db_postgres::Database;
 use tokio_postgres::{Row, types::Type};

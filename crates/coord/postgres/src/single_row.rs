@@ -15,7 +15,7 @@
 //! The server may scan the whole table of queues or streams while its statistics say that the table is small. Its next
 //! `ANALYZE` corrects that.
 
-use esker_coord_api::{CheckedJob, Claim, Claimed, LocalName, Name, NewEvent, Start, internal::JobExtras};
+use esker_coord_api::{CheckedJob, Claim, Claimed, JobExtras, LocalName, Name, NewEvent, Start};
 use esker_db_postgres::{Database, Error};
 use tokio_postgres::types::Type;
 

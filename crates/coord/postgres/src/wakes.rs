@@ -5,9 +5,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{
-    BoxFuture, Channel, Name, Payload, Result, WakeReceiver, channels, internal::WakeEngine,
-};
+use esker_coord_api::{BoxFuture, Channel, Name, Payload, Result, WakeEngine, WakeReceiver, channels};
 use esker_db_postgres::WakeMode;
 
 use crate::{Error, PostgresEngine};

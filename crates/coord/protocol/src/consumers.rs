@@ -6,7 +6,7 @@
 //! messages in its *inbox*.
 //!
 //! A batch is sent as if it were a job, so the package runs it with the same middleware, timeouts and error hooks.
-//! `Consumer`, of `esker_coord_api`, drives the `BatchForwarder` of this file: it holds the consumer's lock, retries a
+//! `Consumer`, of `esker_coord_runtime`, drives the `BatchForwarder` of this file: it holds the consumer's lock, retries a
 //! failed batch, and narrows it down to the failing event. After `JobError::release`, it retries the batch without
 //! counting a failure.
 //!
@@ -16,10 +16,9 @@
 use std::{cell::Cell, future::pending, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use esker_coord_api::{
-    ConsumerFailure, ConsumerOptions, EventBatch, JobError, LocalName, Name, Store,
-    internal::{BatchHandler, Consumer, DEFAULT_BATCH_TIMEOUT, advance_offset, engine},
-    last_error::TIMED_OUT,
+use esker_coord_runtime::{
+    BatchHandler, Consumer, ConsumerFailure, ConsumerOptions, DEFAULT_BATCH_TIMEOUT, EventBatch, JobError,
+    LocalName, Name, Store, advance_offset, engine, last_error::TIMED_OUT,
 };
 use esker_support::text::printable;
 use serde::{Deserialize, Serialize};
@@ -92,7 +91,7 @@ pub(super) struct AdvanceOffset {
 }
 
 impl AdvanceOffset {
-    pub(super) async fn save(&self, store: &Store) -> esker_coord_api::Result<()> {
+    pub(super) async fn save(&self, store: &Store) -> esker_coord_runtime::Result<()> {
         let stream = store.stream(&self.stream)?;
         advance_offset(&stream, &self.consumer, self.old_offset, self.new_offset).await
     }

@@ -3,10 +3,7 @@
 //! A program in another language sends these as JSON over the worker protocol.
 
 use anyhow::Context as _;
-use esker_coord_api::{
-    CheckedJob, Name, QueueOptions, Store,
-    internal::{JobOptions, engine},
-};
+use esker_coord_runtime::{CheckedJob, JobOptions, Name, QueueOptions, Store, engine};
 use serde::Deserialize;
 use serde_json::json;
 

@@ -20,9 +20,8 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{
-    Attempt, ConsumerFailure, FailureCause, JobFailure, Name, Payload,
-    internal::{FailureObserver, Remote},
+use esker_coord_runtime::{
+    Attempt, ConsumerFailure, FailureCause, FailureObserver, JobFailure, Name, Payload, Remote,
 };
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};

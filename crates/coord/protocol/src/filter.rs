@@ -2,7 +2,7 @@
 //!
 //! The *program* is the app that `esker worker` runs. It declares its queues when it starts.
 
-use esker_coord_api::Outbox;
+use esker_coord_runtime::Outbox;
 use esker_support::text::printable;
 
 use super::options::QueueSpec;

@@ -3,7 +3,7 @@
 //! The worker protocol, through which programs in other languages run jobs and use a store (WORK-*).
 //! `docs/reference/protocol.md` specifies it.
 //!
-//! This crate only supervises processes and translates messages. The runtime is in `esker-coord-api`.
+//! This crate only supervises processes and translates messages. The runtime is in `esker-coord-runtime`.
 //!
 //! A *program* is the app at the other end of a connection. It sends *requests*, such as `enqueue`. Esker sends it
 //! *runs*: each is one attempt of a job, or one batch of a consumer. During a run, the program makes *calls*, such as

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::internal::Executor;
+use esker_coord_runtime::Executor;
 use esker_support::text::printable;
 use parking_lot::Mutex;
 use tokio::{

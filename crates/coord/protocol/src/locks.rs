@@ -6,10 +6,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{
-    LockGuard, Name,
-    internal::{GuardRequest, leave_to_expire},
-};
+use esker_coord_runtime::{GuardRequest, LockGuard, Name, leave_to_expire};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -56,7 +53,7 @@ async fn acquire(
     mut request: GuardRequest,
     limit: Duration,
     closed: &CancellationToken,
-) -> esker_coord_api::Result<Option<LockGuard>> {
+) -> esker_coord_runtime::Result<Option<LockGuard>> {
     if limit.is_zero() {
         return request.take_if_free().await;
     }

@@ -5,10 +5,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use anyhow::Context as _;
-use esker_coord_api::{
-    JobPage, Phase, QueueOptions, Store,
-    internal::{JobOptions, engine},
-};
+use esker_coord_runtime::{JobOptions, JobPage, Phase, QueueOptions, Store, engine};
 use serde::{Deserialize, Serialize};
 
 use super::{

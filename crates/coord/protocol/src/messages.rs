@@ -15,7 +15,7 @@
 
 use std::num::NonZeroU16;
 
-use esker_coord_api::{Payload, internal::JobOptions};
+use esker_coord_runtime::{JobOptions, Payload};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{
-    Error, Queue, QueueOptions, SettingsChange, Store,
-    internal::{JobOptions, QueueDeclaration, queue_or_outbox},
+use esker_coord_runtime::{
+    Error, JobOptions, Queue, QueueDeclaration, QueueOptions, SettingsChange, Store, queue_or_outbox,
 };
 use serde::Deserialize;
 

@@ -24,7 +24,7 @@ use std::{
 
 use anyhow::anyhow;
 use command_fds::{CommandFdExt as _, FdMapping};
-use esker_coord_api::Store;
+use esker_coord_runtime::Store;
 use esker_external::internal::{Program, Scope, Signal};
 use futures_util::{
     FutureExt as _,

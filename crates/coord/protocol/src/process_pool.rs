@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::internal::{Execution, ExecutorId, Executors};
+use esker_coord_runtime::{Execution, ExecutorId, Executors};
 use tokio::{sync::Notify, time::timeout};
 
 use super::{

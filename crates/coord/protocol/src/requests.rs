@@ -23,10 +23,8 @@
 use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use esker_coord_api::internal::{
-    Observers, fire_due_schedules, inspect_without_streams, work_ready_observed,
-};
-use esker_coord_api::{Attempt, Clock, JobPage, Queue, SettingsChange, Store};
+use esker_coord_runtime::{Attempt, Clock, JobPage, Queue, SettingsChange, Store};
+use esker_coord_runtime::{Observers, fire_due_schedules, inspect_without_streams, work_ready_observed};
 use futures_util::{
     StreamExt as _,
     future::{Either, LocalBoxFuture},
@@ -213,7 +211,7 @@ impl Session<'_> {
 
     /// Returns the queue with this stored name. That may be the queue of an outbox, which holds deliveries to external
     /// systems.
-    fn queue(&self, name: &str) -> Result<Queue, esker_coord_api::Error> {
+    fn queue(&self, name: &str) -> Result<Queue, esker_coord_runtime::Error> {
         self.store.inspected_queue(name)
     }
 
@@ -429,7 +427,7 @@ impl Session<'_> {
 
 /// Deletes a queue's idempotency keys and its live and dead jobs, and returns the number of jobs.
 async fn clear(queue: &Queue) -> anyhow::Result<u64> {
-    let (engine, name) = esker_coord_api::internal::engine_of(queue);
+    let (engine, name) = esker_coord_runtime::engine_of(queue);
     engine.forget_idempotency_keys(name).await?;
 
     let mut page = JobPage::default();

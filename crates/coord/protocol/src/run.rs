@@ -31,10 +31,10 @@ use std::{
     task::{Context, Poll},
 };
 
-use esker_coord_api::internal::{
+use esker_coord_runtime::{Attempt, JobError, Store};
+use esker_coord_runtime::{
     Remote, ResultWait, StepAttempt, StepOutcome, StepPolicy, WorkflowRun, decline, store_result,
 };
-use esker_coord_api::{Attempt, JobError, Store};
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
@@ -594,7 +594,7 @@ fn protocol_error(reason: impl std::fmt::Display) -> JobError {
     JobError::fail(format!("the worker's process broke the protocol: {reason}"))
 }
 
-fn children_to_json(all: &[esker_coord_api::Child]) -> Json {
+fn children_to_json(all: &[esker_coord_runtime::Child]) -> Json {
     #[derive(Serialize)]
     struct Child {
         id: i64,
@@ -602,7 +602,7 @@ fn children_to_json(all: &[esker_coord_api::Child]) -> Json {
         result: Option<Json>,
     }
 
-    let child = |child: &esker_coord_api::Child| Child {
+    let child = |child: &esker_coord_runtime::Child| Child {
         id: child.id,
         state: child.state(),
         result: child.result_as().ok().flatten(),

@@ -5,10 +5,7 @@
 //! only adds and updates entries. Removing them is a separate step of a deployment.
 
 use anyhow::Context as _;
-use esker_coord_api::{
-    Queue, Store,
-    internal::{Declarations, QueueDeclaration},
-};
+use esker_coord_runtime::{Declarations, Queue, QueueDeclaration, Store};
 use esker_support::text::printable;
 
 use super::options::QueueSpec;

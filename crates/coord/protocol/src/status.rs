@@ -1,9 +1,6 @@
 //! The reply to the worker protocol's request `status`, with which an app in another language asks about one job.
 
-use esker_coord_api::{
-    Queue,
-    internal::{JobList, RESULT_STEP, engine_of},
-};
+use esker_coord_runtime::{JobList, Queue, RESULT_STEP, engine_of};
 use serde::Serialize;
 use serde_json::value::RawValue;
 

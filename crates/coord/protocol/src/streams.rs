@@ -7,9 +7,9 @@
 use std::{iter, time::Duration};
 
 use anyhow::Context as _;
-use esker_coord_api::{
-    EventReceiver, NewEvent, Store, Stream, StreamEvent,
-    internal::{EVENTS_PER_PAGE, count_missed, failed_reads, has_subscriptions, next_buffered},
+use esker_coord_runtime::{
+    EVENTS_PER_PAGE, EventReceiver, NewEvent, Store, Stream, StreamEvent, count_missed, failed_reads,
+    has_subscriptions, next_buffered,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{

@@ -20,10 +20,10 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use esker_coord_api::internal::{
+use esker_coord_runtime::{Attempt, JobError, Queue, Store, WorkOptions};
+use esker_coord_runtime::{
     Consumer, ConsumerStop, DispatcherGroup, Execution, Observers, Placement, Remote, dispatch,
 };
-use esker_coord_api::{Attempt, JobError, Queue, Store, WorkOptions};
 use esker_dashboard::internal::Metrics;
 use esker_support::text::printable;
 use futures_util::{
@@ -253,7 +253,7 @@ impl Supervisor<'_> {
         consumer: &Consumer,
         pools: &[ProcessPool],
         reports: Option<&ReportSender>,
-    ) -> esker_coord_api::Result<()> {
+    ) -> esker_coord_runtime::Result<()> {
         // With `Launch::Parent`, the only pool runs the consumers too.
         let pool = pools
             .iter()
@@ -282,7 +282,7 @@ impl Supervisor<'_> {
         pool: &ProcessPool,
         queues: &[(&QueueSpec, Queue)],
         reports: Option<&ReportSender>,
-    ) -> esker_coord_api::Result<()> {
+    ) -> esker_coord_runtime::Result<()> {
         let queues = queues.iter().filter(|(spec, _)| pool.serves(spec));
         let specs: HashMap<&str, _> = queues
             .clone()

@@ -8,7 +8,7 @@ pub(crate) mod projection;
 
 use std::{future::poll_fn, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, CancellationToken, JobContext, JobError, Result, SchedulerOptions, Store, Task as _,
     WorkOptions, Worker, sleep,
 };

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
 
-use esker_coord_api::internal::SimulatedProcess;
+use esker_coord_runtime::SimulatedProcess;
 use esker_db_api::internal::Instant;
 use futures_util::FutureExt as _;
 use tokio::{

@@ -9,9 +9,9 @@ mod transaction;
 
 use std::{future::poll_fn, sync::Arc, task::Waker, time::Duration};
 
-use esker_coord_api::{
-    BoxFuture, CancellationToken, Channel, Claim, Claimed, Error, Job, NewEvent, Outcome, Result, StepCall,
-    Store, WakeReceiver, internal::ClaimEnd, sleep,
+use esker_coord_runtime::{
+    BoxFuture, CancellationToken, Channel, Claim, ClaimEnd, Claimed, Error, Job, NewEvent, Outcome, Result,
+    StepCall, Store, WakeReceiver, sleep,
 };
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;

@@ -2,8 +2,8 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use esker_coord_api::{EventReceiver, Store, Stream, sleep};
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::{EventReceiver, Store, Stream, sleep};
 use esker_db_api::internal::{Instant, random, seed_random};
 use fastrand::Rng;
 use futures_util::future::{Either, join_all, select};

@@ -28,8 +28,8 @@ mod network;
 mod scenario;
 mod sharing;
 
-use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::Store;
 use esker_db_api::internal::seed_random;
 use tokio::runtime::Handle;
 

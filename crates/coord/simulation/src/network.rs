@@ -8,10 +8,8 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{
-    Channel, Outcome, Payload, StepAction, StepCall, Store, WakeHub, WakeReceiver,
-    internal::{ClaimEnd, engine},
-    sleep,
+use esker_coord_runtime::{
+    Channel, ClaimEnd, Outcome, Payload, StepAction, StepCall, Store, WakeHub, WakeReceiver, engine, sleep,
 };
 use esker_db_api::internal::{Instant, random};
 use fastrand::Rng;

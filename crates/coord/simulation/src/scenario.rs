@@ -7,7 +7,7 @@ mod projection;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     CancellationToken, DeadPage, JobPage, Queue, QueueOptions, SettingsChange, Start, Store, Task,
     WorkOptions,
 };

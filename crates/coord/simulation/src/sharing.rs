@@ -2,8 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_coord_api::{Attempt, CancellationToken, NewJob, QueueOptions, Start, Store, WorkOptions, sleep};
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::{
+    Attempt, CancellationToken, NewJob, QueueOptions, Start, Store, WorkOptions, sleep,
+};
 use esker_db_api::internal::{Instant, seed_random, since_epoch};
 use parking_lot::Mutex;
 

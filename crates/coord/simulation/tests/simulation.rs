@@ -7,8 +7,8 @@ use std::{
     collections::BTreeMap, env, fmt::Write as _, iter, ops::Range, sync::Mutex, thread, time::Duration,
 };
 
-use esker_coord_api::Store;
 use esker_coord_postgres::PostgresEngine;
+use esker_coord_runtime::Store;
 use esker_coord_simulation::{
     History, Traffic, Violation, check, run_in_real_time, simulate, simulate_lock_guards, simulate_readers,
 };

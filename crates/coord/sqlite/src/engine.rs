@@ -40,7 +40,7 @@ impl Default for Settings {
 }
 
 /// A coordination store in a SQLite file, for many processes on one host. Clones share it. Use it through
-/// [`esker_coord_api::Store`].
+/// a `Store`.
 #[derive(Debug, Clone)]
 pub struct SqliteEngine {
     pub(crate) database: Database,

@@ -4,14 +4,14 @@
 //! A *wake* is a hint to listeners that something has committed. A *held transaction* stays open across several calls.
 //!
 //! A [`SqliteEngine`] has streams, queues, locks, wakes and schedules, for many processes on one host. Use it through
-//! [`esker_coord_api::Store`]. Each operation is one write or one read of the handle, so concurrent calls share a
+//! a `Store`. Each operation is one write or one read of the handle, so concurrent calls share a
 //! commit and a flush. [`SqliteEngine::write`] commits the caller's own rows together with jobs and events. So does a
 //! held transaction ([`SqliteTransaction`], [`SqliteEngine::write_in`]).
 //!
 //! ```
-//! # use esker_coord_api::{QueueOptions, Store};
+//! # use esker_coord_runtime::{QueueOptions, Store};
 //! # use esker_coord_sqlite::{Error, Settings, SqliteEngine};
-//! # async fn tour(folder: &std::path::Path) -> Result<(), esker_coord_api::Error> {
+//! # async fn tour(folder: &std::path::Path) -> Result<(), esker_coord_runtime::Error> {
 //! let engine = SqliteEngine::open(&folder.join("shop.db"), Settings::default())?;
 //! let store = Store::new(engine.clone());
 //! let mut placed = store.listen("placed").await?;
@@ -70,4 +70,4 @@ pub use esker_db_sqlite::{
     Database, HeldTransaction, Options, Savepoint, Schema, Snapshot, Stats, Synchronous, rusqlite,
 };
 pub use schema::SCHEMA;
-pub use transactions::{effects::Effects, joined::Join, transaction::SqliteTransaction};
+pub use transactions::{effects::Effects, transaction::SqliteTransaction};

@@ -12,7 +12,7 @@
 mod engine;
 pub(crate) mod line;
 
-use esker_coord_api::{LocalName, LockAttempt, Name, NextTime, channels, internal::cut_lease};
+use esker_coord_api::{LocalName, LockAttempt, Name, NextTime, channels, cut_lease};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{Error, Savepoint};

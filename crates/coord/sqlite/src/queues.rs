@@ -27,8 +27,7 @@ pub(crate) mod settings;
 pub(crate) mod state;
 
 use esker_coord_api::{
-    Budget, CheckedJob, Claim, Job, JobPage, Name, Phase, channels, clamp_limit,
-    internal::{ClaimEnd, Crash, JobExtras},
+    Budget, CheckedJob, Claim, ClaimEnd, Crash, Job, JobExtras, JobPage, Name, Phase, channels, clamp_limit,
     last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, params};

@@ -10,9 +10,8 @@
 mod engine;
 
 use esker_coord_api::{
-    Budget, CatchUp, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, NextTime, Payload,
-    QueueOptions, Spec, Start, channels,
-    internal::{JobExtras, ScheduleOptions},
+    Budget, CatchUp, CheckedJob, CheckedSchedule, Firing, JobExtras, JobKeys, MAX_FIRED, Name, NextTime,
+    Payload, QueueOptions, ScheduleOptions, Spec, Start, channels,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
 

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{
-    BoxFuture, Channel, Name, Payload, Result, WakeReceiver, channels, internal::WakeEngine,
-};
+use esker_coord_api::{BoxFuture, Channel, Name, Payload, Result, WakeEngine, WakeReceiver, channels};
 
 use crate::{Error, SqliteEngine};
 

@@ -1,7 +1,7 @@
 //! The suite for all engines, on SQLite.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use esker_coord_api::{Clock, Store};
+use esker_coord_runtime::{Clock, Store};
 use esker_coord_sqlite::{Settings, SqliteEngine};
 use esker_coord_suite::Engine;
 use tempfile::TempDir;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{BoxFuture, Clock, ForeignError, ForeignTransaction, Store};
+use esker_coord_runtime::{BoxFuture, Clock, ForeignError, ForeignTransaction, Store};
 use esker_coord_sqlite::{
     Settings, SqliteEngine,
     rusqlite::{self, Connection, OptionalExtension, params_from_iter},

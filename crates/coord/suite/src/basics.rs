@@ -2,7 +2,7 @@
 
 use std::future::{Future, ready};
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     DeadPage, Error, EventReceiver, JobHandle, JobState, LocalName, Lock, Outbox, Outcome, Payload, Queue,
     Store, Stream, Transaction, WakeReceiver,
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use esker_coord_api::{Error, JobHandle, JobState, Queue, QueueOptions, last_error};
+use esker_coord_runtime::{Error, JobHandle, JobState, Queue, QueueOptions, last_error};
 use tokio::sync::Barrier;
 
 use crate::{

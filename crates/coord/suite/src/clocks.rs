@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, CancellationToken, Clock, Firing, LockAttempt, NewJob, SettingsChange, WorkOptions, last_error,
 };
 

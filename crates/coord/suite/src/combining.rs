@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{Attempt, JobError, JobState, Queue};
+use esker_coord_runtime::{Attempt, JobError, JobState, Queue};
 use tokio::{sync::Notify, task::yield_now};
 
 use crate::{

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use esker_coord_api::{
-    ConsumerFailure, Error, JobError, Result, Store, Worker,
-    internal::{ConsumerQuery, ConsumerStatus, StoredFailure, Trim, prepare_trim},
+use esker_coord_runtime::{
+    ConsumerFailure, ConsumerQuery, ConsumerStatus, Error, JobError, Result, Store, StoredFailure, Trim,
+    Worker, prepare_trim,
 };
 use tokio::{sync::Barrier, task::JoinSet};
 

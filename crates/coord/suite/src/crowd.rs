@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{EventReceiver, Store, StreamEvent};
+use esker_coord_runtime::{EventReceiver, Store, StreamEvent};
 use esker_testing::processes::line_up;
 
 use crate::world::{events, stream};

@@ -1,9 +1,6 @@
 //! CD-06: the schedules and settings that apps declare, and stop declaring.
 
-use esker_coord_api::{
-    Error, NewJob, QueueSettings, SettingsChange,
-    internal::{Declarations, QueueDeclaration},
-};
+use esker_coord_runtime::{Declarations, Error, NewJob, QueueDeclaration, QueueSettings, SettingsChange};
 
 use crate::{
     World,

@@ -4,9 +4,9 @@ pub(crate) mod fleet;
 
 use std::{future::pending, sync::Mutex};
 
-use esker_coord_api::{
-    Attempt, CancellationToken, Claim, Error, SettingsChange, WorkOptions,
-    internal::{Admission, ClaimRequest, Exchange, QueuePoll},
+use esker_coord_runtime::{
+    Admission, Attempt, CancellationToken, Claim, ClaimRequest, Error, Exchange, QueuePoll, SettingsChange,
+    WorkOptions,
 };
 use esker_testing::poll_while;
 use tokio::task::yield_now;

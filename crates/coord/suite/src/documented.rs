@@ -1,6 +1,6 @@
 //! The statements of `docs/reference/sql.md`, so that engines' tests run them as a reader would (CJ-04).
 
-use esker_coord_api::{Attempt, NewJob, QueueOptions, Store};
+use esker_coord_runtime::{Attempt, NewJob, QueueOptions, Store};
 
 const PAGE: &str = include_str!("../../../../docs/reference/sql.md");
 

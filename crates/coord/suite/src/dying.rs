@@ -1,6 +1,8 @@
 //! CQ-05, CQ-06 and CI-02: the end of jobs, and dead jobs.
 
-use esker_coord_api::{DeadPage, JobState, MAX_EXPIRED_PER_CLAIM, NewJob, QueueOptions, Start, last_error};
+use esker_coord_runtime::{
+    DeadPage, JobState, MAX_EXPIRED_PER_CLAIM, NewJob, QueueOptions, Start, last_error,
+};
 
 use crate::{
     World,

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use esker_coord_api::{BoxFuture, Clock, Store};
+use esker_coord_runtime::{BoxFuture, Clock, Store};
 
 use esker_testing::rules::{Test, block_on};
 

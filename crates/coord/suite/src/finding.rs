@@ -1,6 +1,6 @@
 //! CJ-40 and CJ-41: repeats, and finding a job by its key.
 
-use esker_coord_api::{NewJob, Queue, Repeat};
+use esker_coord_runtime::{NewJob, Queue, Repeat};
 use tokio::task::JoinSet;
 
 use crate::{

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, CancellationToken, JobError, JobOutcome, JobState, NewJob, Repeat, SettingsChange, Task,
     WorkOptions,
 };
@@ -172,7 +172,7 @@ pub async fn cj_21_a_job_that_kills_its_process_takes_no_neighbour_with_it(world
                 stop.cancel();
             }
             assert_eq!(
-                jobs.jobs(esker_coord_api::JobPage::default())
+                jobs.jobs(esker_coord_runtime::JobPage::default())
                     .await?
                     .iter()
                     .filter(|job| job.attempts == 3 && job.id != killer)
@@ -186,7 +186,7 @@ pub async fn cj_21_a_job_that_kills_its_process_takes_no_neighbour_with_it(world
             .run_until_cancelled(jobs.work(WorkOptions::default(), handler, stop.clone()))
             .await;
         assert_eq!(
-            jobs.jobs(esker_coord_api::JobPage::default())
+            jobs.jobs(esker_coord_runtime::JobPage::default())
                 .await
                 .unwrap()
                 .len(),
@@ -279,8 +279,8 @@ pub async fn cj_21_a_job_that_kills_its_process_takes_no_last_attempt_of_another
             tokio::task::yield_now().await;
         }
         // The other job is not even claimed, so it would keep its last attempt if this one killed the process.
-        let mut live = killers.jobs(esker_coord_api::JobPage::default()).await?;
-        live.extend(others.jobs(esker_coord_api::JobPage::default()).await?);
+        let mut live = killers.jobs(esker_coord_runtime::JobPage::default()).await?;
+        live.extend(others.jobs(esker_coord_runtime::JobPage::default()).await?);
         assert_eq!(live.iter().filter(|job| job.attempts == 2).count(), 1);
         running.store(false, SeqCst);
         if done.swap(true, SeqCst) {

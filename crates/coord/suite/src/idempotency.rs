@@ -4,9 +4,8 @@ pub mod cost;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use esker_coord_api::{
-    Attempt, NewJob, Queue, Repeat, Start,
-    internal::{JobDetails, MIN_KEY_CHECK_INTERVAL_S, ObjectKind},
+use esker_coord_runtime::{
+    Attempt, JobDetails, MIN_KEY_CHECK_INTERVAL_S, NewJob, ObjectKind, Queue, Repeat, Start,
 };
 use tokio::task::JoinSet;
 

@@ -1,6 +1,6 @@
 //! CI-01 and CO-01: the inspection of a store, and outboxes.
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     ConsumerInspection, Error, JobState, LockInspection, QueueInspection, QueueOptions, ScheduleInspection,
     StreamInspection, last_error,
 };

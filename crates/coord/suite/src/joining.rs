@@ -3,7 +3,7 @@
 
 use std::{any::Any, ops::RangeInclusive, sync::Arc};
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     BoxFuture, Channel, CheckedJob, Claim, Effects, Engine, EngineEffects, EngineTransaction, Error,
     ForeignError, ForeignTransaction, Job, JobHandle, LocalName, Name, NewEvent, Payload, QueueOptions,
     ReadFrom, Result, SavedOffset, StepCall, StepReply, Store, StreamEvent,

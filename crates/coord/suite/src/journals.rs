@@ -1,6 +1,6 @@
 //! CJ-15: the journals of queues, and the results of jobs.
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     ChangedTo::{self, Cancelled, Dead, Done, Pending, Processing},
     Error, JobChange, JobOutcome, NewJob, Queue, Repeat,
 };

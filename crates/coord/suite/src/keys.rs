@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, CancellationToken, Error, Firing, JobState, NewJob, Queue, Repeat, Start, WorkOptions,
 };
 

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, CancellationToken, JobPage, Payload, Phase, SettingsChange, Store, WorkOptions,
 };
 use esker_testing::processes::Process;
@@ -73,7 +73,7 @@ pub async fn limits_and_steps_hold(store: &Store, start: impl Fn(usize) -> Proce
     for id in &ids {
         assert_eq!(
             jobs.outcome(*id).await.unwrap(),
-            esker_coord_api::JobOutcome::Done(None)
+            esker_coord_runtime::JobOutcome::Done(None)
         );
     }
     workers.iter_mut().for_each(Process::kill);

@@ -3,7 +3,7 @@
 //! An engine's tests call [`suite!`] once, with a type that implements [`Engine`]:
 //!
 //! ```
-//! use esker_coord_api::{Clock, Store};
+//! use esker_coord_runtime::{Clock, Store};
 //! use esker_coord_memory::{MemoryEngine, Options};
 //!
 //! struct Memory(Store);

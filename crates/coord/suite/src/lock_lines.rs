@@ -8,9 +8,8 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{
-    LocalName, Lock, Name, WakeReceiver,
-    internal::{LockReply, LockRequest, WAITER_TTL_S, lock_channel},
+use esker_coord_runtime::{
+    LocalName, Lock, LockReply, LockRequest, Name, WAITER_TTL_S, WakeReceiver, lock_channel,
 };
 
 use crate::World;

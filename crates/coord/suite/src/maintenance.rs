@@ -1,9 +1,8 @@
 //! CQ-17 and CI-06: what workers delete, and what operators see of a job.
 
-use esker_coord_api::{
-    Attempt, CancellationToken, Clock, JobError, JobOutcome, NewJob, Phase, Queue, QueueOptions, Repeat,
-    SettingsChange, WorkOptions,
-    internal::{Activity, JobList, MAX_PRUNED, queue_reasons},
+use esker_coord_runtime::{
+    Activity, Attempt, CancellationToken, Clock, JobError, JobList, JobOutcome, MAX_PRUNED, NewJob, Phase,
+    Queue, QueueOptions, Repeat, SettingsChange, WorkOptions, queue_reasons,
 };
 
 use crate::{

@@ -11,7 +11,7 @@ mod transaction;
 
 use std::ops::Range;
 
-use esker_coord_api::BoxFuture;
+use esker_coord_runtime::BoxFuture;
 pub use esker_testing::histories::Failure;
 use esker_testing::{histories, thorough::sample};
 

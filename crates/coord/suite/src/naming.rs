@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use esker_coord_api::{Error, NewEvent, QueueOptions, Store, Transaction};
+use esker_coord_runtime::{Error, NewEvent, QueueOptions, Store, Transaction};
 
 use crate::{
     World,

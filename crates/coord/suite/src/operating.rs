@@ -1,8 +1,8 @@
 //! CI-12 and CJ-26: what operators see of workers, and of the progress of jobs.
 
-use esker_coord_api::{
-    Attempt, CancellationToken, Payload, SettingsChange, WorkOptions,
-    internal::{WORKER_TTL_S, is_unserved, live_workers, store_result},
+use esker_coord_runtime::{
+    Attempt, CancellationToken, Payload, SettingsChange, WORKER_TTL_S, WorkOptions, is_unserved,
+    live_workers, store_result,
 };
 
 use crate::{

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use esker_coord_api::{Error, Outcome, Payload, Result, Store, Stream, StreamEvent};
+use esker_coord_runtime::{Error, Outcome, Payload, Result, Store, Stream, StreamEvent};
 use esker_testing::random::Random;
 use tokio::sync::Barrier;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Budget, DeadPage, Error, Job, JobState, MAX_EXPIRED_PER_CLAIM, NewJob, Payload, QueueOptions, Start,
 };
 use tokio::sync::Barrier;

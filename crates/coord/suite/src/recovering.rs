@@ -1,12 +1,9 @@
 //! CQ-03, CJ-21, CP-11 and CP-15: what a store remembers of claims, crashes and redrives.
 
-use esker_coord_api::{
-    Claim, Job, JobError, JobState, NewJob, Payload, Repeat, SettingsChange, Start, Step, StepAction,
-    StepCall, StepReply,
-    internal::{
-        Admission, ClaimEnd, ClaimReply, Crash, Exchange, JobExtras, JobFacts, ObjectKind, decline,
-        worker_waits,
-    },
+use esker_coord_runtime::{
+    Admission, Claim, ClaimEnd, ClaimReply, Crash, Exchange, Job, JobError, JobExtras, JobFacts, JobState,
+    NewJob, ObjectKind, Payload, Repeat, SettingsChange, Start, Step, StepAction, StepCall, StepReply,
+    decline, worker_waits,
 };
 
 use crate::{

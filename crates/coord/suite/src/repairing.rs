@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
 };
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, CancellationToken, ChangedTo, Claim, Error, JobError, JobState, Joined, NewJob, Repeat, Task,
     WorkOptions, channels,
 };

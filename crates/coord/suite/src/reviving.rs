@@ -1,6 +1,6 @@
 //! CJ-12 and CI-02: unique keys of jobs that are over, and of those that come back to life.
 
-use esker_coord_api::{Attempt, JobError, JobState, NewJob, Queue, Repeat};
+use esker_coord_runtime::{Attempt, JobError, JobState, NewJob, Queue, Repeat};
 
 use crate::{
     World,

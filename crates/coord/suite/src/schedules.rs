@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Error, Firing, JobHandle, Lock, LockAttempt, MAX_FIRED, MAX_REPLAYED, Name, NewJob, QueueOptions, Start,
     channels,
 };

@@ -1,6 +1,6 @@
 //! CQ-11 to CQ-14, CD-04 and CI-03: the settings of queues, paused schedules, and lists of jobs.
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Error, Firing, JobPage, JobState, NewJob, Phase, Queue, QueueSettings, Rate, SettingsChange, channels,
 };
 use tokio::task::JoinSet;

@@ -1,8 +1,7 @@
 //! Special cases of an engine's calls, for tests.
 
-use esker_coord_api::{
-    Claim, Claimed, Engine, LocalName, Name, NextTime, Result,
-    internal::{Admission, ClaimEnd, Exchange},
+use esker_coord_runtime::{
+    Admission, Claim, ClaimEnd, Claimed, Engine, Exchange, LocalName, Name, NextTime, Result,
 };
 
 /// Special cases of an engine's calls.

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{
-    Attempt, BulkOperation, JobError, JobState, NewJob, Queue, QueueOptions, Repeat, channels,
-    internal::JobList,
+use esker_coord_runtime::{
+    Attempt, BulkOperation, JobError, JobList, JobState, NewJob, Queue, QueueOptions, Repeat, channels,
 };
 
 use crate::{

@@ -2,9 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use esker_coord_api::{
-    Attempt, CancellationToken, JobError, JobState, Joined, Name, NewJob, Queue, Repeat, WorkOptions,
-    internal::engine,
+use esker_coord_runtime::{
+    Attempt, CancellationToken, JobError, JobState, Joined, Name, NewJob, Queue, Repeat, WorkOptions, engine,
 };
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use esker_coord_api::{Error, NewEvent, Outcome, Payload, Result};
+use esker_coord_runtime::{Error, NewEvent, Outcome, Payload, Result};
 
 use crate::{
     World,
@@ -272,7 +272,7 @@ pub async fn cs_08_trimming_keeps_offsets(world: World) {
 pub async fn cs_08_a_trim_sends_no_wake(world: World) {
     let (stream, channel) = (
         world.stream("s"),
-        esker_coord_api::channels::stream(&crate::world::name("s")),
+        esker_coord_runtime::channels::stream(&crate::world::name("s")),
     );
     let mut published = world.inner().listen(channel.clone()).await.unwrap();
     stream.publish_batch(["1", "2"]).await.unwrap();

@@ -1,6 +1,6 @@
 //! CS-07: consumers that follow a stream.
 
-use esker_coord_api::{Budget, Error, EventReceiver, Outcome, Result, Store};
+use esker_coord_runtime::{Budget, Error, EventReceiver, Outcome, Result, Store};
 use tokio::sync::Barrier;
 
 use crate::{World, world::stream};

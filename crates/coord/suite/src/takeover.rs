@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
-use esker_coord_api::{CancellationToken, QueueOptions, SchedulerOptions, Store, WakeReceiver};
+use esker_coord_runtime::{CancellationToken, QueueOptions, SchedulerOptions, Store, WakeReceiver};
 use esker_testing::processes::{Process, until_finished};
 
 /// The ttl of the leader's lock, in seconds. Times are whole seconds, so it can last nearly a second less. With a ttl

@@ -1,6 +1,6 @@
 //! CQ-16: tenants.
 
-use esker_coord_api::{Attempt, Error, JobHandle, NewJob, Queue, SettingsChange};
+use esker_coord_runtime::{Attempt, Error, JobHandle, NewJob, Queue, SettingsChange};
 
 use crate::{
     World,

@@ -2,7 +2,7 @@
 
 use std::future::{Future, ready};
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Error, NewEvent, NewJob, Payload, QueueOptions, Start, Store, StreamEvent, Transaction,
 };
 use tokio::task::JoinHandle;

@@ -1,6 +1,6 @@
 //! CQ-07, CQ-09 and CQ-10: the time of the next job, batches, and payloads that cannot be decoded.
 
-use esker_coord_api::{Error, JobState, Payload};
+use esker_coord_runtime::{Error, JobState, Payload};
 
 use crate::{
     World,

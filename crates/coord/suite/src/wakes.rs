@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{Closed, Error, JobHandle, Queue, RECONNECTED, Store, WakeReceiver};
+use esker_coord_runtime::{Closed, Error, JobHandle, Queue, RECONNECTED, Store, WakeReceiver};
 
 use crate::{
     World, skip,

@@ -9,7 +9,7 @@ use std::{
     sync::Mutex,
 };
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, CancellationToken, JobError, JobPage, JobState, NewJob, Queue, Repeat, SettingsChange,
     WorkOptions,
 };

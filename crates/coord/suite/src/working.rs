@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, CancellationToken, JobError, JobState, NewJob, QueueOptions, Task, WorkOptions,
 };
 use serde::{Deserialize, Serialize};

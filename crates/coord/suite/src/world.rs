@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{
-    CheckedJob, Clock, DeadPage, Job, JobHandle, LocalName, Name, NewJob, Payload, Queue, QueueOptions,
-    Start, Store, Stream, StreamEvent,
-    internal::{JobDetails, engine},
+use esker_coord_runtime::{
+    CheckedJob, Clock, DeadPage, Job, JobDetails, JobHandle, LocalName, Name, NewJob, Payload, Queue,
+    QueueOptions, Start, Store, Stream, StreamEvent, engine,
 };
 
 use crate::{Engine, engine::Subject};
@@ -48,12 +47,12 @@ impl World {
     }
 
     /// The engine of the store.
-    pub fn inner(&self) -> &dyn esker_coord_api::Engine {
+    pub fn inner(&self) -> &dyn esker_coord_runtime::Engine {
         self.inner_of(&self.store)
     }
 
     /// The engine of another handle.
-    pub fn inner_of<'s>(&self, store: &'s Store) -> &'s dyn esker_coord_api::Engine {
+    pub fn inner_of<'s>(&self, store: &'s Store) -> &'s dyn esker_coord_runtime::Engine {
         engine(store)
     }
 

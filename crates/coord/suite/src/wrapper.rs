@@ -2,19 +2,16 @@
 
 use std::{any::Any, ops::RangeInclusive, time::Duration};
 
-use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine, EngineEffects,
-    EngineTransaction, Enqueued, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName,
-    LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step,
-    StepCall, StepReply, StreamEvent, StreamInspection, WakeReceiver,
-    internal::{
-        Activity, ActivityByQueue, AdminEngine, BulkAction, ClaimEnd, ConsumerDeletion, ConsumerQuery,
-        ConsumerStatus, Crash, DeclinedJob, Exchange, ExchangeReply, FoundJobs, HeldSnapshot, ItemSize,
-        JobCount, JobDetails, JobExtras, JobList, JobScan, JobSlice, KeyKind, LockEngine, LockReply,
-        LockRequest, Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceCounts, SliceEngine,
-        StepReset, StoredConsumer, StoredFailure, StreamEngine, Tables, TransactionEngine, WakeEngine,
-        WorkerEngine, WorkflowEngine,
-    },
+use esker_coord_runtime::{
+    Activity, ActivityByQueue, AdminEngine, BoxFuture, BulkAction, Channel, CheckedJob, CheckedSchedule,
+    Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus, Controls, Crash, DeadPage,
+    DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange, ExchangeReply, Firing,
+    ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job, JobCount, JobDetails, JobExtras,
+    JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName, LockAttempt, LockEngine, LockReply, LockRequest,
+    Name, NewEvent, NextTime, Owners, Payload, QueueEngine, QueuePoll, QueueSettings, ReadFrom, Result,
+    SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts, SliceEngine, Step, StepCall, StepReply,
+    StepReset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection, Tables,
+    TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine,
 };
 
 type Reply<'e, T> = BoxFuture<'e, Result<T>>;

@@ -254,7 +254,7 @@ async fn check_counters(store: &OpenStore, check: Check, report: Reporter<'_>) -
     let Ok(coordination) = store.coordination() else {
         return Ok(());
     };
-    for counter in esker_coord_api::internal::check_counters(coordination, check.repair).await? {
+    for counter in esker_coord_runtime::check_counters(coordination, check.repair).await? {
         found(report, Part::Log, counter.to_string(), check.repair);
     }
     Ok(())

@@ -6,7 +6,7 @@ use esker_coord::{
     Attempt, JobError, JobPage, NewJob, Phase, QueueOptions, Repeat, SettingsChange, Store,
     sqlite::rusqlite::Connection,
 };
-use esker_coord_api::internal::{Declarations, QueueDeclaration};
+use esker_coord_runtime::{Declarations, QueueDeclaration};
 use esker_nostr::{Event, EventFields as _, Keys};
 use esker_testing::postgres::{Database, Server};
 use serde_json::{Value, json};
@@ -203,7 +203,7 @@ async fn describe(store: &Store) -> String {
         }
     }
     let tenants = store.inspected_queue("tenants").unwrap();
-    let (engine, name) = esker_coord_api::internal::engine_of(&tenants);
+    let (engine, name) = esker_coord_runtime::engine_of(&tenants);
     parts.push(format!("{:?}", engine.owners().await.unwrap()));
     for id in 1..20 {
         if let Some(mut details) = engine.job_details(name.clone(), id).await.unwrap() {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use esker_coord_api::Store;
 use esker_coord_memory::MemoryEngine;
+use esker_coord_runtime::Store;
 use esker_events_api::{EventStore, Options};
 use esker_events_memory::MemoryStore;
 use esker_events_suite::Engine;

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use esker_coord_api::Store;
 use esker_coord_postgres::PostgresEngine;
+use esker_coord_runtime::Store;
 use esker_events_api::{EventStore, Options, Part};
 use esker_events_postgres::{DatabaseOptions, PostgresStore, SCHEMA};
 use esker_events_suite::Engine;

@@ -14,8 +14,8 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{NewJob, QueueOptions, Store};
 use esker_coord_postgres::PostgresEngine;
+use esker_coord_runtime::{NewJob, QueueOptions, Store};
 use esker_db_postgres::{Channel, Database, Options, Schema, WakeMode};
 use esker_events_api::{Check, CheckReport, EventStore as _, Outcome};
 use esker_events_postgres::PostgresStore;

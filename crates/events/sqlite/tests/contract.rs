@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_coord_api::Store;
+use esker_coord_runtime::Store;
 use esker_coord_sqlite::SqliteEngine;
 use esker_db_sqlite::{Database, Error, Savepoint, block_on};
 use esker_events_api::{EventStore, Indexes, Options, Part};

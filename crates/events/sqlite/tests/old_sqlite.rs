@@ -4,7 +4,7 @@
 
 use std::{env, fs, path::Path, process::Command, time::Duration};
 
-use esker_coord_api::{Clock, Queue, QueueOptions, SettingsChange, Store};
+use esker_coord_runtime::{Clock, Queue, QueueOptions, SettingsChange, Store};
 use esker_coord_sqlite::SqliteEngine;
 use esker_db_sqlite::{Database, Options, rusqlite::Connection};
 

@@ -2,7 +2,7 @@
 
 use std::{future::Future, sync::Arc};
 
-use esker_coord_api::Store;
+use esker_coord_runtime::Store;
 use esker_events_api::{BoxFuture, EventStore, Options, Part};
 use esker_testing::rules::{Test, block_on};
 

@@ -2,7 +2,7 @@
 
 use std::{future::poll_fn, sync::Arc, task::Poll};
 
-use esker_coord_api::Store;
+use esker_coord_runtime::Store;
 use esker_events::{Turn, TurnError};
 use esker_events_api::Outcome;
 use esker_nostr::{Event, EventFields, Filter};

@@ -79,7 +79,7 @@ impl World {
     }
 
     /// See [`Engine::coordination`].
-    pub fn coordination(&self) -> Option<esker_coord_api::Store> {
+    pub fn coordination(&self) -> Option<esker_coord_runtime::Store> {
         self.subject.coordination()
     }
 

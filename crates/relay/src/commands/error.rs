@@ -75,7 +75,7 @@ pub enum CommandError {
     Events(#[from] esker_events_api::Error),
     /// The coordination store failed.
     #[error(transparent)]
-    Coordination(#[from] esker_coord_api::Error),
+    Coordination(#[from] esker_coord_runtime::Error),
     /// The relay's key or state could not be loaded.
     #[error(transparent)]
     Relay(#[from] crate::error::Error),

@@ -12,7 +12,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use esker_coord_api::{Error, Store, internal::engine};
+use esker_coord_runtime::{Error, Store, engine};
 use esker_events_api::EventStore;
 use esker_nostr::PublicKey;
 

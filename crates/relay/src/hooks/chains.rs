@@ -8,7 +8,7 @@
 //! the depth is kept in a blob of the event store. From then on, the jobs carry the depth as their negated
 //! priority. The blob is read and saved within one `Turn`, an exclusive write transaction.
 
-use esker_coord_api::{Attempt, NewJob};
+use esker_coord_runtime::{Attempt, NewJob};
 use esker_events::{Turn, TurnError};
 use esker_nostr::EventId;
 

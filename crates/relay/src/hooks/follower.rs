@@ -18,7 +18,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use esker_coord_api::NewJob;
+use esker_coord_runtime::NewJob;
 use esker_events::Turn;
 use esker_events_api::{
     Change, Guard as _, LogPosition, LogTail, Tailed,

@@ -3,7 +3,7 @@
 //! A *hook* turns matching events into jobs in a queue. A background service of the relay delivers those jobs, unless
 //! the queue belongs to an app. A job is *dead* when it has failed permanently.
 
-use esker_coord_api::{Controls, Inspection, QueueInspection};
+use esker_coord_runtime::{Controls, Inspection, QueueInspection};
 use maud::{Markup, html};
 
 use super::{Hook, HookTarget};

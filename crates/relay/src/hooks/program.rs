@@ -12,7 +12,7 @@
 
 use std::{io, process::Stdio, sync::Arc, time::Duration};
 
-use esker_coord_api::{Attempt, JobError};
+use esker_coord_runtime::{Attempt, JobError};
 use esker_events::{Turn, TurnError};
 use esker_events_api::Outcome;
 use esker_external::internal::{EXIT_FAIL, Exchange, Finished, Program, Scope, shell};

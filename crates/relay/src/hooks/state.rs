@@ -10,10 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use esker_coord_api::{
-    JobPage, JobState, Name, Phase,
-    internal::{ObjectKind, engine},
-};
+use esker_coord_runtime::{JobPage, JobState, Name, ObjectKind, Phase, engine};
 use esker_nostr::{Event, EventFields, EventId};
 
 use super::{

@@ -4,7 +4,7 @@
 //! `method` and the hash of its body (`payload`).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use esker_coord_api::Error;
+use esker_coord_runtime::Error;
 use esker_nostr::{Event, EventFields, PublicKey, hex};
 use hyper::{
     header::{AUTHORIZATION, HOST},

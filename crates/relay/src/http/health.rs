@@ -13,7 +13,7 @@ use axum::{
     extract::{Extension, State},
     response::Response,
 };
-use esker_coord_api::internal::inspect_without_streams;
+use esker_coord_runtime::inspect_without_streams;
 use esker_events_api::{Clock, Error, EventStore};
 use esker_support::format::time;
 use hyper::StatusCode;

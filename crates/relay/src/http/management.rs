@@ -84,7 +84,7 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
     let (parts, body) = request.into_parts();
     let refuse = |status| move |error: String| (status, error);
     // The store can fail before the caller is known to be an operator, so the cause goes only to the log.
-    let failed = |error: esker_coord_api::Error| {
+    let failed = |error: esker_coord_runtime::Error| {
         tracing::warn!(error = error.report(), "a management call failed");
         (StatusCode::SERVICE_UNAVAILABLE, STORE_FAILED.to_owned())
     };

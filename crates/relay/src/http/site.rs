@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use axum::{Router, extract::Request, response::Response};
-use esker_coord_api::{Controls, Inspection};
+use esker_coord_runtime::{Controls, Inspection};
 use esker_db_api::BoxFuture;
 use hyper::HeaderMap;
 use maud::Markup;

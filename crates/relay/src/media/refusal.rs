@@ -192,7 +192,7 @@ impl From<JoinError> for FileRefusal {
 impl From<TurnError> for FileRefusal {
     fn from(error: TurnError) -> Self {
         tracing::warn!(
-            error = esker_coord_api::with_sources(&error),
+            error = esker_coord_runtime::with_sources(&error),
             "the store failed in a request about a file"
         );
         match error {

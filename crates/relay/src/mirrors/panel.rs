@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{Controls, Inspection};
+use esker_coord_runtime::{Controls, Inspection};
 use esker_events_sync::{
     Status, Tally,
     internal::{DECLINED_AS_PRIVATE, PRIVATE_REMEDY},

@@ -17,10 +17,7 @@
 
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
-use esker_coord_api::{
-    Error, Outcome,
-    internal::{Cell, Table, engine},
-};
+use esker_coord_runtime::{Cell, Error, Outcome, Table, engine};
 use esker_events_api::{Filters, Targets};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, text::without_secret_keys};
 

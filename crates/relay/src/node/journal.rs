@@ -14,7 +14,7 @@
 //! A record's *offset* is its position in this store's stream. Its *number* is how operators know it, and stays the
 //! same when it is copied to another store.
 
-use esker_coord_api::{Error, NewEvent, Stream, StreamEvent};
+use esker_coord_runtime::{Error, NewEvent, Stream, StreamEvent};
 use esker_nostr::hex;
 use sha2::{Digest as _, Sha256};
 

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use esker_coord_api::Error;
+use esker_coord_runtime::Error;
 
 use super::Node;
 use crate::settings::Record;

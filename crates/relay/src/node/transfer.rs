@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use esker_coord_api::internal::{Cell, ObjectKind, Row, Table, Tables, engine};
+use esker_coord_runtime::{Cell, ObjectKind, Row, Table, Tables, engine};
 use esker_events_api::{Change, LogPage, LogPosition, PageLimits, Pager, Query};
 use esker_nostr::{EventFields as _, Filter, hex};
 use parking_lot::Mutex;

@@ -16,8 +16,8 @@ use std::{
 };
 
 use axum::Router;
-use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::Store;
 use esker_events_api::{EventStore, Indexes};
 use esker_external::internal::Connector;
 use esker_live::Budget;

@@ -6,8 +6,8 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use esker_coord_api::internal::inspect_without_streams;
-use esker_coord_api::{BoxFuture, Error, Inspection, Lock, Outcome, Store};
+use esker_coord_runtime::inspect_without_streams;
+use esker_coord_runtime::{BoxFuture, Error, Inspection, Lock, Outcome, Store};
 use esker_nostr::hex;
 use tokio::time::sleep;
 
@@ -129,8 +129,8 @@ async fn release(lock: Lock) {
 mod tests {
     use std::{cell::Cell, future::pending, pin::pin};
 
-    use esker_coord_api::Store;
     use esker_coord_memory::{MemoryEngine, Options};
+    use esker_coord_runtime::Store;
     use esker_events_api::Clock;
     use futures_util::FutureExt as _;
 

@@ -485,7 +485,7 @@ fn target_of(node: &Node, case: i64) -> Option<Target> {
 ///
 /// It does nothing if that time has begun within the last `PAUSE` seconds, or if the ban is pending or deferred
 /// and so gets a `Done` record anyway.
-pub(super) async fn renew(node: &Node, case: i64) -> std::result::Result<(), esker_coord_api::Error> {
+pub(super) async fn renew(node: &Node, case: i64) -> std::result::Result<(), esker_coord_runtime::Error> {
     let stored = Arc::clone(&node.settings().stored);
     let is_old = stored
         .bans

@@ -16,10 +16,7 @@
 
 use std::{mem::take, sync::Arc};
 
-use esker_coord_api::{
-    Store, WakeReceiver,
-    internal::{ObjectKind, Table},
-};
+use esker_coord_runtime::{ObjectKind, Store, Table, WakeReceiver};
 use esker_events_api::{Change, Gap, LogPosition, LogTail, Outcome, PageLimits, Rejection, Tailed};
 use esker_nostr::{Event, EventId, Filter};
 
@@ -56,7 +53,7 @@ pub enum CopyError {
     Events(#[from] esker_events_api::Error),
     /// A coordination store failed.
     #[error(transparent)]
-    Coordination(#[from] esker_coord_api::Error),
+    Coordination(#[from] esker_coord_runtime::Error),
     /// The relay's key or state could not be loaded.
     #[error(transparent)]
     Relay(#[from] crate::error::Error),
@@ -86,7 +83,7 @@ pub enum CopySource {
 
 /// Returns `true` if two handles lead to the same database. It writes a random mark to the target, and looks
 /// for the mark in the source.
-pub async fn is_same_store(source: &Store, target: &Store) -> esker_coord_api::Result<bool> {
+pub async fn is_same_store(source: &Store, target: &Store) -> esker_coord_runtime::Result<bool> {
     let name = format!("{}mark", Transfer::SECRETS);
     let mark = new_secret().to_vec();
     replace_secret(target, &name, mark.clone()).await?;

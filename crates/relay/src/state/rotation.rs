@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-use esker_coord_api::{Error, Store};
+use esker_coord_runtime::{Error, Store};
 use esker_events_api::{Pager, Query, Refused};
 use esker_nostr::{Event, EventFields as _, Filter, Keys, PublicKey};
 

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use esker_coord_api::internal::{Cell, Table, engine};
+use esker_coord_runtime::{Cell, Table, engine};
 use esker_db_api::BoxFuture;
 
 use crate::{

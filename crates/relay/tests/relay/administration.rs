@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::Store;
 use esker_events_api::{Clock, EventStore};
 use esker_nostr::{Event, EventFields, Keys};
 use esker_relay::{Config, internal::sign_in_path};

@@ -15,7 +15,7 @@ use crate::{
 const URL: &str = "wss://relay.example";
 
 /// Two nodes behind one URL.
-fn nodes(coordination: &esker_coord_api::Store) -> [TestRelay; 2] {
+fn nodes(coordination: &esker_coord_runtime::Store) -> [TestRelay; 2] {
     let events = Arc::new(memory());
     [(); 2].map(|()| {
         let mut config = config();

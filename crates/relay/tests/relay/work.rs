@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use esker_coord_api::{DeadPage, QueueOptions};
+use esker_coord_runtime::{DeadPage, QueueOptions};
 use esker_nostr::Keys;
 use serde_json::json;
 

@@ -5,8 +5,6 @@
 
 use std::fmt;
 
-use crate::{Result, Store, internal::engine};
-
 /// A counter that would hand out a number again.
 #[derive(Debug, Clone)]
 pub struct LaggingCounter {
@@ -27,14 +25,5 @@ impl fmt::Display for LaggingCounter {
             write!(formatter, " in the stream {stream:?}")?;
         }
         write!(formatter, " is at {}, but {} is in use", self.value, self.used)
-    }
-}
-
-/// Returns the lagging counters of a store. With `repair`, it also moves them forward.
-pub async fn check_counters(store: &Store, repair: bool) -> Result<Vec<LaggingCounter>> {
-    // An engine that gives no access to its tables has nothing to check.
-    match engine(store).tables() {
-        Some(tables) => tables.check_counters(repair).await,
-        None => Ok(Vec::new()),
     }
 }

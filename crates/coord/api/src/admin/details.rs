@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Engine, Job, JobState, Phase, Queue, Result, Step, Timer,
+    Job, JobState, Phase, Step, Timer,
     queues::{checked_job::JobExtras, claim_end::Crash},
     workflows::step_attempts::StepHistory,
 };
@@ -27,7 +27,6 @@ pub const ACTIVITY_MINUTES: i64 = 1440;
 
 /// A list of a queue's jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum JobList {
     /// The live or dead jobs in a phase.
     In(Phase),
@@ -61,7 +60,6 @@ impl JobList {
 
 /// The ids in a `JobList`. An engine reads at most [`MAX_SCANNED`] jobs for it, so a long list is incomplete.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct JobScan {
     /// The ids. Done jobs come newest first, and others in no order.
     pub ids: Vec<i64>,
@@ -135,7 +133,6 @@ impl JobScan {
 
 /// The result of a search.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct FoundJobs {
     /// The queue and the id of each job.
     pub jobs: Vec<(String, i64)>,
@@ -145,7 +142,6 @@ pub struct FoundJobs {
 
 /// What the workers of a queue have done in some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct Activity {
     /// Jobs that are done.
     pub done: i64,
@@ -179,7 +175,6 @@ pub type ActivityByQueue = BTreeMap<String, Vec<(i64, Activity)>>;
 
 /// The job that has spawned another.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Parent {
     /// Its queue.
     pub queue: String,
@@ -192,7 +187,6 @@ pub struct Parent {
 /// What an engine knows about a job besides the fields of [`Job`]. Databases answer with it in JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct JobFacts {
     /// The store's time.
     pub now: i64,
@@ -232,7 +226,6 @@ impl JobFacts {
 
 /// A live, dead or done job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct JobDetails {
     /// The job. A done one has the fields of a dead one, without `died_at`.
     pub job: Job,
@@ -242,7 +235,6 @@ pub struct JobDetails {
 
 /// One reason why a job waits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Reason {
     /// A word for programs: `signal`, `sleep`, `children`, `timeout`, `expired`, `retry`, `start`, `serial_key`,
     /// `tenant`, `paused`, `concurrency`, `rate`, `claim` or `worker`.
@@ -256,7 +248,8 @@ pub struct Reason {
 }
 
 impl Reason {
-    fn new(kind: &'static str, text: impl Into<String>) -> Self {
+    /// Creates a reason.
+    pub fn new(kind: &'static str, text: impl Into<String>) -> Self {
         Self {
             kind,
             text: text.into(),
@@ -378,7 +371,7 @@ impl JobDetails {
         self.list() == JobList::In(Phase::Scheduled) && names.split('\n').any(|name| name == step)
     }
 
-    /// Why the job waits. `of_queue` is the result of [`queue_reasons`].
+    /// Why the job waits. `of_queue` is the result of `queue_reasons`.
     pub fn reasons(&self, steps: &[Step], of_queue: &[Reason]) -> Vec<Reason> {
         let Self { job, facts } = self;
         // A *pending* job is scheduled or ready. Any other job waits only if it was running and its claim has expired.
@@ -469,35 +462,6 @@ impl JobDetails {
             Reason::new("start", format!("Starts at {at}."))
         }]
     }
-}
-
-/// Why a queue holds back jobs that are ready.
-pub async fn queue_reasons(queue: &Queue) -> Result<Vec<Reason>> {
-    let settings = queue.settings().await?;
-    if settings.paused {
-        return Ok(vec![Reason::new("paused", "The queue is paused.")]);
-    }
-
-    let mut reasons = Vec::new();
-    if let Some(most) = settings.concurrency {
-        let running = queue
-            .engine
-            .scan_jobs(queue.name.clone(), JobList::In(Phase::Running));
-        if running.await?.ids.len() >= crate::clamp_limit(most) {
-            let text = format!("The queue runs {most} at a time, and all places are taken.");
-            reasons.push(Reason::new("concurrency", text));
-        }
-    }
-    if let Some(rate) = settings.rate {
-        let text = format!("The queue starts at most {} in {} s.", rate.jobs, rate.seconds);
-        reasons.push(Reason::new("rate", text));
-    }
-    Ok(reasons)
-}
-
-/// Returns the engine behind a queue, and the name that it has there.
-pub fn engine_of(queue: &Queue) -> (&dyn Engine, crate::Name) {
-    (&*queue.engine, queue.name.clone())
 }
 
 /// Formats Unix seconds. `None` if they are beyond the range of dates.

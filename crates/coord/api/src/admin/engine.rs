@@ -34,9 +34,9 @@ pub trait AdminEngine: Send + Sync {
     fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>>;
 
     /// Returns the jobs that a worker may have declined (CI-21): for each queue, the first
-    /// [`MAX_DECLINED`](crate::internal::MAX_DECLINED) by id among the scheduled jobs that
-    /// [`scan_jobs`](Self::scan_jobs) finds, if they are due within [`MAX_DECLINE_DELAY_S`](crate::internal::MAX_DECLINE_DELAY_S) and
-    /// their last error begins with [`DECLINED_PREFIX`](crate::internal::DECLINED_PREFIX).
+    /// [`MAX_DECLINED`](crate::MAX_DECLINED) by id among the scheduled jobs that
+    /// [`scan_jobs`](Self::scan_jobs) finds, if they are due within [`MAX_DECLINE_DELAY_S`](crate::MAX_DECLINE_DELAY_S) and
+    /// their last error begins with [`DECLINED_PREFIX`](crate::DECLINED_PREFIX).
     fn declined_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<DeclinedJob>>>;
 
     /// Finds the jobs of all queues that have a text as their id, key or tenant, or in their payload or error. Unless it `is_thorough`,

@@ -6,8 +6,6 @@
 
 use std::fmt;
 
-use crate::{Result, Store};
-
 /// A snapshot is old once it has reached both of these ages.
 const OLD_SECONDS: i64 = 60;
 const OLD_TRANSACTIONS: i64 = 1_000;
@@ -33,7 +31,8 @@ pub struct HeldSnapshot {
 }
 
 impl HeldSnapshot {
-    fn is_old(&self) -> bool {
+    /// Returns `true` if the snapshot deserves a warning.
+    pub fn is_old(&self) -> bool {
         match self.seconds {
             Some(seconds) => seconds >= OLD_SECONDS && self.transactions >= OLD_TRANSACTIONS,
             None => self.transactions >= OLD_TRANSACTIONS_ALONE,
@@ -49,9 +48,4 @@ impl fmt::Display for HeldSnapshot {
         }
         write!(f, "{} transactions, so deleted rows pile up", self.transactions)
     }
-}
-
-/// Returns the database's oldest snapshot, if that is old enough for a warning.
-pub async fn old_snapshot(store: &Store) -> Result<Option<HeldSnapshot>> {
-    Ok(store.0.oldest_snapshot().await?.filter(HeldSnapshot::is_old))
 }

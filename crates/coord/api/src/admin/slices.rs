@@ -1,297 +1,91 @@
-//! Bulk operations that commit in slices, so that other writers get in between (CX-16, CX-17).
+//! What an engine provides for operations in slices.
 //!
-//! An operation selects its jobs once, and keeps their ids. It then reads the sizes of the next jobs, and
-//! hands the engine as many as fit into a slice. Only that last call writes.
-//!
-//! A *slice* is the part of an operation that one transaction handles. A *redrive* makes dead jobs (those that have
-//! failed permanently) pending again, and a *purge* deletes them. A *sweep* marks expired jobs as dead. A *trim* deletes a
-//! stream's oldest events, up to an offset called the *horizon*.
-//!
-//! Jobs and events move from `unmeasured` to `measured`, and leave that only after their slice has committed.
+//! A bulk operation on many jobs or events commits in *slices*: short transactions, between which other writers can
+//! run. The caller selects the items, reads their sizes to decide how many fit into a slice, and then has the *engine*
+//! (the storage backend) change one slice at a time. A *dead* job has failed permanently or expired.
 
-pub(crate) mod engine;
-mod pacer;
+use std::ops::RangeInclusive;
 
-use std::{collections::VecDeque, fmt, sync::Arc};
+use crate::{BoxFuture, Name, Result};
 
-use self::{
-    engine::{BulkAction, ItemSize, JobSlice},
-    pacer::Pacer,
-};
-use crate::{Engine, Name, Queue, Result, Stream};
-
-/// The most jobs in a slice.
-const MAX_JOBS: usize = 250;
-
-/// The most rows in a slice: its events, or the saved workflow steps and child jobs of its jobs.
-const MAX_ROWS: u32 = 5000;
-
-/// The most bytes of payloads, errors and results in a slice.
-const MAX_BYTES: u64 = 4 << 20;
-
-/// A redrive, purge, sweep or trim that commits in slices, so that it does not hold up other writers (CX-16).
-///
-/// It covers the jobs or events that qualified when it was created, and handles each of them once. Call
-/// [`finish`](Self::finish), or [`next_slice`](Self::next_slice) in a loop to show progress. If you drop it
-/// early, the finished slices stay committed.
-#[must_use = "nothing changes until you call `finish` or `next_slice`"]
-pub struct BulkOperation {
-    engine: Arc<dyn Engine>,
-    /// The queue or the stream.
-    name: Name,
-    unmeasured: Unmeasured,
-    /// The next jobs or events, whose sizes are known.
-    measured: VecDeque<ItemSize>,
-    /// Inserts pauses between slices, in which other writers get SQLite's write lock.
-    pacer: Pacer,
-    changed: u64,
-    blocked: u64,
-    is_finished: bool,
-}
-
-/// The jobs or events whose sizes have not been read yet.
-enum Unmeasured {
-    Jobs {
-        action: BulkAction,
-        ids: VecDeque<i64>,
-        /// The time at which the jobs were selected, which becomes the start time of redriven jobs.
-        selected_at: i64,
-    },
-    Events {
-        /// The offset of the last event whose size was read.
-        after: i64,
-        /// The highest offset that the trim may delete.
-        horizon: i64,
-        trim: Trim,
-    },
-}
-
-/// The events that a trim deletes.
+/// What a bulk operation does to each of its jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trim {
-    /// Those up to and including an offset (CS-08).
-    UpTo(i64),
-    /// Those up to the lowest position that any of the stream's consumers (its named readers) has saved (CS-17).
-    Consumed,
-    /// All of them, and in the end the consumers too (CS-19).
-    WholeStream,
+pub enum BulkAction {
+    /// Makes a dead job pending (CI-02).
+    Redrive,
+    /// Deletes a dead job (CI-02).
+    Purge,
+    /// Marks an expired job as dead, or deletes a dead one whose retention is over (CQ-06).
+    Sweep,
 }
 
-impl Queue {
-    /// Prepares a [`redrive_all`](Self::redrive_all) that lets other writers in (CX-16).
-    pub async fn redrive_in_slices(&self) -> Result<BulkOperation> {
-        self.select_for(BulkAction::Redrive).await
-    }
-
-    /// Prepares a [`purge_dead`](Self::purge_dead) that lets other writers in (CX-16).
-    pub async fn purge_in_slices(&self) -> Result<BulkOperation> {
-        self.select_for(BulkAction::Purge).await
-    }
-
-    /// Prepares a [`sweep_expired`](Self::sweep_expired) that lets other writers in (CX-16).
-    pub async fn sweep_in_slices(&self) -> Result<BulkOperation> {
-        self.select_for(BulkAction::Sweep).await
-    }
-
-    async fn select_for(&self, action: BulkAction) -> Result<BulkOperation> {
-        let (mut ids, selected_at) = self.engine.select_jobs(self.name.clone(), action).await?;
-        ids.sort_unstable();
-        ids.dedup();
-
-        let unmeasured = Unmeasured::Jobs {
-            action,
-            ids: ids.into(),
-            selected_at,
-        };
-        Ok(BulkOperation::new(&self.engine, &self.name, unmeasured))
-    }
+/// The size of a job or an event.
+#[derive(Debug, Clone, Copy)]
+pub struct ItemSize {
+    /// The job's id, or the event's offset.
+    pub key: i64,
+    /// The number of rows to change: a job's saved steps and child jobs, or 1 for an event. An engine may add rows for
+    /// other costs.
+    pub rows: u64,
+    /// The bytes of its payload, its error, and the results of its steps and children.
+    pub bytes: u64,
 }
 
-impl Stream {
-    /// Prepares a [`trim_to`](Self::trim_to) that lets other writers in (CX-16). Events that are published
-    /// after this call stay, whatever the horizon is.
-    pub async fn trim_in_slices(&self, horizon: i64) -> Result<BulkOperation> {
-        prepare_trim(self, Trim::UpTo(horizon)).await
-    }
+/// The jobs of one transaction.
+#[derive(Debug, Clone)]
+pub struct JobSlice {
+    /// Their queue.
+    pub queue: Name,
+    /// What happens to them.
+    pub action: BulkAction,
+    /// Their ids, in ascending order.
+    pub ids: Vec<i64>,
+    /// The time of the selection. All redriven jobs get it as their start, which keeps them in order.
+    pub selected_at: i64,
 }
 
-/// Prepares a trim of the events that a stream has now.
-pub async fn prepare_trim(stream: &Stream, trim: Trim) -> Result<BulkOperation> {
-    let horizon = match trim {
-        Trim::UpTo(horizon) => horizon,
-        Trim::Consumed | Trim::WholeStream => i64::MAX,
-    };
-    let horizon = horizon.min(stream.newest_offset().await?);
-
-    let unmeasured = Unmeasured::Events {
-        after: 0,
-        horizon,
-        trim,
-    };
-    Ok(BulkOperation::new(&stream.engine, &stream.name, unmeasured))
+/// What a [`JobSlice`] has done.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SliceCounts {
+    /// The jobs that were redriven, purged, or marked as dead.
+    pub changed: u64,
+    /// The jobs that a redrive has left dead, because other jobs hold their unique keys.
+    pub blocked: u64,
 }
 
-impl BulkOperation {
-    fn new(engine: &Arc<dyn Engine>, name: &Name, unmeasured: Unmeasured) -> Self {
-        Self {
-            engine: Arc::clone(engine),
-            name: name.clone(),
-            unmeasured,
-            measured: VecDeque::new(),
-            pacer: Pacer::default(),
-            changed: 0,
-            blocked: 0,
-            is_finished: false,
-        }
-    }
+/// The storage behind a `BulkOperation`.
+pub trait SliceEngine: Send + Sync {
+    /// True if a write makes all other writers wait, so that they need pauses.
+    fn has_single_writer(&self) -> bool;
 
-    /// Commits all remaining slices, and returns the final value of [`changed`](Self::changed).
-    pub async fn finish(&mut self) -> Result<u64> {
-        while self.next_slice().await? {}
-        Ok(self.changed)
-    }
+    /// Returns the ids of the jobs that qualify in one snapshot, and its time. The ids may have any order,
+    /// and duplicates.
+    fn select_jobs(&self, queue: Name, action: BulkAction) -> BoxFuture<'_, Result<(Vec<i64>, i64)>>;
 
-    /// Commits the next slice, or returns `false` if none is left. On SQLite, it may pause first.
-    ///
-    /// After an error or a dropped future, the next call repeats the slice. If that slice was committed
-    /// after all (CX-07, CX-10), the counts lack it.
-    pub async fn next_slice(&mut self) -> Result<bool> {
-        if self.is_finished {
-            return Ok(false);
-        }
-        if self.measured.is_empty() {
-            self.measured = self.measure_next().await?.into();
-        }
-        let keys = fitting_keys(&self.measured);
-        if keys.is_empty() {
-            if let Unmeasured::Events {
-                trim: Trim::WholeStream,
-                ..
-            } = self.unmeasured
-            {
-                // The consumers go together with the last events. Otherwise one could read an event again.
-                self.changed += self.engine.delete_stream(self.name.clone()).await?;
-            }
-            self.is_finished = true;
-            return Ok(false);
-        }
+    /// Returns a size for each of these ascending ids, in their order, even if the job is gone.
+    fn job_sizes(&self, action: BulkAction, ids: Vec<i64>) -> BoxFuture<'_, Result<Vec<ItemSize>>>;
 
-        if self.engine.has_single_writer() {
-            self.pacer.wait().await;
-        }
-        let length = keys.len();
-        self.commit(keys).await?;
-        self.measured.drain(..length);
-        // `commit` lowers the horizon if a consumer is behind it. The events after the new horizon must stay.
-        if let Unmeasured::Events { horizon, .. } = self.unmeasured {
-            self.measured.retain(|event| event.key <= horizon);
-        }
-        Ok(true)
-    }
+    /// Applies the action to those jobs of the slice that still qualify, in one transaction.
+    fn change_jobs(&self, slice: JobSlice) -> BoxFuture<'_, Result<SliceCounts>>;
 
-    /// The number of jobs or events that were redriven or deleted so far. For a sweep, it is the number of
-    /// jobs that were marked as dead.
-    pub fn changed(&self) -> u64 {
-        self.changed
-    }
+    /// Returns the sizes of a stream's first `limit` events after the offset `after`, up to and including the offset
+    /// `horizon`. An *offset* is an event's position in its stream.
+    fn event_sizes(
+        &self,
+        stream: Name,
+        after: i64,
+        horizon: i64,
+        limit: u32,
+    ) -> BoxFuture<'_, Result<Vec<ItemSize>>>;
 
-    /// The number of jobs that a redrive has left dead so far, because other jobs have their unique keys.
-    pub fn blocked(&self) -> u64 {
-        self.blocked
-    }
+    /// Deletes these events, which are the stream's oldest, and returns their number.
+    fn trim_slice(&self, stream: Name, offsets: RangeInclusive<i64>) -> BoxFuture<'_, Result<u64>>;
 
-    /// The number of jobs that are still to be handled. It is `None` for a trim.
-    pub fn remaining(&self) -> Option<u64> {
-        match &self.unmeasured {
-            Unmeasured::Jobs { ids, .. } => Some((ids.len() + self.measured.len()) as u64),
-            Unmeasured::Events { .. } => None,
-        }
-    }
-
-    /// Takes the next items out of `unmeasured`, and returns their sizes. The result is empty at the end.
-    async fn measure_next(&mut self) -> Result<Vec<ItemSize>> {
-        match &mut self.unmeasured {
-            Unmeasured::Jobs { ids, .. } if ids.is_empty() => Ok(Vec::new()),
-            Unmeasured::Jobs { action, ids, .. } => {
-                let next = ids.iter().copied().take(MAX_JOBS).collect();
-                let sizes = self.engine.job_sizes(*action, next).await?;
-                ids.drain(..sizes.len());
-                Ok(sizes)
-            }
-            Unmeasured::Events { after, horizon, .. } => {
-                let stream = self.name.clone();
-                let sizes = self
-                    .engine
-                    .event_sizes(stream, *after, *horizon, MAX_ROWS)
-                    .await?;
-                *after = sizes.last().map_or(*after, |last| last.key);
-                Ok(sizes)
-            }
-        }
-    }
-
-    /// Applies the operation to one slice. `keys` has its job ids or event offsets in ascending order, and is not
-    /// empty.
-    async fn commit(&mut self, keys: Vec<i64>) -> Result<()> {
-        let offsets = keys[0]..=keys[keys.len() - 1];
-        match self.unmeasured {
-            Unmeasured::Jobs {
-                action, selected_at, ..
-            } => {
-                let slice = JobSlice {
-                    queue: self.name.clone(),
-                    action,
-                    ids: keys,
-                    selected_at,
-                };
-                let counts = self.engine.change_jobs(slice).await?;
-                self.changed += counts.changed;
-                self.blocked += counts.blocked;
-            }
-            Unmeasured::Events {
-                ref mut horizon,
-                trim: Trim::Consumed,
-                ..
-            } => {
-                // Each slice checks the consumers itself, because one can be added or moved back meanwhile.
-                let (deleted, consumed) = self
-                    .engine
-                    .trim_consumed_slice(self.name.clone(), offsets)
-                    .await?;
-                self.changed += deleted;
-                *horizon = consumed.min(*horizon);
-            }
-            Unmeasured::Events { .. } => {
-                self.changed += self.engine.trim_slice(self.name.clone(), offsets).await?;
-            }
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Debug for BulkOperation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BulkOperation")
-            .field("name", &self.name)
-            .field("changed", &self.changed)
-            .field("remaining", &self.remaining())
-            .finish_non_exhaustive()
-    }
-}
-
-/// Returns the keys of the first items that fit into a slice. An item that is too large goes alone.
-fn fitting_keys(items: &VecDeque<ItemSize>) -> Vec<i64> {
-    let mut keys = Vec::new();
-    let mut rows = 0;
-    let mut bytes = 0;
-
-    for item in items {
-        rows += item.rows;
-        bytes += item.bytes;
-        if !keys.is_empty() && (rows > u64::from(MAX_ROWS) || bytes > MAX_BYTES) {
-            break;
-        }
-        keys.push(item.key);
-    }
-    keys
+    /// Like [`trim_slice`](Self::trim_slice), but keeps the events after the lowest offset of the stream's
+    /// consumers, which is 0 if it has none (CS-17). Returns the number of deleted events, and that offset.
+    fn trim_consumed_slice(
+        &self,
+        stream: Name,
+        offsets: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<(u64, i64)>>;
 }

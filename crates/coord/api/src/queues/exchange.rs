@@ -104,7 +104,7 @@ pub struct RiskyJob {
 impl RiskyJob {
     /// The longest time for which this job waits for other handlers to end. The wait needs a limit, because one of
     /// those handlers may itself wait for this job.
-    pub(crate) fn longest_wait(self) -> Duration {
+    pub fn longest_wait(self) -> Duration {
         Duration::from_secs(self.visibility_timeout_s.unsigned_abs()).min(LONGEST_SLEEP)
     }
 }

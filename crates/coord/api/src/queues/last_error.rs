@@ -6,5 +6,5 @@ pub const MAX_ATTEMPTS: &str = "max attempts exceeded";
 pub const FAILED: &str = "failed";
 /// The job expired before it was claimed.
 pub const EXPIRED: &str = "expired";
-/// The handler took longer than its [timeout](crate::Attempt::set_timeout).
+/// The handler took longer than its timeout.
 pub const TIMED_OUT: &str = "timed out";

@@ -1,6 +1,6 @@
 //! Lists of a queue's jobs (CI-03).
 
-use crate::{DeadPage, Job, JobState, Queue, Result};
+use crate::{Job, JobState};
 
 /// The states in which an [inspection](crate::QueueInspection) counts jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Phase {
     }
 }
 
-/// Selects a page of jobs for [`Queue::jobs`]. The default is the first 100 that are not dead.
+/// Selects a page of jobs for `Queue::jobs`. The default is the first 100 that are not dead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobPage {
@@ -91,14 +91,18 @@ impl JobPage {
     }
 }
 
-impl Queue {
-    /// Returns a page of jobs, ordered by id (CI-03). Like an inspection, it may read through all live jobs.
-    pub async fn jobs(&self, page: JobPage) -> Result<Vec<Job>> {
-        let JobPage { phase, after, limit } = page;
-        // `dead_jobs` also returns the empty page for a limit that is not positive.
-        if limit <= 0 || phase == Some(Phase::Dead) {
-            return self.dead_jobs(DeadPage { after, limit }).await;
-        }
-        self.engine.live_jobs(self.name.clone(), page).await
+/// Selects a page of dead jobs (CI-02). The default is the first 100.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeadPage {
+    /// Only jobs with an id greater than this are returned. 0 starts at the beginning.
+    pub after: i64,
+    /// The maximum number of jobs to return. A zero or negative limit returns none. A page may be shorter if the
+    /// payloads are large (CX-05), so only an empty page marks the end.
+    pub limit: i64,
+}
+
+impl Default for DeadPage {
+    fn default() -> Self {
+        Self { after: 0, limit: 100 }
     }
 }

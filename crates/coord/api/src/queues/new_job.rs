@@ -159,7 +159,7 @@ impl NewJob {
         self
     }
 
-    /// Counts the attempts for each [step](crate::Attempt::step) instead of the whole job (CP-11). Saving a step resets
+    /// Counts the attempts for each step instead of the whole job (CP-11). Saving a step resets
     /// the count, and the current run becomes the first attempt of the next step.
     #[must_use]
     pub fn attempts_per_step(mut self) -> Self {
@@ -167,7 +167,7 @@ impl NewJob {
         self
     }
 
-    /// In a [schedule](crate::Store::schedule) that has missed several due times, enqueues the job only for the latest
+    /// In a schedule that has missed several due times, enqueues the job only for the latest
     /// of them (CD-05). By default, up to 64 get a job. This has no effect outside of schedules.
     #[must_use]
     pub fn latest_only(mut self) -> Self {

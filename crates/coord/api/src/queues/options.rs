@@ -7,7 +7,7 @@ use crate::{Error, Result};
 /// Options for a queue's jobs.
 ///
 /// Each job keeps the options that its queue had when it was enqueued, so a change affects only later jobs.
-/// [`Store::queue`](crate::Store::queue) rejects zero and negative values (CX-05). The methods round a duration up to
+/// `Store::queue` rejects zero and negative values (CX-05). The methods round a duration up to
 /// whole seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueOptions {
@@ -62,7 +62,8 @@ impl QueueOptions {
         self
     }
 
-    pub(crate) fn check(&self) -> Result<()> {
+    #[doc(hidden)]
+    pub fn check(&self) -> Result<()> {
         positive("visibility_timeout_s", self.visibility_timeout_s)?;
         positive("max_attempts", self.max_attempts)?;
         positive("backoff_base_s", self.backoff_base_s)?;
@@ -77,7 +78,7 @@ pub fn clamp_limit(n: i64) -> usize {
 }
 
 /// Refuses a value that is zero or negative.
-pub(crate) fn positive(option: &'static str, value: i64) -> Result<()> {
+pub fn positive(option: &'static str, value: i64) -> Result<()> {
     if value > 0 {
         return Ok(());
     }
@@ -85,7 +86,7 @@ pub(crate) fn positive(option: &'static str, value: i64) -> Result<()> {
 }
 
 /// Refuses a ttl that is too short for renewals. Times are whole seconds, so a ttl of 1 may expire at once.
-pub(crate) fn renewable(option: &'static str, ttl: i64) -> Result<()> {
+pub fn renewable(option: &'static str, ttl: i64) -> Result<()> {
     if ttl > 1 {
         return Ok(());
     }
@@ -93,7 +94,7 @@ pub(crate) fn renewable(option: &'static str, ttl: i64) -> Result<()> {
 }
 
 /// Rounds a duration up to the whole seconds that a store works with.
-pub(crate) fn ceil_seconds(duration: Duration) -> i64 {
+pub fn ceil_seconds(duration: Duration) -> i64 {
     let seconds = i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
     seconds.saturating_add((duration.subsec_nanos() > 0).into())
 }

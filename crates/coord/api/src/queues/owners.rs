@@ -15,11 +15,11 @@ use crate::{Gate, QueueSettings, SettingsChange, schedules::schedule::ScheduleOp
 
 /// The owner that represents all apps without a name. Such an app is warned of entries that it no longer declares, but
 /// cannot remove them.
-pub(crate) const UNNAMED: &str = "";
+pub const UNNAMED: &str = "";
 
 /// Adds an app to the owners of an entry. It takes the place of the unnamed app, which may be the same app
 /// before it was given a name.
-pub(crate) fn add_owner(owners: &mut BTreeSet<String>, app: &str) {
+pub fn add_owner(owners: &mut BTreeSet<String>, app: &str) {
     owners.remove(UNNAMED);
     owners.insert(app.to_owned());
 }
@@ -27,7 +27,6 @@ pub(crate) fn add_owner(owners: &mut BTreeSet<String>, app: &str) {
 /// A setting that an app can declare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Setting {
     /// [`QueueSettings::concurrency`].
     Concurrency,
@@ -50,7 +49,8 @@ impl Setting {
         Self::KeepDead,
     ];
 
-    pub(crate) fn as_str(self) -> &'static str {
+    /// The name in a declaration, and in the stored owners.
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Concurrency => "concurrency",
             Self::Rate => "rate",
@@ -60,14 +60,15 @@ impl Setting {
         }
     }
 
-    pub(crate) fn named_in(change: &SettingsChange) -> impl Iterator<Item = Self> {
+    /// The settings that a change sets.
+    pub fn named_in(change: &SettingsChange) -> impl Iterator<Item = Self> {
         Self::ALL
             .into_iter()
             .filter(move |setting| setting.is_named_in(change))
     }
 
     /// Returns whether `change` sets or removes this setting.
-    pub(crate) fn is_named_in(self, change: &SettingsChange) -> bool {
+    pub fn is_named_in(self, change: &SettingsChange) -> bool {
         match self {
             Self::Concurrency => change.concurrency.is_some(),
             Self::Rate => change.rate.is_some(),
@@ -78,7 +79,7 @@ impl Setting {
     }
 
     /// Its value, or null for the default.
-    pub(crate) fn value(self, settings: &QueueSettings) -> Value {
+    pub fn value(self, settings: &QueueSettings) -> Value {
         match self {
             Self::Concurrency => json!(settings.concurrency),
             Self::Rate => json!(settings.rate),
@@ -89,7 +90,7 @@ impl Setting {
     }
 
     /// Formats a [value](Self::value) as `esker queue configure` takes it.
-    pub(crate) fn format(self, value: &Value) -> String {
+    pub fn format(self, value: &Value) -> String {
         match (self, value) {
             (Self::Fair, Value::Null) => "false".to_owned(),
             (Self::KeepDead, Value::Null) => "forever".to_owned(),
@@ -115,7 +116,6 @@ impl Setting {
 
 /// A change of a queue's settings and of their owners.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum SettingsEdit {
     /// An operator's change. It overrides the declarations of the settings that it names, which then have no owner.
     Configure(SettingsChange),
@@ -205,20 +205,20 @@ impl SettingOwners {
     }
 
     /// Returns `true` if an operator has overridden the setting, or if it has no owner and is not at its default.
-    pub(crate) fn is_set_by_operator(&self, setting: Setting, settings: &QueueSettings) -> bool {
+    pub fn is_set_by_operator(&self, setting: Setting, settings: &QueueSettings) -> bool {
         self.overridden.contains_key(&setting)
             || !(self.owned.contains_key(&setting) || setting.value(settings).is_null())
     }
 
     /// Returns the settings that an operator has taken over, with their declared values.
-    pub(crate) fn overridden(&self) -> impl Iterator<Item = (Setting, &Value)> {
+    pub fn overridden(&self) -> impl Iterator<Item = (Setting, &Value)> {
         self.overridden
             .iter()
             .map(|(setting, declared)| (*setting, &declared.value))
     }
 
     /// Returns the settings that this app owns.
-    pub(crate) fn of_app(&self, app: &str) -> Vec<Setting> {
+    pub fn of_app(&self, app: &str) -> Vec<Setting> {
         let own = self.owned.iter().filter(|(_, owned)| owned.apps.contains(app));
         own.map(|(setting, _)| *setting).collect()
     }
@@ -233,7 +233,6 @@ fn members(options: Option<&str>) -> Map<String, Value> {
 
 /// The entries of a store that can have owners.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Owners {
     /// The settings of each queue that has any.
     pub queues: BTreeMap<String, (QueueSettings, SettingOwners)>,

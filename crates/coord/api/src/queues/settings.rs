@@ -16,11 +16,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    options::{ceil_seconds, clamp_limit},
-    owners::SettingsEdit,
-};
-use crate::{Error, Name, Queue, Result, Store};
+use super::options::{ceil_seconds, clamp_limit};
+use crate::{Error, Result};
 
 /// The most jobs that one claim of a fair queue moves behind the other ready jobs (CQ-14). Each such move is a *turn*.
 pub const MAX_TURNS_PER_CLAIM: usize = 1000;
@@ -56,7 +53,8 @@ pub struct QueueSettings {
 
 impl QueueSettings {
     /// Returns `true` if any of the `keep_*` periods is set, so that workers have old rows to delete.
-    pub(crate) fn has_retention(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_retention(&self) -> bool {
         self.keep_done_s
             .or(self.keep_dead_s)
             .or(self.keep_journal_s)
@@ -122,7 +120,7 @@ impl Rate {
     }
 }
 
-/// A change of a queue's settings, for [`Queue::configure`]. Settings that it does not name stay as they are.
+/// A change of a queue's settings, for `Queue::configure`. Settings that it does not name stay as they are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[expect(clippy::option_option, reason = "a limit is left alone, removed or set")]
 pub struct SettingsChange {
@@ -219,7 +217,7 @@ impl SettingsChange {
         }
     }
 
-    /// Lets running workers trim the changes in the [journal](Queue::keep_journal) after this long (CQ-17).
+    /// Lets running workers trim the changes in the journal after this long (CQ-17).
     /// `None` keeps them.
     #[must_use]
     pub fn keep_journal(self, retention: impl Into<Option<Duration>>) -> Self {
@@ -230,7 +228,8 @@ impl SettingsChange {
     }
 
     /// Fails if a number that this change sets is out of range. A retention may be up to 100 years.
-    pub(crate) fn check(&self) -> Result<()> {
+    #[doc(hidden)]
+    pub fn check(&self) -> Result<()> {
         let within = |option, value: i64, most| {
             let reason = || Error::option(option, format!("it must be from 1 to {most}, not {value}"));
             (1..=most).contains(&value).then_some(()).ok_or_else(reason)
@@ -258,7 +257,7 @@ impl SettingsChange {
     }
 }
 
-/// What operators have changed in a store, from [`Store::controls`].
+/// What operators have changed in a store, from `Store::controls`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[non_exhaustive]
 pub struct Controls {
@@ -287,7 +286,6 @@ impl Controls {
 /// place 0 of second 0, place 1 of second 1, place 0 of second 3, and so on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Gate {
     /// The settings.
     pub settings: QueueSettings,
@@ -383,61 +381,6 @@ impl Gate {
             .map(|deadline| deadline.saturating_add(1));
         let slot = self.settings.rate.map(|_| self.slot_second);
         (!self.settings.paused).then(|| free.into_iter().chain(slot).fold(at, i64::max))
-    }
-}
-
-impl Queue {
-    /// Changes the queue's settings for all processes, and returns them (CQ-11). They bind every claim that starts
-    /// after this returns. An app can call it at each start: a pause stays, unless the change names it.
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # use esker_coord_api::{Queue, Result, SettingsChange};
-    /// # async fn run(mails: Queue) -> Result<()> {
-    /// mails.configure(SettingsChange::new().concurrency(20).rate_per(100, Duration::from_mins(1))).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn configure(&self, change: SettingsChange) -> Result<QueueSettings> {
-        change.check()?;
-        self.engine
-            .edit_settings(self.name.clone(), SettingsEdit::Configure(change))
-            .await
-    }
-
-    /// Stops giving out jobs, on all hosts. Enqueues and claimed jobs go on.
-    pub async fn pause(&self) -> Result<()> {
-        self.configure(SettingsChange::new().paused(true)).await.map(drop)
-    }
-
-    /// Ends a [pause](Self::pause).
-    pub async fn resume(&self) -> Result<()> {
-        self.configure(SettingsChange::new().paused(false))
-            .await
-            .map(drop)
-    }
-
-    /// Returns the queue's settings.
-    pub async fn settings(&self) -> Result<QueueSettings> {
-        Ok(self.engine.controls().await?.of_queue(self.name()))
-    }
-}
-
-impl Store {
-    /// Stops a schedule from firing, and returns whether it exists (CD-04). It stays paused when it is added again.
-    pub async fn pause_schedule(&self, name: &str) -> Result<bool> {
-        self.0.pause_schedule(Name::new(name)?, true).await
-    }
-
-    /// Lets a paused schedule fire again from its next due time on, and returns whether it exists. Missed due times get
-    /// no job.
-    pub async fn resume_schedule(&self, name: &str) -> Result<bool> {
-        self.0.pause_schedule(Name::new(name)?, false).await
-    }
-
-    /// Returns the settings of all queues, and the paused schedules.
-    pub async fn controls(&self) -> Result<Controls> {
-        self.0.controls().await
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn current() -> Option<String> {
 }
 
 /// Makes a span the child of the one in which its job was enqueued.
-pub(crate) fn follow(span: &Span, context: Option<&str>) {
+pub fn follow(span: &Span, context: Option<&str>) {
     if let Some(context) = context {
         let headers = HashMap::from([(PARENT.to_owned(), context.to_owned())]);
         let parent = TraceContextPropagator::new().extract(&headers);

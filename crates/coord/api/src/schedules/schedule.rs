@@ -7,84 +7,13 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Budget, CatchUp, CheckedJob, Error, Name, NewJob, Queue, Result, Spec, Store,
+    Budget, CatchUp, CheckedJob, Error, Name, NewJob, QueueOptions, Result, Spec,
     queues::checked_job::JobExtras,
 };
 
 /// The number of jobs after which a transaction stops firing further schedules. A schedule is always fired in full,
 /// because a partly fired one could lose its oldest boundaries to newer ones.
 pub const MAX_FIRED: usize = 1024;
-
-/// A handle to a schedule, returned by [`Store::schedule`]. Dropping it has no effect on the schedule.
-#[derive(Clone)]
-pub struct Schedule {
-    store: Store,
-    name: Name,
-    next: i64,
-}
-
-impl Schedule {
-    pub(crate) fn new(store: Store, name: Name, next: i64) -> Self {
-        Self { store, name, next }
-    }
-
-    /// The schedule's name.
-    pub fn name(&self) -> &str {
-        self.name.as_str()
-    }
-
-    /// Returns the next boundary in unix seconds, as of the call that created this handle. Adding an unchanged
-    /// schedule again keeps its next boundary (CD-03).
-    pub fn next_at(&self) -> i64 {
-        self.next
-    }
-
-    /// Removes the schedule and returns whether it existed, like [`Store::unschedule`].
-    pub async fn remove(&self) -> Result<bool> {
-        self.store.unschedule(self.name()).await
-    }
-}
-
-impl Queue {
-    /// Creates or updates the named schedule, which enqueues jobs in this queue with the queue's options. See
-    /// [`Store::schedule`].
-    pub async fn schedule(&self, name: &str, spec: &str, job: impl Into<NewJob>) -> Result<Schedule> {
-        self.schedule_for(BTreeSet::new(), name, spec, job.into()).await
-    }
-
-    /// Like [`schedule`](Self::schedule), and records the names of the apps whose code declares the schedule, as its
-    /// owners (CD-06).
-    pub(crate) async fn schedule_for(
-        &self,
-        apps: BTreeSet<String>,
-        name: &str,
-        spec: &str,
-        job: NewJob,
-    ) -> Result<Schedule> {
-        let name = Name::new(name)?;
-        let spec = spec.parse()?;
-
-        let options = ScheduleOptions {
-            latest_only: job.latest_only,
-            declared_by: apps,
-        };
-        let job = job.check(self.options())?;
-        if job.extras.idempotency_key.is_some() {
-            let reason = "a schedule cannot have one, because its later jobs would be repeats";
-            return Err(Error::option("idempotency_key", reason));
-        }
-
-        let schedule = CheckedSchedule {
-            name: name.clone(),
-            spec,
-            queue: self.name.clone(),
-            job,
-            options,
-        };
-        let next = self.engine.schedule(schedule).await?;
-        Ok(Schedule::new(Store::on(self.engine.clone()), name, next))
-    }
-}
 
 /// A schedule as an engine stores it, with a validated job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,6 +71,37 @@ impl ScheduleOptions {
 }
 
 impl CheckedSchedule {
+    /// Validates a schedule for a queue with these options. `apps` are those whose code declares it (CD-06).
+    pub fn new(
+        name: &str,
+        spec: &str,
+        queue: Name,
+        queue_options: QueueOptions,
+        job: NewJob,
+        apps: BTreeSet<String>,
+    ) -> Result<Self> {
+        let name = Name::new(name)?;
+        let spec = spec.parse()?;
+
+        let options = ScheduleOptions {
+            latest_only: job.latest_only,
+            declared_by: apps,
+        };
+        let job = job.check(queue_options)?;
+        if job.extras.idempotency_key.is_some() {
+            let reason = "a schedule cannot have one, because its later jobs would be repeats";
+            return Err(Error::option("idempotency_key", reason));
+        }
+
+        Ok(Self {
+            name,
+            spec,
+            queue,
+            job,
+            options,
+        })
+    }
+
     /// Returns the boundaries that fire at `now` and the first future one, given that `next` is the first boundary that
     /// has not fired. It enqueues nothing, but deducts the jobs and their payloads from `budget`, the remaining
     /// capacity of the caller's transaction.

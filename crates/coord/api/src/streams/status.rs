@@ -4,14 +4,16 @@
 //! position of the last event that it has handled. After a batch fails, its events are retried one at a time, which
 //! *narrows* the failure to one event.
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, Store};
+use crate::{LocalName, Name};
 
 /// The most consumers that a page or the metrics show.
 pub const MAX_LISTED_CONSUMERS: u32 = 100;
 
-/// A batch that the handler of a [consumer](crate::Worker::consumer) has failed on (CS-15).
+/// A batch that the handler of a consumer has failed on (CS-15).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ConsumerFailure {
@@ -30,6 +32,19 @@ pub struct ConsumerFailure {
 }
 
 impl ConsumerFailure {
+    /// A failure of a batch, whose error is still empty.
+    #[doc(hidden)]
+    pub fn new(stream: &Name, consumer: &LocalName, offsets: RangeInclusive<i64>, attempt: i64) -> Self {
+        Self {
+            stream: stream.to_string(),
+            consumer: consumer.to_string(),
+            first_offset: *offsets.start(),
+            last_offset: *offsets.end(),
+            attempt,
+            error: String::new(),
+        }
+    }
+
     /// Reads the stored form. A damaged one counts as none, because the next attempt replaces it.
     #[doc(hidden)]
     pub fn from_json(json: &str) -> Option<Self> {
@@ -77,12 +92,4 @@ impl ConsumerStatus {
     pub fn lock_name(&self) -> Name {
         Name::consumer_lock(&self.stream, &self.name)
     }
-}
-
-/// Returns the consumers that need attention most, in that order.
-pub async fn slowest_consumers(store: &Store) -> crate::Result<Vec<ConsumerStatus>> {
-    store
-        .0
-        .consumer_statuses(ConsumerQuery::Slowest, MAX_LISTED_CONSUMERS)
-        .await
 }

@@ -1,9 +1,10 @@
 //! Changes that commit with a transaction, the store's own or one of an application (CT-01, CJ-01).
 
+use std::fmt;
+
 use crate::{
     CheckedJob, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent, NewJob, Payload,
-    QueueOptions, ReadFrom, Result, SavedOffset, StreamEvent,
-    queues::{options::clamp_limit, outbox},
+    QueueOptions, ReadFrom, Result, SavedOffset, StreamEvent, clamp_limit,
 };
 
 /// Changes that commit with a transaction, and reads that include them.
@@ -20,9 +21,15 @@ pub(crate) enum Within<'t> {
     Joined(Box<dyn EngineEffects + 't>),
 }
 
-impl Effects<'_> {
+impl<'t> Effects<'t> {
+    /// The effects of a transaction that an engine has joined.
+    #[doc(hidden)]
+    pub fn joined(effects: Box<dyn EngineEffects + 't>) -> Self {
+        Self(Within::Joined(effects))
+    }
+
     /// Enqueues a job with the default queue options (CT-04) and returns its id. To use the options of a queue
-    /// handle, call [`Queue::enqueue_in`](crate::Queue::enqueue_in).
+    /// handle, call `Queue::enqueue_in`.
     pub async fn enqueue(&mut self, queue: &str, job: impl Into<NewJob>) -> Result<i64> {
         let ids = self.enqueue_batch(queue, [job]).await?;
         Ok(ids[0])
@@ -41,7 +48,7 @@ impl Effects<'_> {
     /// Enqueues a job in an *outbox*, a queue of deliveries to external systems, and returns its id. The job gets the
     /// fixed outbox options (CO-01).
     pub async fn outbox_enqueue(&mut self, outbox: &str, delivery: impl Into<NewJob>) -> Result<i64> {
-        let queue = outbox::queue_name(&Name::new(outbox)?);
+        let queue = Name::outbox_queue(&Name::new(outbox)?);
         let ids = self.store(&queue, QueueOptions::OUTBOX, [delivery]).await?;
         Ok(ids[0])
     }
@@ -165,7 +172,8 @@ impl Effects<'_> {
     }
 
     /// Validates the jobs, enqueues them with these queue options, and returns their ids.
-    pub(crate) async fn store(
+    #[doc(hidden)]
+    pub async fn store(
         &mut self,
         queue: &Name,
         options: QueueOptions,
@@ -186,10 +194,17 @@ impl Effects<'_> {
         }
     }
 
-    pub(crate) fn engine(&mut self) -> &mut dyn EngineEffects {
+    #[doc(hidden)]
+    pub fn engine(&mut self) -> &mut dyn EngineEffects {
         match &mut self.0 {
             Within::Own(transaction) => &mut **transaction,
             Within::Joined(effects) => &mut **effects,
         }
+    }
+}
+
+impl fmt::Debug for Effects<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Effects").finish_non_exhaustive()
     }
 }

@@ -8,8 +8,6 @@
 //! with hex-encoded payloads. This module has the JSON forms that engines pass to their statements (`JobToStore`,
 //! `EventToStore`, `ClaimToEnd`) and read back (`StoredJob`, `StoredEvent`, `StoredOffset`).
 
-mod blocking;
-
 use std::{borrow::Cow, error};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

@@ -5,6 +5,7 @@
 
 use std::{
     any::Any,
+    fmt,
     ops::{Deref, DerefMut},
 };
 
@@ -76,5 +77,11 @@ impl Deref for Transaction {
 impl DerefMut for Transaction {
     fn deref_mut(&mut self) -> &mut Self::Target {
         &mut self.0
+    }
+}
+
+impl fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction").finish_non_exhaustive()
     }
 }

@@ -24,7 +24,7 @@ pub fn queue(name: &Name) -> Channel {
 
 /// The channel on which a worker announces that this queue has nothing to do (CW-10). It sorts before
 /// [`queue`], so of two notifications that are sent together, the announcement arrives first.
-pub(crate) fn idle(queue: &Name) -> Channel {
+pub fn idle(queue: &Name) -> Channel {
     Channel::new(format!("{RESERVED}idle:{queue}"))
 }
 

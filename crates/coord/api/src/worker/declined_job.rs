@@ -41,7 +41,6 @@ pub struct DeclinedJob {
 
 /// The wait of a job for another worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WorkerWait {
     /// The job's id.
     pub job: i64,
@@ -53,7 +52,7 @@ pub struct WorkerWait {
 
 impl DeclinedJob {
     /// Returns the job's current wait, or `None` if its last error is left over from an earlier one.
-    pub(super) fn wait(&self) -> Option<WorkerWait> {
+    pub fn wait(&self) -> Option<WorkerWait> {
         let (first, latest) = parse_refusals(&self.last_error)?;
         let (_, reason) = first_line(&self.last_error).split_once(": ")?;
         is_next_offer(self.run_at, latest).then(|| WorkerWait {
@@ -65,7 +64,7 @@ impl DeclinedJob {
 }
 
 /// Returns the last error of a claimed job that is refused now, in a wait that lasts until `end`.
-pub(super) fn refusal_text(job: &Job, reason: &str, end: i64) -> Option<String> {
+pub fn refusal_text(job: &Job, reason: &str, end: i64) -> Option<String> {
     let now = job.claimed_at?;
     // Keep the time of the first refusal if this one continues the same wait.
     let first = job
@@ -99,12 +98,13 @@ fn parse_time(text: &str) -> Option<i64> {
     text.parse().ok().map(Timestamp::as_second)
 }
 
-pub(super) fn first_line(text: &str) -> &str {
+/// The part of a reason that is stored.
+pub fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
 /// Returns the end of the wait that a declined job's last error records.
-pub(super) fn parse_end(last_error: &str) -> Option<i64> {
+pub fn parse_end(last_error: &str) -> Option<i64> {
     let (time, _) = last_error.strip_prefix(DECLINED_PREFIX)?.split_once(": ")?;
     parse_time(time)
 }

@@ -22,23 +22,23 @@ use crate::Step;
 pub const RESULT_STEP: &str = "(result)";
 
 /// The step that holds a job's first warning about changed code.
-pub(crate) const CHANGE_NOTE: &str = "(changed)";
+pub const CHANGE_NOTE: &str = "(changed)";
 
 const PATCH_SUFFIX: &str = " (patch)";
 const MISSING_PATCH_SUFFIX: &str = " (patch missing)";
 
 /// Returns the name of the step that records whether a patch applies.
-pub(crate) fn patch_note(patch: &str) -> String {
+pub fn patch_note(patch: &str) -> String {
     format!("{patch}{PATCH_SUFFIX}")
 }
 
 /// Returns the name of the step that holds the warning of a worker whose code lacks a patch.
-pub(crate) fn missing_patch_note(patch: &str) -> String {
+pub fn missing_patch_note(patch: &str) -> String {
     format!("{patch}{MISSING_PATCH_SUFFIX}")
 }
 
 /// If a step is the note of a patch, returns the patch's name and whether it applies to the job.
-pub(crate) fn decode_patch(step: &Step) -> Option<(&str, bool)> {
+pub fn decode_patch(step: &Step) -> Option<(&str, bool)> {
     let patch = step.name.strip_suffix(PATCH_SUFFIX)?;
     Some((patch, step.unasked_value()?.decode().ok()?))
 }

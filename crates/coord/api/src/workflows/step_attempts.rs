@@ -25,13 +25,13 @@ use super::replay_notes::replay_warning;
 use crate::{Step, Timer};
 
 /// The longest name of a workflow's step. It leaves space for the suffixes.
-pub(crate) const MAX_NAME_BYTES: usize = 160;
+pub const MAX_NAME_BYTES: usize = 160;
 
 /// The longest message of an error that Rust saves, in bytes.
 const MAX_MESSAGE_BYTES: usize = 8000;
 
 /// Returns the stored name of an attempt. The numbers start at 1, and continue after a redrive.
-pub(crate) fn attempt_name(step: &str, number: i64) -> String {
+pub fn attempt_name(step: &str, number: i64) -> String {
     if number == 1 {
         step.to_owned()
     } else {
@@ -40,7 +40,7 @@ pub(crate) fn attempt_name(step: &str, number: i64) -> String {
 }
 
 /// Returns the stored name of the sleep that follows an attempt.
-pub(crate) fn backoff_name(step: &str, number: i64) -> String {
+pub fn backoff_name(step: &str, number: i64) -> String {
     format!("{step} (back-off {number})")
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn backoff_name(step: &str, number: i64) -> String {
 /// - If the job runs in a child process of its own, the worker outlives it. `OwnProcess` is written before the work,
 ///   and `Crashed` if the child dies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AttemptNote {
+pub enum AttemptNote {
     /// The attempt's error has ended the job.
     Fatal,
     /// The job was redriven after that fatal error. The storage engines write this note as part of the redrive.
@@ -80,7 +80,7 @@ pub(crate) enum AttemptNote {
 
 impl AttemptNote {
     /// Returns the stored name of this note about an attempt.
-    pub(crate) fn name(self, attempt: &str) -> String {
+    pub fn name(self, attempt: &str) -> String {
         match self {
             Self::Fatal => format!("{attempt} (fatal)"),
             Self::Redriven => format!("{attempt} (redriven)"),
@@ -95,7 +95,7 @@ impl AttemptNote {
     }
 
     /// If a stored step is a note, returns it with the name of its attempt.
-    pub(crate) fn decode(step: &Step) -> Option<(Self, &str)> {
+    pub fn decode(step: &Step) -> Option<(Self, &str)> {
         // A note has the value `true`, and the handler has never received it. That tells it from an app's step with a
         // similar name.
         if step.unasked_value()?.as_bytes() != b"true" {
@@ -128,29 +128,30 @@ pub fn redrive_note(step: &Step) -> Option<String> {
 /// The saved value of an attempt that has failed.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct FailedAttempt {
+pub struct FailedAttempt {
+    /// Usually an [`ErrorRecord`].
     #[serde(rename = "(failed)")]
-    pub(crate) error: Box<RawValue>,
+    pub error: Box<RawValue>,
     /// The seconds until the next attempt. `None` after the last.
-    pub(crate) retry_in: Option<i64>,
+    pub retry_in: Option<i64>,
 }
 
 impl FailedAttempt {
     /// Parses an attempt's saved value. Returns `None` if it is the result of a successful attempt.
-    pub(crate) fn decode(value: &[u8]) -> Option<Self> {
+    pub fn decode(value: &[u8]) -> Option<Self> {
         // Serde would also read a struct from an array.
         let object = Some(value).filter(|json| json.starts_with(b"{"))?;
         serde_json::from_slice(object).ok()
     }
 
-    pub(crate) fn encode(&self) -> Box<RawValue> {
+    /// The value to save.
+    pub fn encode(&self) -> Box<RawValue> {
         to_raw_value(self).expect("both fields are JSON")
     }
 }
 
 /// The fields that Rust, Python and Node all save of an attempt's error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ErrorRecord {
     /// The name of the error's class.
     #[serde(rename = "type")]
@@ -164,11 +165,11 @@ pub struct ErrorRecord {
 
 impl ErrorRecord {
     /// The class of the error of a step that has crashed its process (CP-16).
-    pub(crate) const OUTCOME_UNKNOWN: &str = "OutcomeUnknown";
+    pub const OUTCOME_UNKNOWN: &str = "OutcomeUnknown";
 
     /// Parses a saved error. Workers in other languages may save any JSON value, and one of another shape becomes the
     /// message.
-    pub(crate) fn decode(error: &RawValue) -> Self {
+    pub fn decode(error: &RawValue) -> Self {
         let json = error.get();
         serde_json::from_str(json).unwrap_or_else(|_| Self {
             class: "Error".to_owned(),
@@ -177,7 +178,8 @@ impl ErrorRecord {
         })
     }
 
-    pub(crate) fn encode(class: &str, message: &str) -> Box<RawValue> {
+    /// The record of an error without a stack. A long message is cut.
+    pub fn encode(class: &str, message: &str) -> Box<RawValue> {
         let message = &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)];
         let record = serde_json::json!({ "type": class, "message": message, "stack": "", "causes": [] });
         to_raw_value(&record).expect("the record is JSON")
@@ -186,7 +188,6 @@ impl ErrorRecord {
 
 /// A step as its handler sees it, with all of its attempts. Waits and plain steps have no failures.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StepHistory {
     /// The name that the handler has given it.
     pub name: String,
@@ -198,7 +199,6 @@ pub struct StepHistory {
 
 /// One failed attempt in a [`StepHistory`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AttemptFailure {
     /// The stored step, which has the attempt's time and order.
     pub step: Step,

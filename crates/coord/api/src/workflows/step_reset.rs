@@ -23,7 +23,6 @@ use super::{
 
 /// What a redrive from a step does to a job's steps (CP-10).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct StepReset {
     /// The steps to delete. Their children become ordinary jobs.
     pub forget: Vec<String>,
@@ -35,7 +34,7 @@ pub struct StepReset {
 impl StepReset {
     /// Returns the reset that undoes the step `first`, and all that the handler did after it got that step's outcome.
     /// `steps` are all steps of the job.
-    pub(super) fn from(first: &Step, steps: &[Step]) -> Self {
+    pub fn from(first: &Step, steps: &[Step]) -> Self {
         // Everything after this order is undone. It is `None` if `first` has no outcome, or is too old to have orders.
         let pivot = outcome_order(first, steps);
 

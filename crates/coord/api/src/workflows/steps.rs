@@ -24,7 +24,7 @@ use crate::{ChangedTo, Claim, Error, Name, Outcome, Payload, Result};
 /// The most bytes of a step's value, as JSON.
 pub const MAX_STEP_BYTES: usize = 1 << 20;
 
-/// A step of a job, from [`Queue::steps`](crate::Queue::steps).
+/// A step of a job, from `Queue::steps`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Step {
@@ -58,7 +58,7 @@ pub struct Step {
 
 /// Returns the name of the step that stores the time limit of a `receive` or a join on the step `name`. If the handler
 /// repeats that operation, the names of the later timeouts have a number appended.
-pub(crate) fn timeout_of(name: &str) -> String {
+pub fn timeout_of(name: &str) -> String {
     format!("{name} (timeout)")
 }
 
@@ -68,7 +68,7 @@ pub fn numbered(name: &str) -> impl Iterator<Item = String> {
 }
 
 /// Returns the name of the step that holds the signal with this number. The numbers start at 1.
-pub(crate) fn numbered_name(name: &str, number: u64) -> String {
+pub fn numbered_name(name: &str, number: u64) -> String {
     if number == 1 {
         name.to_owned()
     } else {
@@ -78,7 +78,6 @@ pub(crate) fn numbered_name(name: &str, number: u64) -> String {
 
 /// The purpose of a step that waits only for its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Timer {
     /// A sleep, which an operator can end.
     Sleep,
@@ -103,7 +102,7 @@ impl Timer {
     }
 }
 
-/// A child of a job, from [`Attempt::children`](crate::Attempt::children).
+/// A child of a job, from `Attempt::children`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Child {
@@ -113,7 +112,7 @@ pub struct Child {
     pub queue: Option<String>,
     /// [`Done`](ChangedTo::Done), [`Dead`](ChangedTo::Dead) or [`Cancelled`](ChangedTo::Cancelled), or `None` while it lives.
     pub ended: Option<ChangedTo>,
-    /// The last value that its handler has [reported](crate::Attempt::report), as JSON.
+    /// The last value that its handler has reported, as JSON.
     pub result: Option<Payload>,
 }
 
@@ -156,16 +155,27 @@ impl Child {
 }
 
 impl Step {
+    /// A step without a value.
+    #[doc(hidden)]
+    pub fn named(name: &Name) -> Self {
+        Self {
+            name: name.to_string(),
+            ..Self::default()
+        }
+    }
+
     /// Returns the order at which a replay returns the step's value, or `None` if the handler has not had it yet.
     ///
     /// A value that an earlier release of Esker has saved has no orders. It gets 0, and so comes first.
-    pub(crate) fn recorded_as(&self) -> Option<i64> {
+    #[doc(hidden)]
+    pub fn recorded_as(&self) -> Option<i64> {
         let is_old = self.value.is_some() && self.begin_order.is_none() && self.signal_order.is_none();
         self.answer_order.or(is_old.then_some(0))
     }
 
     /// True if it is a signal that no wait has asked for.
-    pub(crate) fn is_unread_signal(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_unread_signal(&self) -> bool {
         self.begin_order.is_none() && self.signal_order.is_some()
     }
 
@@ -176,7 +186,8 @@ impl Step {
     }
 
     /// True if it stores the time limit of a `receive` or a join on the step `name`.
-    pub(crate) fn is_timeout_of(&self, name: &str) -> bool {
+    #[doc(hidden)]
+    pub fn is_timeout_of(&self, name: &str) -> bool {
         self.timer == Some(Timer::Timeout) && self.name.starts_with(&timeout_of(name))
     }
 
@@ -223,7 +234,7 @@ impl Step {
     }
 }
 
-/// How the children of a step have ended, from [`Attempt::join`](crate::Attempt::join).
+/// How the children of a step have ended, from `Attempt::join`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Joined {
@@ -252,7 +263,6 @@ impl Joined {
 /// The replies below are variants of `StepReply`. A signal can be stored in two ways: `Signal` is for a name that gets
 /// one value (`Queue::signal`), and `Send` is for a name that gets a series of values (`Queue::send`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StepAction {
     /// Reads the step. Replies `Value`, `Open` or `Missing`.
     Read,
@@ -287,7 +297,6 @@ pub enum StepAction {
 
 /// An action on the step of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StepCall {
     /// The job's queue.
     pub queue: Name,
@@ -381,16 +390,10 @@ impl StepCall {
         }
         call.to_string()
     }
-
-    /// The error of an engine that does not know the action.
-    pub fn unknown(&self) -> Error {
-        Error::option("the step", format!("the engine cannot do {:?}", self.action))
-    }
 }
 
 /// An engine's reply to a [`StepCall`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StepReply {
     /// Nothing was done.
     Refused,
@@ -429,7 +432,7 @@ impl StepReply {
 }
 
 /// The value of a step as JSON.
-pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload> {
+pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload> {
     let value = Payload::json(value)?;
     if value.as_bytes().len() > MAX_STEP_BYTES {
         return Err(Error::PayloadTooLarge {

@@ -15,7 +15,7 @@ pub mod postgres;
 use std::collections::BTreeMap;
 
 use esker_coord::{Controls, Inspection, Location, Name, Store, inspection::QueueInspection};
-use esker_coord_api::internal::{
+use esker_coord_runtime::{
     LiveWorker, WorkerWait, inspect_without_streams, is_unserved, live_workers, slowest_consumers,
     worker_waits,
 };

@@ -6,7 +6,7 @@
 mod run;
 
 use esker_coord::{Name, Store};
-use esker_coord_api::internal::inspect_without_streams;
+use esker_coord_runtime::inspect_without_streams;
 use serde_json::json;
 
 use crate::{

@@ -15,7 +15,7 @@ mod show;
 mod work;
 
 use esker_coord::{Phase, Queue, SettingsChange, Store};
-use esker_coord_api::internal::{JobList, JobOptions, inspect_without_streams};
+use esker_coord_runtime::{JobList, JobOptions, inspect_without_streams};
 use esker_db_api::internal::parse_seconds;
 use esker_support::time::parse_time;
 use serde_json::json;

@@ -3,7 +3,7 @@
 //! A *schedule* is stored in the database, and enqueues a job at each time that its interval or cron expression names.
 
 use esker_coord::{SchedulerOptions, Store};
-use esker_coord_api::internal::{engine, inspect_without_streams};
+use esker_coord_runtime::{engine, inspect_without_streams};
 use esker_db_api::internal::parse_seconds;
 use serde_json::json;
 

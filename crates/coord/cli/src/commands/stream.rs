@@ -12,7 +12,7 @@ use std::{
 };
 
 use esker_coord::{NewEvent, Store, Stream, StreamEvent, inspection::StreamInspection};
-use esker_coord_api::internal::{count_missed, engine};
+use esker_coord_runtime::{count_missed, engine};
 use seek::{Seek, Skip};
 use serde_json::json;
 

@@ -4,7 +4,7 @@ use esker_coord::{
     Clock, Store,
     postgres::{Options, PostgresEngine},
 };
-use esker_coord_api::internal::{HeldSnapshot, old_snapshot};
+use esker_coord_runtime::{HeldSnapshot, old_snapshot};
 use esker_dashboard::internal::{Metrics, show};
 use esker_testing::{poll_while, postgres::connect};
 

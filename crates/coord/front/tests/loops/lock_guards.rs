@@ -8,7 +8,7 @@ use std::{
 };
 
 use esker_coord::{CancellationToken, Error, Lock, LockGuard, Name, Store};
-use esker_coord_api::internal::GuardRequest;
+use esker_coord_runtime::GuardRequest;
 use esker_coord_simulation::Fault;
 use futures_util::FutureExt as _;
 use tokio::{

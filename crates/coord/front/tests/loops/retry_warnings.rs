@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use esker_coord::{JobError, Joined, NewJob, Step, Task, Worker};
-use esker_coord_api::internal::{RESULT_STEP, RetryWarning, RetryWarnings, StepHistory};
+use esker_coord_runtime::{RESULT_STEP, RetryWarning, RetryWarnings, StepHistory};
 use serde::{Deserialize, Serialize};
 
 use crate::world::{World, run};

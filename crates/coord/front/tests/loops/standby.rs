@@ -3,7 +3,7 @@
 use std::{cell::Cell, future::pending, rc::Rc, time::Duration};
 
 use esker_coord::{Attempt, CancellationToken, NewJob, Queue, QueueOptions, Start, WorkOptions};
-use esker_coord_api::{Channel, internal::engine};
+use esker_coord_runtime::{Channel, engine};
 use esker_coord_simulation::Fault;
 use tokio::{
     task::spawn_local,

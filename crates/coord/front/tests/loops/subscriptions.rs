@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use esker_coord::{CancellationToken, EventReceiver, Payload, Stream};
-use esker_coord_api::internal::has_subscriptions;
+use esker_coord_runtime::has_subscriptions;
 use esker_coord_simulation::Fault;
 use futures_util::{FutureExt as _, future::join_all, poll};
 

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_coord_api::internal::SimulatedProcess;
+use esker_coord_runtime::SimulatedProcess;
 use esker_db_api::{
     BoxFuture,
     internal::{SimulatedTime, seed_random, simulate},

@@ -6,7 +6,7 @@ use std::{
 };
 
 use esker_coord::{Attempt, CancellationToken, NewJob, Start, WorkOptions};
-use esker_coord_api::internal::{Execution, JobMetrics, Measurement, Observers, dispatch};
+use esker_coord_runtime::{Execution, JobMetrics, Measurement, Observers, dispatch};
 use tokio::time::sleep;
 
 use crate::world::{START, World, run};

@@ -1,11 +1,8 @@
 //! The engine's calls for the dashboard and the commands.
 
 use esker_coord_api::{
-    BoxFuture, Inspection, Name, Result,
-    internal::{
-        ActivityByQueue, AdminEngine, DeclinedJob, FoundJobs, HeldSnapshot, JobCount, JobDetails, JobList,
-        JobScan, Owners, Tables,
-    },
+    ActivityByQueue, AdminEngine, BoxFuture, DeclinedJob, FoundJobs, HeldSnapshot, Inspection, JobCount,
+    JobDetails, JobList, JobScan, Name, Owners, Result, Tables,
 };
 
 use crate::{MemoryEngine, admin::inspect::inspect};

@@ -14,8 +14,8 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, Job, JobState, Name, Result, channels, death_reason,
-    internal::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine, StepReset, StreamEngine as _},
+    BoxFuture, BulkAction, ItemSize, Job, JobSlice, JobState, Name, Result, SliceCounts, SliceEngine,
+    StepReset, StreamEngine as _, channels, death_reason,
 };
 
 use crate::{MemoryEngine, queues::is_past_retention};

@@ -6,8 +6,8 @@
 //! expired lock is acquired.
 
 use esker_coord_api::{
-    Channel, LocalName, LockAttempt, Name,
-    internal::{LockReply, LockRequest, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel},
+    Channel, LocalName, LockAttempt, LockReply, LockRequest, MAX_WAITERS_AHEAD, Name, WAITER_TTL_S,
+    lock_channel,
 };
 
 use super::{Holder, LockRow, Locks};

@@ -20,10 +20,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use esker_coord_api::{
-    Budget, Claimed, Gate, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, MAX_TURNS_PER_CLAIM, Name,
-    NextTime, QueueSettings, claim_sort_key,
-    internal::{ClaimReply, ClaimRequest, Crash, QueuePoll, SettingsEdit, is_ahead, is_spared},
-    is_claim_expired, is_claimable,
+    Budget, ClaimReply, ClaimRequest, Claimed, Crash, Gate, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM,
+    MAX_TURNS_PER_CLAIM, Name, NextTime, QueuePoll, QueueSettings, SettingsEdit, claim_sort_key, is_ahead,
+    is_claim_expired, is_claimable, is_spared,
 };
 
 use super::{Jobs, Row};

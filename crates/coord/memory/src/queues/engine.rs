@@ -1,12 +1,9 @@
 //! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, CheckedJob, Claim, Controls, DeadPage, Enqueued, Job, JobChange, JobPage, LocalName, Name,
-    NextTime, QueueSettings, Result, StreamEvent, channels,
-    internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, JobExtras, KeyKind, QueueEngine, QueuePoll, SettingsEdit,
-        StepReset,
-    },
+    BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued, Exchange, ExchangeReply,
+    Job, JobChange, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll,
+    QueueSettings, Result, SettingsEdit, StepReset, StreamEvent, channels,
 };
 
 use crate::{

@@ -5,10 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{
-    CheckedJob, Name,
-    internal::{MAX_PRUNED, MIN_KEY_CHECK_INTERVAL_S},
-};
+use esker_coord_api::{CheckedJob, MAX_PRUNED, MIN_KEY_CHECK_INTERVAL_S, Name};
 
 use super::Row;
 

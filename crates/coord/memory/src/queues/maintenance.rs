@@ -12,11 +12,9 @@
 use std::cmp::Reverse;
 
 use esker_coord_api::{
-    JobState, Name, Phase,
-    internal::{
-        ACTIVITY_MINUTES, Activity, ActivityByQueue, DECLINED_PREFIX, DeclinedJob, FoundJobs, JobDetails,
-        JobFacts, JobList, JobScan, MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_PRUNED, Parent,
-    },
+    ACTIVITY_MINUTES, Activity, ActivityByQueue, DECLINED_PREFIX, DeclinedJob, FoundJobs, JobDetails,
+    JobFacts, JobList, JobScan, JobState, MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_PRUNED, Name,
+    Parent, Phase,
 };
 
 use super::{Jobs, Row};

@@ -1,8 +1,6 @@
 //! The engine's calls for schedules.
 
-use esker_coord_api::{
-    BoxFuture, CheckedSchedule, Firing, Name, NextTime, Result, channels, internal::ScheduleEngine,
-};
+use esker_coord_api::{BoxFuture, CheckedSchedule, Firing, Name, NextTime, Result, ScheduleEngine, channels};
 
 use crate::MemoryEngine;
 

@@ -3,11 +3,9 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, ConsumerFailure, LocalName, Name, NewEvent, ReadFrom, Result, SavedOffset, StreamEvent,
+    BoxFuture, ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, LocalName, Name, NewEvent,
+    ReadFrom, Result, SavedOffset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent,
     StreamInspection, channels,
-    internal::{
-        ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure, StreamEngine,
-    },
 };
 
 use super::{Stream, Streams};

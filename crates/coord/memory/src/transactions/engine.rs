@@ -4,7 +4,7 @@ use std::any::Any;
 
 use esker_coord_api::{
     BoxFuture, Engine as _, EngineEffects, EngineTransaction, Error, ForeignTransaction, Result,
-    internal::TransactionEngine,
+    TransactionEngine,
 };
 
 use crate::{MemoryEngine, transactions::transaction::MemoryTransaction};

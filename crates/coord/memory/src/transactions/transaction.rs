@@ -342,9 +342,7 @@ impl EngineEffects for MemoryTransaction {
                 self.hold(resource).await?;
             }
             let now = self.shared.clock.now();
-            let reply = self
-                .view(|state| state.jobs.step(&call, now))?
-                .ok_or_else(|| call.unknown())?;
+            let reply = self.view(|state| state.jobs.step(&call, now))?;
 
             // `call`, an operation on one step, has only run on a clone. The commit repeats it without checking the
             // claim, so the job is locked until then, and no other worker can take it over.

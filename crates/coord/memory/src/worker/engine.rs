@@ -7,8 +7,7 @@
 //! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
 
 use esker_coord_api::{
-    BoxFuture, Name, NextTime, Result, StreamEvent,
-    internal::{Activity, MAX_PRUNED, WorkerEngine, next_pruning},
+    Activity, BoxFuture, MAX_PRUNED, Name, NextTime, Result, StreamEvent, WorkerEngine, next_pruning,
 };
 
 use crate::{MemoryEngine, state::State};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::internal::WORKER_TTL_S;
+use esker_coord_api::WORKER_TTL_S;
 
 /// The workers by id.
 #[derive(Clone, Default)]

@@ -1,8 +1,7 @@
 //! The engine's calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Name, Result, Step, StepCall, StepReply, channels,
-    internal::{StepReset, WorkflowEngine},
+    BoxFuture, Child, Name, Result, Step, StepCall, StepReply, StepReset, WorkflowEngine, channels,
 };
 
 use crate::{MemoryEngine, engine::cancel, workflows::steps};
@@ -12,10 +11,7 @@ impl WorkflowEngine for MemoryEngine {
         // A step is a named part of a job whose result is saved, so that later attempts skip it.
         let resources = steps::resources(&call);
         // No channel is named, because `State::change` wakes the queues of the jobs that the step affects.
-        let reply = self.write_holding(resources, None, move |state, now| {
-            state.jobs.step(&call, now).ok_or_else(|| call.unknown())
-        });
-        Box::pin(async move { reply.await? })
+        self.write_holding(resources, None, move |state, now| state.jobs.step(&call, now))
     }
 
     fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {

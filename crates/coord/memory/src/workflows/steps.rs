@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use esker_coord_api::{
     Budget, ChangedTo, Child, JobState, Joined, Name, Payload, Step, StepAction, StepCall, StepReply,
-    internal::{StepReset, Timer, numbered, redrive_note},
+    StepReset, Timer, numbered, redrive_note,
 };
 
 use crate::{queues::Jobs, transactions::lock_manager::Resource};
@@ -193,24 +193,23 @@ pub(crate) fn resources(call: &StepCall) -> Vec<Resource> {
 }
 
 impl Jobs {
-    /// Implements [`Engine::step`](esker_coord_api::Engine::step): carries out one action on one step of a job. Returns
-    /// `None` if the action is unknown.
+    /// Carries out one action on one step of a job.
     ///
     /// A handler's actions carry its *claim*, the worker's temporary hold on the job. They are refused unless that
     /// claim is still valid (`held`).
-    pub(crate) fn step(&mut self, call: &StepCall, now: i64) -> Option<StepReply> {
+    pub(crate) fn step(&mut self, call: &StepCall, now: i64) -> StepReply {
         if call
             .claim()
             .is_some_and(|claim| self.held(&call.queue, claim, now).is_none())
         {
-            return Some(StepReply::Refused);
+            return StepReply::Refused;
         }
         self.step_unchecked(call, now)
     }
 
     /// Like [`step`](Self::step), but does not check the claim. A transaction uses this at its commit, to apply the
     /// actions that it has recorded.
-    pub(crate) fn step_unchecked(&mut self, call: &StepCall, now: i64) -> Option<StepReply> {
+    pub(crate) fn step_unchecked(&mut self, call: &StepCall, now: i64) -> StepReply {
         let key = (call.job, call.name.to_string());
         // `has_steps` is false if the job is not in this queue.
         let found = self
@@ -226,9 +225,9 @@ impl Jobs {
         let mut reply = StepReply::Stored(None);
         // An arm that does not return early has `step` stored below.
         match (&call.action, &found) {
-            (StepAction::Read, None) => return Some(StepReply::Missing),
+            (StepAction::Read, None) => return StepReply::Missing,
             (StepAction::Read | StepAction::Save(..) | StepAction::Spawn(_), Some(found)) => {
-                return Some(read(found));
+                return read(found);
             }
             (StepAction::Save(_, value), None) => {
                 step.value = Some(value.clone());
@@ -252,7 +251,7 @@ impl Jobs {
                 self.steps.children.extend(ids.iter().map(child));
             }
             (StepAction::Signal(value) | StepAction::Send(value), _) => {
-                return Some(self.signal(call, value, now));
+                return self.signal(call, value, now);
             }
             // Begins or checks a wait, without blocking.
             (StepAction::Wait(_, seconds), _) => {
@@ -277,16 +276,15 @@ impl Jobs {
                     .filter(|step| is_among(&names, &step.name))
                     .filter_map(|step| step.deadline);
                 self.snooze(call.job, deadlines.min().unwrap_or(now).max(now), names);
-                return Some(reply);
+                return reply;
             }
-            (StepAction::Reopen(_) | StepAction::MarkUnreadable(_), None) => return Some(reply),
+            (StepAction::Reopen(_) | StepAction::MarkUnreadable(_), None) => return reply,
             (StepAction::Reopen(_), _) => reopen(&mut step),
             (StepAction::MarkUnreadable(_), _) => step.is_unreadable = true,
-            _ => return None,
         }
 
         self.steps.rows.insert(key, step);
-        Some(reply)
+        reply
     }
 
     /// Stores a signal's value in the first step that accepts it.
@@ -333,7 +331,7 @@ impl Jobs {
         StepReply::Stored(None)
     }
 
-    /// Implements [`WorkflowEngine::children`](esker_coord_api::internal::WorkflowEngine::children): returns a page of
+    /// Implements [`WorkflowEngine::children`](esker_coord_api::WorkflowEngine::children): returns a page of
     /// a step's children with ids above `after`. `Budget` ends the page at `limit` children, or at a size in bytes.
     pub(crate) fn children(
         &self,

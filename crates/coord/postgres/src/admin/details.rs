@@ -16,11 +16,8 @@
 use std::time::Duration;
 
 use esker_coord_api::{
-    Name,
-    internal::{
-        DECLINED_PREFIX, DeclinedJob, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
-        MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_SCANNED,
-    },
+    DECLINED_PREFIX, DeclinedJob, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
+    MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_SCANNED, Name,
 };
 use esker_db_postgres::{Database, Planner};
 use tokio_postgres::types::Type;

@@ -6,10 +6,7 @@
 //! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
 //! `None`, for which the SQL function `clock` reads the server's time.
 
-use esker_coord_api::{
-    Name, channels,
-    internal::{CLOCK_TOLERANCE, rewind_schedule},
-};
+use esker_coord_api::{CLOCK_TOLERANCE, Name, channels, rewind_schedule};
 use esker_db_postgres::Database;
 use tokio_postgres::types::Type;
 

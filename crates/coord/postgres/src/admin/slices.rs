@@ -14,8 +14,7 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Name, Result, channels,
-    internal::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine},
+    BoxFuture, BulkAction, ItemSize, JobSlice, Name, Result, SliceCounts, SliceEngine, channels,
 };
 use esker_db_postgres::{Database, Parameter, Planner};
 use tokio_postgres::types::Type;

@@ -3,7 +3,7 @@
 //! A transaction that stays open for long keeps PostgreSQL's vacuum from removing the rows of finished jobs. The
 //! dashboard and `doctor` therefore report its holder.
 
-use esker_coord_api::internal::HeldSnapshot;
+use esker_coord_api::HeldSnapshot;
 use esker_db_postgres::Database;
 use tokio_postgres::types::Type;
 

@@ -15,8 +15,8 @@
 use std::time::Duration;
 
 use esker_coord_api::{
-    BoxFuture, Name, Result, channels,
-    internal::{Cell, ColumnType, LaggingCounter, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
+    BoxFuture, Cell, ColumnType, LaggingCounter, Name, ObjectKind, PAGE_BYTES, PAGE_ROWS, Result, Row, Table,
+    Tables, channels,
 };
 use esker_db_postgres::{Database, Parameter, Planner};
 use tokio_postgres::types::{ToSql, Type};

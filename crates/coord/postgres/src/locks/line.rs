@@ -11,8 +11,8 @@
 //! `None`, for which the SQL functions read the server's time. `escape` encodes NUL, which PostgreSQL's text lacks.
 
 use esker_coord_api::{
-    LocalName, Name, Result,
-    internal::{LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel},
+    LocalName, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, Name, Result, WAITER_TTL_S,
+    lock_channel,
 };
 use esker_db_postgres::{Database, Error as DatabaseError};
 use tokio_postgres::types::Type;

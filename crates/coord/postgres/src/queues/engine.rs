@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use esker_coord_api::{
-    BoxFuture, CheckedJob, Claim, Controls, DeadPage, Enqueued, Job, JobPage, LocalName, Name, NextTime,
-    QueueSettings, Result, StreamEvent,
-    internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, JobExtras, KeyKind, QueueEngine, QueuePoll, SettingsEdit,
-    },
+    BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued, Exchange, ExchangeReply,
+    Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll, QueueSettings,
+    Result, SettingsEdit, StreamEvent,
 };
 use tokio_postgres::types::Type;
 

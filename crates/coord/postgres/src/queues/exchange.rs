@@ -18,8 +18,8 @@
 use std::{borrow::Cow, sync::Arc};
 
 use esker_coord_api::{
-    Claimed, LocalName, MAX_EXPIRED_PER_CLAIM, Name,
-    internal::{Admission, ClaimReply, ClaimRequest, Crash, Exchange, ExchangeReply, QueuePoll, RiskyJob},
+    Admission, ClaimReply, ClaimRequest, Claimed, Crash, Exchange, ExchangeReply, LocalName,
+    MAX_EXPIRED_PER_CLAIM, Name, QueuePoll, RiskyJob,
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError};
 use tokio_postgres::{Row, types::Type};

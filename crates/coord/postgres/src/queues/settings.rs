@@ -7,10 +7,8 @@
 //! A *claim* is a worker's request for jobs. In the statements, `{schema}` stands for the store's schema.
 
 use esker_coord_api::{
-    Controls, Gate, Name, QueueSettings, Rate, channels,
-    internal::{
-        Owners, ScheduleOptions, SettingOwners, SettingsEdit, settings_from_options, settings_to_options,
-    },
+    Controls, Gate, Name, Owners, QueueSettings, Rate, ScheduleOptions, SettingOwners, SettingsEdit,
+    channels, settings_from_options, settings_to_options,
 };
 use esker_db_postgres::{Database, internal::begin_short_waiting};
 use tokio_postgres::{Row, types::Type};

@@ -12,8 +12,7 @@
 //! given one, including those whose events were *trimmed* (deleted from the start of the stream).
 
 use esker_coord_api::{
-    ConsumerFailure, Name,
-    internal::{ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure},
+    ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, Name, StoredConsumer, StoredFailure,
 };
 use esker_db_postgres::{Database, Parameter};
 use tokio_postgres::{Row, types::Type};

@@ -3,11 +3,8 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, LocalName, Name, NewEvent, ReadFrom, Result, SavedOffset, StreamEvent, StreamInspection,
-    channels,
-    internal::{
-        ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure, StreamEngine,
-    },
+    BoxFuture, ConsumerDeletion, ConsumerQuery, ConsumerStatus, LocalName, Name, NewEvent, ReadFrom, Result,
+    SavedOffset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection, channels,
 };
 use tokio_postgres::types::Type;
 

@@ -3,8 +3,7 @@
 use std::any::Any;
 
 use esker_coord_api::{
-    BoxFuture, Engine as _, EngineEffects, EngineTransaction, ForeignTransaction, Result,
-    internal::TransactionEngine,
+    BoxFuture, Engine as _, EngineEffects, EngineTransaction, ForeignTransaction, Result, TransactionEngine,
 };
 use esker_db_postgres::HeldTransaction;
 

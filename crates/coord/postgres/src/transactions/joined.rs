@@ -18,15 +18,13 @@
 use std::{borrow::Cow, ops::RangeInclusive};
 
 use esker_coord_api::{
-    BoxFuture, CheckedJob, Claim, Effects, EngineEffects, Error, ForeignError, ForeignTransaction, Job,
-    LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, Store,
-    StreamEvent, channels,
+    BoxFuture, CheckedJob, Claim, EngineEffects, Error, ForeignTransaction, Job, LocalName, Name, NewEvent,
+    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
     foreign::{
         StoredEvent, StoredJob, StoredOffset, claims_to_json, events_to_json, from_json, jobs_to_json,
     },
 };
 use esker_db_postgres::Database;
-use tokio_postgres::{Transaction, types::Type};
 
 use crate::{
     Error as EngineError,
@@ -313,7 +311,7 @@ impl EngineEffects for Joined<'_> {
     /// Runs an operation on the steps of a job.
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
-            let StepStatement(parameters) = StepStatement::new(self.database.now(), &call)?;
+            let StepStatement(parameters) = StepStatement::new(self.database.now(), &call);
             // An operation with a claim locks its job, so the server must notice if this client disappears.
             let watch = call.claim().map_or("", |_| " FROM {schema}.watch_client()");
             let sql = [StepStatement::SQL, watch].concat();
@@ -322,43 +320,6 @@ impl EngineEffects for Joined<'_> {
                 .query(&sql, &parameters.each_ref().map(Option::as_deref))
                 .await?;
             StepReply::parse(reply.as_deref())
-        })
-    }
-}
-
-/// Joins transactions of tokio-postgres (CJ-01).
-pub trait Join {
-    /// Joins a transaction that the application has opened on the store's database. Jobs, events and offsets commit with it.
-    fn join<'t>(&self, transaction: &'t mut Transaction<'_>) -> Result<Effects<'t>>;
-}
-
-impl Join for Store {
-    fn join<'t>(&self, transaction: &'t mut Transaction<'_>) -> Result<Effects<'t>> {
-        self.join_foreign(TokioPostgresTransaction(transaction))
-    }
-}
-
-/// Adapts a transaction of tokio-postgres to the driver-independent `ForeignTransaction`.
-struct TokioPostgresTransaction<'t, 'c>(&'t Transaction<'c>);
-
-impl ForeignTransaction for TokioPostgresTransaction<'_, '_> {
-    fn database(&self) -> &'static str {
-        "postgres"
-    }
-
-    fn run<'a>(
-        &'a mut self,
-        sql: &'a str,
-        parameters: &'a [Option<&'a str>],
-    ) -> BoxFuture<'a, Result<Option<String>, ForeignError>> {
-        Box::pin(async move {
-            let typed: Vec<_> = parameters.iter().map(|text| (text as _, Type::TEXT)).collect();
-            let rows = self.0.query_typed(sql, &typed).await;
-            let answer = rows.and_then(|rows| rows.first().map_or(Ok(None), |row| row.try_get(0)));
-            answer.map_err(|error| ForeignError {
-                code: error.code().map(|state| state.code().to_owned()),
-                source: error.into(),
-            })
         })
     }
 }

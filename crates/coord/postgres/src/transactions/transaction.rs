@@ -248,7 +248,7 @@ impl EngineEffects for PostgresTransaction {
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             // A step is a named part of a job whose result is saved. The statement returns its reply as one text.
-            let statement = StepStatement::new(self.held.now(), &call)?;
+            let statement = StepStatement::new(self.held.now(), &call);
             let answer = self.if_open(move |this| async move {
                 let rows = this
                     .held

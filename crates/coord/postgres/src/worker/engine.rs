@@ -3,10 +3,7 @@
 //! Each method forwards to `presence` (the registry of live workers) or to `maintenance` (retention and statistics).
 //! `PostgresEngine::run` lets the operation continue if its future is dropped.
 
-use esker_coord_api::{
-    BoxFuture, Name, NextTime, Result,
-    internal::{Activity, WorkerEngine},
-};
+use esker_coord_api::{Activity, BoxFuture, Name, NextTime, Result, WorkerEngine};
 
 use crate::{
     PostgresEngine,

@@ -8,8 +8,7 @@
 //! `clock` reads the database's clock.
 
 use esker_coord_api::{
-    Name, NextTime,
-    internal::{ACTIVITY_MINUTES, Activity, ActivityByQueue, MAX_PRUNED, next_pruning},
+    ACTIVITY_MINUTES, Activity, ActivityByQueue, MAX_PRUNED, Name, NextTime, next_pruning,
 };
 use esker_db_postgres::Database;
 use tokio_postgres::types::Type;

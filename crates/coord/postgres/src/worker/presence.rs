@@ -6,7 +6,7 @@
 //! `database.now()` is the time of a test's clock, or `None`, for which the SQL function `clock` reads the database's
 //! clock.
 
-use esker_coord_api::internal::WORKER_TTL_S;
+use esker_coord_api::WORKER_TTL_S;
 use esker_db_postgres::Database;
 use tokio_postgres::types::Type;
 

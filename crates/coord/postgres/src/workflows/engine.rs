@@ -1,8 +1,7 @@
 //! The engine's calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Name, Result, Step, StepAction, StepCall, StepReply,
-    internal::{StepReset, WorkflowEngine},
+    BoxFuture, Child, Name, Result, Step, StepAction, StepCall, StepReply, StepReset, WorkflowEngine,
 };
 
 use crate::{
@@ -23,7 +22,7 @@ impl WorkflowEngine for PostgresEngine {
             let reply = match SaveStep::of(now, &call) {
                 Some(save) => share(&self.saves, save),
                 None => {
-                    let statement = StepStatement::new(now, &call)?;
+                    let statement = StepStatement::new(now, &call);
                     let reads = call.action == StepAction::Read;
                     self.run(move |database| statement.run(database, reads))
                 }

@@ -3,7 +3,7 @@
 //! Each Rust function calls the SQL function of the same name. `write_waiting` runs a statement that may wait for
 //! another transaction, and `one` reads its single value. `database.now()` is `None` unless a test sets the clock.
 
-use esker_coord_api::{Name, internal::StepReset};
+use esker_coord_api::{Name, StepReset};
 use esker_db_postgres::Database;
 use tokio_postgres::types::Type;
 

@@ -66,7 +66,7 @@ impl SaveStep {
         let mut call = StepCall::new(self.queue.clone(), self.claim.id, self.name.clone(), save);
         call.order = Some(self.order);
         call.is_answer = true;
-        StepStatement::new(self.now, &call).expect("saving is a known action")
+        StepStatement::new(self.now, &call)
     }
 }
 

@@ -7,7 +7,7 @@
 //! A *claim* is a worker's hold on a running job, identified by a token and the worker's name. A step is *answered*
 //! when it gets its value. Its *orders* record the sequence of a job's history, so that a later attempt can repeat it.
 
-use esker_coord_api::{Child, Joined, Name, Payload, Step, StepAction, StepCall, internal::Timer};
+use esker_coord_api::{Child, Joined, Name, Payload, Step, StepAction, StepCall, Timer};
 use esker_db_postgres::{Database, Parameter};
 use tokio_postgres::{Row, types::Type};
 
@@ -20,9 +20,8 @@ pub(crate) struct StepStatement(pub(crate) [Option<String>; 11]);
 impl StepStatement {
     pub(crate) const SQL: &'static str = "SELECT {schema}.step($1::bigint, $2, $3, $4::bigint, $5, $6::bigint, $7, $8, $9::bigint, $10::boolean, $11)";
 
-    /// Encodes a call. `now` is the time of a test's clock, or `None` for the database's clock. Fails for an action
-    /// that this version does not know.
-    pub(crate) fn new(now: Option<i64>, call: &StepCall) -> esker_coord_api::Result<Self> {
+    /// Encodes a call. `now` is the time of a test's clock, or `None` for the database's clock.
+    pub(crate) fn new(now: Option<i64>, call: &StepCall) -> Self {
         // `StepAction` documents each action. Values are sent as hex, and the claim that most actions carry is added
         // below.
         let (verb, argument) = match &call.action {
@@ -41,13 +40,12 @@ impl StepStatement {
             StepAction::Send(value) => ("send", Some(const_hex::encode(value.as_bytes()))),
             StepAction::Reopen(_) => ("reopen", None),
             StepAction::MarkUnreadable(_) => ("mark_unreadable", None),
-            _ => return Err(call.unknown()),
         };
 
         // The parameters are, in order: the time, the verb, the queue, the job, the step's name, the claim's token and
         // worker, the verb's argument, the step's order, whether the handler receives the step's value, and the purpose
         // of a wait (a sleep or a timeout).
-        Ok(Self([
+        Self([
             now.map(|now| now.to_string()),
             Some(verb.to_owned()),
             Some(call.queue.to_string()),
@@ -60,7 +58,7 @@ impl StepStatement {
             call.order.map(|order| order.to_string()),
             Some(call.is_answer.to_string()),
             call.timer.map(|timer| timer.as_str().to_owned()),
-        ]))
+        ])
     }
 
     pub(crate) fn parameters(&self) -> [Parameter<'_>; 11] {

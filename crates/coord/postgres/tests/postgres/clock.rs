@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use esker_coord_api::{Clock, Engine as _, Firing, Name, NewJob, QueueOptions, Start};
+use esker_coord_runtime::{Clock, Firing, Name, NewJob, QueueOptions, ScheduleEngine as _, Start};
 use tokio_postgres::Client;
 
 use crate::support::{Database, engine};

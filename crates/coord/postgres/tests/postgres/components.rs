@@ -1,7 +1,7 @@
 //! Coordination beside another component on the same database handle.
 
-use esker_coord_api::{QueueOptions, Store, Transaction};
 use esker_coord_postgres::{Database, Options, PostgresEngine, PostgresTransaction, SCHEMA, Schema};
+use esker_coord_runtime::{QueueOptions, Store, Transaction};
 use tokio_postgres::types::Type;
 
 use crate::support;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use esker_coord_api::{Clock, Store};
 use esker_coord_postgres::Options;
+use esker_coord_runtime::{Clock, Store};
 
 use crate::{support::Database, wakes::NEVER};
 

@@ -1,6 +1,6 @@
 //! Job ids in a copy that lacks the sequences (DB-32), and the check of the counters (DB-33).
 
-use esker_coord_api::{QueueOptions, internal::check_counters};
+use esker_coord_runtime::{QueueOptions, check_counters};
 use futures_util::future::join_all;
 use tokio_postgres::Client;
 

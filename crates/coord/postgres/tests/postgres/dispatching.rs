@@ -2,8 +2,8 @@
 
 use std::{cell::RefCell, time::Duration};
 
-use esker_coord_api::{Attempt, CancellationToken, Clock, NewJob, QueueOptions, WorkOptions};
 use esker_coord_postgres::Options;
+use esker_coord_runtime::{Attempt, CancellationToken, Clock, NewJob, QueueOptions, WorkOptions};
 use esker_testing::poll_while;
 
 use crate::support::{Database, stats};

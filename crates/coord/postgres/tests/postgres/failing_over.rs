@@ -1,7 +1,7 @@
 //! The promotion of a real standby that lacks the last commits (CX-12).
 
-use esker_coord_api::{EventReceiver, Store};
 use esker_coord_postgres::{Options, PostgresEngine};
+use esker_coord_runtime::{EventReceiver, Store};
 use esker_testing::postgres::Server;
 
 async fn open(url: &str) -> Store {

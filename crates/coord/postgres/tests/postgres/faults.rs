@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{Error, Outcome, QueueOptions, RECONNECTED, Store};
 use esker_coord_postgres::{Options, PostgresEngine, PostgresTransaction};
+use esker_coord_runtime::{Error, Outcome, QueueOptions, RECONNECTED, Store};
 use esker_testing::{poll_while, postgres::Server, wire::Wire};
 use tokio::runtime::Runtime;
 
@@ -98,7 +98,7 @@ async fn cs_04_a_server_that_stops_and_crashes_under_load_loses_no_event_and_wak
 }
 
 /// Receives the next event, with as many attempts as that takes, and checks that no event is missing.
-async fn receive(follower: &mut esker_coord_api::EventReceiver, seen: &mut Vec<String>) -> String {
+async fn receive(follower: &mut esker_coord_runtime::EventReceiver, seen: &mut Vec<String>) -> String {
     loop {
         let last = follower.offset();
         match follower.recv().await.expect("the store is open") {

@@ -1,7 +1,7 @@
 //! The locks that idempotency keys take, and what they cost other jobs (CJ-34, CJ-35).
 
-use esker_coord_api::NewJob;
 use esker_coord_postgres::Options;
+use esker_coord_runtime::NewJob;
 use esker_coord_suite::{
     idempotency::cost::run_jobs_without_the_table,
     world::{claim, queue},

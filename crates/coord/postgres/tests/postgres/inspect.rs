@@ -1,7 +1,7 @@
 //! The cost of an inspection on Postgres, and the size of the store.
 
-use esker_coord_api::{Clock, NewJob, QueueOptions, Start, Store};
 use esker_coord_postgres::Options;
+use esker_coord_runtime::{Clock, NewJob, QueueOptions, Start, Store};
 use tokio_postgres::types::{ToSql, Type};
 
 use crate::support::{Database, pages};

@@ -8,8 +8,11 @@ use std::{
     },
 };
 
-use esker_coord_api::{Attempt, CancellationToken, Error, NewJob, QueueOptions, Repeat, Store, WorkOptions};
-use esker_coord_postgres::{Join as _, Options, PostgresEngine};
+use esker_coord::postgres::Join as _;
+use esker_coord_postgres::{Options, PostgresEngine};
+use esker_coord_runtime::{
+    Attempt, CancellationToken, Error, NewJob, QueueOptions, Repeat, Store, WorkOptions,
+};
 use esker_testing::{postgres::Pooler, thorough::scaled};
 use futures_util::future::join_all;
 use tokio_postgres::{IsolationLevel, types::Type};
@@ -73,7 +76,7 @@ async fn cx_13_keys_hold_and_workers_go_on_under_any_default_level() {
                 let unique = || {
                     NewJob::new("x")
                         .unique(n.to_string(), Repeat::Skip)
-                        .start(esker_coord_api::Start::After(1000))
+                        .start(esker_coord_runtime::Start::After(1000))
                 };
                 let ids = join_all(
                     queues

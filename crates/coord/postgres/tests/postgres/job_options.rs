@@ -1,7 +1,7 @@
 //! The functions against the suite's table of a job's options.
 
-use esker_coord_api::Clock;
 use esker_coord_postgres::Options;
+use esker_coord_runtime::Clock;
 use esker_coord_suite::job_options::{Form, NOW, check};
 use serde_json::{Value, json};
 use tokio_postgres::error::SqlState;

@@ -2,8 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use esker_coord_api::{BoxFuture, Clock, Engine, EngineEffects, ForeignError, ForeignTransaction, Store};
-use esker_coord_postgres::{Join as _, PostgresEngine};
+use esker_coord::postgres::Join as _;
+use esker_coord_postgres::PostgresEngine;
+use esker_coord_runtime::{
+    BoxFuture, Clock, EngineEffects, ForeignError, ForeignTransaction, Store, TransactionEngine as _,
+};
 use esker_coord_suite::joining::{self, AppTransaction, EveryCall, Joining};
 use tokio_postgres::{Client, Transaction, types::Type};
 
@@ -68,8 +71,10 @@ impl AppTransaction for Own {
 }
 
 /// The function that makes the effects of a transaction.
-pub(crate) type Join =
-    fn(&Arc<PostgresEngine>, Box<dyn ForeignTransaction>) -> esker_coord_api::Result<Box<dyn EngineEffects>>;
+pub(crate) type Join = fn(
+    &Arc<PostgresEngine>,
+    Box<dyn ForeignTransaction>,
+) -> esker_coord_runtime::Result<Box<dyn EngineEffects>>;
 
 pub(crate) struct InTheirs {
     database: Arc<Database>,

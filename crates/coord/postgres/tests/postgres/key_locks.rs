@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use esker_coord_api::{NewJob, QueueOptions, Repeat};
+use esker_coord_runtime::{NewJob, QueueOptions, Repeat};
 use esker_testing::{poll_while, postgres::Server};
 use tokio_postgres::{Client, error::SqlState};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{NewJob, Queue, QueueOptions, Repeat, Start};
 use esker_coord_postgres::Options;
+use esker_coord_runtime::{NewJob, Queue, QueueOptions, Repeat, Start};
 use esker_testing::poll_while;
 use futures_util::future::join_all;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{Clock, Name, Store, internal::GuardRequest};
 use esker_coord_postgres::{Options, PostgresEngine};
+use esker_coord_runtime::{Clock, GuardRequest, Name, Store};
 
 use crate::support::{Database, pages};
 

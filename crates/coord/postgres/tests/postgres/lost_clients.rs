@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{Attempt, NewJob, QueueOptions};
-use esker_coord_postgres::Join as _;
+use esker_coord::postgres::Join as _;
+use esker_coord_runtime::{Attempt, NewJob, QueueOptions};
 use esker_testing::{poll_while, postgres, wire::Wire};
 use tokio::time::sleep;
 use tokio_postgres::GenericClient;

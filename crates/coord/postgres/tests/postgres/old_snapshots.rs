@@ -2,10 +2,9 @@
 
 use std::{cell::Cell, time::Duration};
 
-use esker_coord_api::{
-    Attempt, CancellationToken, Clock, JobHandle, LocalName, Name, NewJob, Queue, QueueOptions,
-    SettingsChange, Start, Store, WorkOptions,
-    internal::{Admission, ClaimRequest, Exchange, QueueEngine as _, QueuePoll},
+use esker_coord_runtime::{
+    Admission, Attempt, CancellationToken, ClaimRequest, Clock, Exchange, JobHandle, LocalName, Name, NewJob,
+    Queue, QueueEngine as _, QueueOptions, QueuePoll, SettingsChange, Start, Store, WorkOptions,
 };
 use esker_testing::{poll_while, postgres::Server};
 use tokio_postgres::Client;

@@ -1,7 +1,7 @@
 //! Opening: schemas, indexes, and roles with few rights.
 
-use esker_coord_api::{JobState, NewEvent, QueueOptions, Store};
 use esker_coord_postgres::{Options, PostgresEngine};
+use esker_coord_runtime::{JobState, NewEvent, QueueOptions, Store};
 
 use crate::support::Database;
 
@@ -24,7 +24,7 @@ async fn cx_08_a_store_that_is_opened_again_has_everything_that_was_written() {
     store.close().await;
     assert!(matches!(
         stream.publish("late").await,
-        Err(esker_coord_api::Error::Closed)
+        Err(esker_coord_runtime::Error::Closed)
     ));
 
     let store = database.open().await;

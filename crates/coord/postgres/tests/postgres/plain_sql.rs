@@ -2,12 +2,12 @@
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
-use esker_coord_api::{
+use esker_coord_postgres::PostgresEngine;
+use esker_coord_runtime::{
     BoxFuture, CheckedJob, Claim, Clock, Engine, EngineEffects, Error, ForeignError, ForeignTransaction, Job,
     LocalName, Name, NewEvent, Payload, QueueOptions, ReadFrom, Result, SavedOffset, Start, StepCall,
-    StepReply, Store, StreamEvent, foreign::from_json,
+    StepReply, Store, StreamEvent, TransactionEngine as _, foreign::from_json,
 };
-use esker_coord_postgres::PostgresEngine;
 use esker_coord_suite::documented;
 use tokio_postgres::{Client, SimpleQueryMessage, types::Type};
 
@@ -470,7 +470,7 @@ async fn cj_04_another_program_gives_jobs_a_tenant_and_repeats_a_signal() {
     assert_eq!(running.len(), 1);
     assert_eq!((running[0].job().id, running[0].job().priority), (ids[0], 5));
     running[0].release().await.unwrap();
-    let handler = async |job: &esker_coord_api::Attempt| {
+    let handler = async |job: &esker_coord_runtime::Attempt| {
         for number in [1, 2] {
             assert_eq!(job.receive("paid", Duration::from_mins(150)).await?, Some(number));
         }

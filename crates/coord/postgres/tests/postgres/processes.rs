@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use esker_coord_api::{Clock, QueueOptions, Store};
 use esker_coord_postgres::{Options, PostgresEngine};
+use esker_coord_runtime::{Clock, QueueOptions, Store};
 use esker_coord_suite::{
     crowd, killing,
     takeover::{self, Lead},

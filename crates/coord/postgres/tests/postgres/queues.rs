@@ -8,8 +8,8 @@ use std::{
     },
 };
 
-use esker_coord_api::{Clock, DeadPage, NewJob, Queue, QueueOptions, Start, last_error};
 use esker_coord_postgres::Options;
+use esker_coord_runtime::{Clock, DeadPage, NewJob, Queue, QueueOptions, Start, last_error};
 use esker_testing::{poll_while, postgres::Server};
 use futures_util::future::join_all;
 use tokio_postgres::{
@@ -307,7 +307,7 @@ async fn cq_09_enqueues_claims_and_acks_that_wait_together_share_a_commit() {
 
     client.batch_execute(hold).await.unwrap();
     let mut acks = Box::pin(join_all(
-        handles.iter().flatten().map(esker_coord_api::JobHandle::ack),
+        handles.iter().flatten().map(esker_coord_runtime::JobHandle::ack),
     ));
     assert!(futures_util::poll!(&mut acks).is_pending());
     client.batch_execute("COMMIT").await.unwrap();
@@ -453,7 +453,7 @@ async fn cq_02_a_database_with_serializable_isolation_fails_no_call() {
             let queue = store.queue("q", QueueOptions::default())?;
             queue.enqueue("job").await?;
             poll_while!(queue.claim_one("w").await?.is_none());
-            Ok::<_, esker_coord_api::Error>(())
+            Ok::<_, esker_coord_runtime::Error>(())
         }
     });
     for done in join_all(works).await {

@@ -1,7 +1,9 @@
 //! Schedules on Postgres: the size of a transaction is limited, even if much is due.
 
-use esker_coord_api::{Budget, CancellationToken, Clock, Firing, Lock, MAX_FIRED, Name, Store};
 use esker_coord_postgres::Options;
+use esker_coord_runtime::{
+    Budget, CancellationToken, Clock, Firing, Lock, MAX_FIRED, Name, ScheduleEngine as _, Store,
+};
 use esker_testing::poll_while;
 use tokio_postgres::{
     Client,
@@ -14,7 +16,7 @@ const NOW: i64 = 1_700_000_000;
 
 /// Fires until nothing is due. Returns the number of jobs of each transaction.
 async fn fire_all(store: &Store, lock: &Lock) -> Vec<u64> {
-    use esker_coord_api::Engine as _;
+    use esker_coord_runtime::Engine as _;
     let mut fired = Vec::new();
     loop {
         let name = Name::new(lock.name()).unwrap();

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{
-    Attempt, CancellationToken, Channel, Engine as _, NewJob, Queue, QueueOptions, Start, Store, WorkOptions,
-};
 use esker_coord_postgres::Options;
+use esker_coord_runtime::{
+    Attempt, CancellationToken, Channel, Engine as _, NewJob, Queue, QueueOptions, Start, Store,
+    WakeEngine as _, WorkOptions,
+};
 use esker_testing::{poll_while, polling::MAX_WAIT};
 use tokio::{
     sync::mpsc,

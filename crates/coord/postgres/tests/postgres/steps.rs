@@ -1,9 +1,9 @@
 //! Concurrent runs share the statements of their steps.
 
-use esker_coord_api::{
-    Claim, Engine as _, Name, Payload, QueueOptions, StepAction, StepCall, StepReply, Store,
-};
 use esker_coord_postgres::Options;
+use esker_coord_runtime::{
+    Claim, Name, Payload, QueueOptions, StepAction, StepCall, StepReply, Store, WorkflowEngine as _,
+};
 use esker_coord_suite::Shortcuts as _;
 use futures_util::future::join_all;
 
@@ -12,12 +12,12 @@ use crate::support::{Database, engine, stats};
 async fn claims(store: &Store, count: usize) -> Vec<Claim> {
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     queue.enqueue_batch(vec!["1"; count]).await.unwrap();
-    let worker = esker_coord_api::LocalName::new("worker").unwrap();
+    let worker = esker_coord_runtime::LocalName::new("worker").unwrap();
     let claimed = engine(store)
         .claim(name("q"), worker.clone(), 7, count)
         .await
         .unwrap();
-    let claim = |claimed: &esker_coord_api::Claimed| Claim {
+    let claim = |claimed: &esker_coord_runtime::Claimed| Claim {
         id: claimed.job.id,
         token: claimed.token,
         worker: worker.clone(),

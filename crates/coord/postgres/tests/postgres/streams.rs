@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use esker_coord_api::{Error, Outcome, Store};
 use esker_coord_postgres::Options;
+use esker_coord_runtime::{Error, Outcome, Store};
 use esker_testing::poll_while;
 use futures_util::future::join_all;
 use tokio::sync::Barrier;

@@ -2,8 +2,8 @@
 
 use std::ops::Deref;
 
-use esker_coord_api::Store;
 use esker_coord_postgres::{Options, PostgresEngine, Stats};
+use esker_coord_runtime::Store;
 use esker_testing::{poll_while, postgres};
 use tokio_postgres::Client;
 

@@ -1,7 +1,7 @@
 //! The upgrade of older coordination tables.
 
-use esker_coord_api::{Clock, DeadPage, JobState, QueueOptions, Store};
 use esker_coord_postgres::{Options, PostgresEngine, SCHEMA};
+use esker_coord_runtime::{Clock, DeadPage, JobState, QueueOptions, Store};
 use esker_db_postgres::internal::Migrator;
 use tokio_postgres::{Client, error::SqlState};
 

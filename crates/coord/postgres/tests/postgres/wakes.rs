@@ -2,8 +2,9 @@
 
 use std::{future::poll_fn, time::Duration};
 
-use esker_coord_api::{Error, NewJob, QueueOptions, Store};
-use esker_coord_postgres::{Join as _, Options, PostgresEngine, WakeMode};
+use esker_coord::postgres::Join as _;
+use esker_coord_postgres::{Options, PostgresEngine, WakeMode};
+use esker_coord_runtime::{Error, NewJob, QueueOptions, Store};
 use esker_testing::{
     poll_while,
     postgres::{Pooler, Server},

@@ -1,6 +1,6 @@
 //! Workers in plain SQL (CJ-22), and the rows that steps leave.
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     Attempt, Channel, Clock, JobError, JobState, Name, QueueOptions, SettingsChange, channels,
 };
 use tokio_postgres::{Client, error::SqlState};

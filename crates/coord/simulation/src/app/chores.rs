@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use esker_coord_api::{Attempt, JobError, Task};
+use esker_coord_runtime::{Attempt, JobError, Task};
 use esker_db_api::internal::random;
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};

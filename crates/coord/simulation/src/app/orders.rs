@@ -2,7 +2,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use esker_coord_api::{JobContext, JobError, QueueOptions, Task, WorkflowContext, internal::engine, sleep};
+use esker_coord_runtime::{JobContext, JobError, QueueOptions, Task, WorkflowContext, engine, sleep};
 use esker_db_api::internal::random;
 use serde::{Deserialize, Serialize};
 

@@ -2,10 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_coord_api::{
-    BatchContext, ConsumerOptions, JobError, Result, Worker,
-    internal::{Trim, prepare_trim},
-};
+use esker_coord_runtime::{BatchContext, ConsumerOptions, JobError, Result, Trim, Worker, prepare_trim};
 use esker_db_api::internal::random;
 
 use super::{App, RecordOnDrop};

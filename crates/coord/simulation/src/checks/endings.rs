@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use esker_coord_api::{Outcome, last_error};
+use esker_coord_runtime::{Outcome, last_error};
 
 use super::Breach;
 use crate::{

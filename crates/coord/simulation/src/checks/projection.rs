@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use esker_coord_api::internal::Trim;
+use esker_coord_runtime::Trim;
 
 use super::Breach;
 use crate::{

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{CancellationToken, Channel, Outcome, Store};
+use esker_coord_runtime::{CancellationToken, Channel, Outcome, Store};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -2,7 +2,7 @@
 
 use std::{any::Any, ops::RangeInclusive, sync::Arc};
 
-use esker_coord_api::{
+use esker_coord_runtime::{
     BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent,
     Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
 };

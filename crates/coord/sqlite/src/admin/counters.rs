@@ -3,7 +3,7 @@
 //! The store has one counter for job ids, and one for the offsets of each stream. A counter that lags would assign a
 //! number a second time.
 
-use esker_coord_api::internal::LaggingCounter;
+use esker_coord_api::LaggingCounter;
 use rusqlite::Connection;
 
 use crate::{Error, streams::MAX_OFFSET};

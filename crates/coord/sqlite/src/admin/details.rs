@@ -9,11 +9,8 @@
 //! waits for a slot of its serial key, and 0 while it has one. `tenant_waits` says the same for its tenant.
 
 use esker_coord_api::{
-    Name, Phase,
-    internal::{
-        DECLINED_PREFIX, DeclinedJob, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
-        MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_SCANNED,
-    },
+    DECLINED_PREFIX, DeclinedJob, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
+    MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_SCANNED, Name, Phase,
 };
 use rusqlite::{Connection, OptionalExtension, params, types::Type};
 

@@ -10,10 +10,7 @@
 //!   `turn`, and the present time as its start time, which puts it behind the jobs that are already due.
 //! - The next time of a schedule.
 
-use esker_coord_api::{
-    Gate, Name, channels,
-    internal::{CLOCK_TOLERANCE, rewind_schedule},
-};
+use esker_coord_api::{CLOCK_TOLERANCE, Gate, Name, channels, rewind_schedule};
 use rusqlite::{Connection, params};
 
 use crate::{

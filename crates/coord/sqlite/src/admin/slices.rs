@@ -20,8 +20,8 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, Name, Result, channels,
-    internal::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine, StreamEngine as _},
+    BoxFuture, BulkAction, ItemSize, JobSlice, Name, Result, SliceCounts, SliceEngine, StreamEngine as _,
+    channels,
 };
 use rusqlite::{Connection, OptionalExtension, Params, Row};
 

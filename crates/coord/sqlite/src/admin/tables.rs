@@ -23,8 +23,8 @@
 //! a view, such as `esker_settle_key`, calls that view's trigger like a procedure.
 
 use esker_coord_api::{
-    BoxFuture, Name, Result, channels,
-    internal::{Cell, LaggingCounter, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
+    BoxFuture, Cell, LaggingCounter, Name, ObjectKind, PAGE_BYTES, PAGE_ROWS, Result, Row, Table, Tables,
+    channels,
 };
 use esker_db_sqlite::internal::jump;
 use rusqlite::{

@@ -1,9 +1,6 @@
 //! The engine's calls for locks.
 
-use esker_coord_api::{
-    BoxFuture, LocalName, LockAttempt, Name, Result,
-    internal::{LockEngine, LockReply, LockRequest},
-};
+use esker_coord_api::{BoxFuture, LocalName, LockAttempt, LockEngine, LockReply, LockRequest, Name, Result};
 
 use super::{
     line::{cancel, read_reply, write_reply},

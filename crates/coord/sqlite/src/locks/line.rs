@@ -11,8 +11,8 @@
 //! lock.
 
 use esker_coord_api::{
-    LocalName, LockAttempt, Name, Result,
-    internal::{LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel},
+    LocalName, LockAttempt, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, Name, Result,
+    WAITER_TTL_S, lock_channel,
 };
 use rusqlite::{Connection, OptionalExtension, params};
 

@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use esker_coord_api::{
-    Claimed, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NewJob, QueueOptions, Start,
-    internal::{Admission, ClaimRequest},
+    Admission, ClaimRequest, Claimed, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NewJob, QueueOptions, Start,
 };
 use esker_testing::thorough::scaled;
 use rusqlite::{Connection, StatementStatus};

@@ -28,8 +28,8 @@
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use esker_coord_api::{
-    Budget, Claimed, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NextTime,
-    internal::{ClaimReply, ClaimRequest, Crash, QueuePoll, is_ahead, is_spared},
+    Budget, ClaimReply, ClaimRequest, Claimed, Crash, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, Name,
+    NextTime, QueuePoll, is_ahead, is_spared,
 };
 use rusqlite::{Connection, OptionalExtension, params};
 

@@ -11,7 +11,7 @@
 
 use std::ops::RangeInclusive;
 
-use esker_coord_api::{Budget, DeadPage, Job, Name, channels, clamp_limit, internal::StepReset};
+use esker_coord_api::{Budget, DeadPage, Job, Name, StepReset, channels, clamp_limit};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{

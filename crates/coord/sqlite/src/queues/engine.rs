@@ -1,11 +1,9 @@
 //! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, CheckedJob, Claim, Controls, DeadPage, Enqueued, Job, JobPage, LocalName, Name, NextTime,
-    QueueSettings, Result, StreamEvent, channels,
-    internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, JobExtras, KeyKind, QueueEngine, QueuePoll, SettingsEdit,
-    },
+    BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued, Exchange, ExchangeReply,
+    Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll, QueueSettings,
+    Result, SettingsEdit, StreamEvent, channels,
 };
 
 use crate::{

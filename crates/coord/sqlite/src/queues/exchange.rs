@@ -8,10 +8,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use esker_coord_api::{
-    Name, Result,
-    internal::{Exchange, ExchangeReply},
-};
+use esker_coord_api::{Exchange, ExchangeReply, Name, Result};
 use rusqlite::Connection;
 
 use super::claims;

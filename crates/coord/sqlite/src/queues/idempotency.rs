@@ -6,10 +6,7 @@
 //! If `has_ended` is set, `due_at` is the key's expiry. Otherwise it is the time at which a sweep checks that the job
 //! still exists, because a job can also vanish without an acknowledgement, for example by a cancellation.
 
-use esker_coord_api::{
-    Name,
-    internal::{MAX_PRUNED, MIN_KEY_CHECK_INTERVAL_S},
-};
+use esker_coord_api::{MAX_PRUNED, MIN_KEY_CHECK_INTERVAL_S, Name};
 use rusqlite::{Connection, OptionalExtension, ToSql, params};
 
 /// The job of a key that has not expired.

@@ -19,7 +19,7 @@
 use std::collections::BTreeSet;
 
 use esker_coord_api::{
-    CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason, internal::Crash,
+    CheckedJob, Claim, Crash, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason,
     is_claimable, last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};

@@ -3,7 +3,7 @@
 //! Two kinds of keys deduplicate enqueues. A unique key is held by one live job at a time. An idempotency key is also
 //! remembered for a while after its job has ended.
 
-use esker_coord_api::{CheckedJob, Enqueued, Name, internal::KeyKind};
+use esker_coord_api::{CheckedJob, Enqueued, KeyKind, Name};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{enqueue, idempotency::FIRST_JOB, jobs::find_queue};

@@ -10,8 +10,8 @@
 //! round `turn`.
 
 use esker_coord_api::{
-    Controls, Gate, MAX_TURNS_PER_CLAIM, Name, QueueSettings, channels,
-    internal::{Owners, ScheduleOptions, SettingOwners, SettingsEdit},
+    Controls, Gate, MAX_TURNS_PER_CLAIM, Name, Owners, QueueSettings, ScheduleOptions, SettingOwners,
+    SettingsEdit, channels,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
 

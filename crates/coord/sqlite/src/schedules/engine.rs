@@ -1,6 +1,6 @@
 //! The engine's calls for schedules.
 
-use esker_coord_api::{BoxFuture, CheckedSchedule, Firing, Name, Result, internal::ScheduleEngine};
+use esker_coord_api::{BoxFuture, CheckedSchedule, Firing, Name, Result, ScheduleEngine};
 
 use crate::{SqliteEngine, admin::rewind, schedules};
 

@@ -9,8 +9,8 @@
 //! `MAX_OFFSET`, which is 2^40 - 1 or 1099511627775, is both the highest offset and the mask that extracts one.
 
 use esker_coord_api::{
-    ConsumerFailure, LocalName, Name, channels,
-    internal::{ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure},
+    ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, LocalName, Name, StoredConsumer,
+    StoredFailure, channels,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
 

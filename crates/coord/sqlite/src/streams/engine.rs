@@ -3,10 +3,8 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, LocalName, Name, NewEvent, ReadFrom, Result, SavedOffset, StreamEvent, StreamInspection,
-    internal::{
-        ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure, StreamEngine,
-    },
+    BoxFuture, ConsumerDeletion, ConsumerQuery, ConsumerStatus, LocalName, Name, NewEvent, ReadFrom, Result,
+    SavedOffset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection,
 };
 
 use super::consumers;

@@ -4,8 +4,8 @@
 //! listeners of a channel, sent after that commit. A *consumer* is a named reader of a stream, with a saved offset.
 
 use esker_coord_api::{
-    CheckedJob, Job, LocalName, Name, NewEvent, NewJob, Outbox, Payload, QueueOptions, ReadFrom, Result,
-    SavedOffset, StreamEvent, channels, clamp_limit, internal::OffsetAdvance,
+    CheckedJob, Job, LocalName, Name, NewEvent, NewJob, OffsetAdvance, Payload, QueueOptions, ReadFrom,
+    Result, SavedOffset, StreamEvent, channels, clamp_limit,
 };
 use esker_db_sqlite::Savepoint;
 
@@ -72,7 +72,11 @@ impl<'t, 'c> Effects<'t, 'c> {
 
     /// Enqueues a delivery with the options of an outbox (CO-01) and returns its id.
     pub fn outbox_enqueue(&mut self, outbox: &str, delivery: impl Into<NewJob>) -> Result<i64> {
-        let ids = self.store(&Outbox::queue_name(outbox)?, QueueOptions::OUTBOX, [delivery])?;
+        let ids = self.store(
+            &Name::outbox_queue(&Name::new(outbox)?),
+            QueueOptions::OUTBOX,
+            [delivery],
+        )?;
         Ok(ids[0])
     }
 

@@ -14,13 +14,11 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, Budget, CheckedJob, Claim, Clock, Effects, EngineEffects, Error, ForeignError,
-    ForeignTransaction, Job, JobState, LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset,
-    StepCall, StepReply, Store, StreamEvent,
+    BoxFuture, Budget, CheckedJob, Claim, Clock, EngineEffects, Error, ForeignTransaction, Job, JobState,
+    LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
     foreign::{StoredEvent, StoredJob, events_to_json, from_json, jobs_to_json, text_from_hex},
 };
 use esker_db_sqlite::Database;
-use rusqlite::{Connection, OptionalExtension, params_from_iter};
 
 use crate::{
     queues::jobs::live_payload,
@@ -308,7 +306,7 @@ impl EngineEffects for Joined<'_> {
         Box::pin(async move {
             let json = call.to_json(self.clock.now());
             // An action on a job's step is a list of statements. The first that returns a row gives the reply.
-            for statement in steps::statements(&call)? {
+            for statement in steps::statements(&call) {
                 if let Some(answer) = self.query(statement, &[&json]).await? {
                     return StepReply::parse(Some(&answer));
                 }
@@ -316,44 +314,6 @@ impl EngineEffects for Joined<'_> {
             Ok(StepReply::Missing)
         })
     }
-}
-
-/// Joins transactions of rusqlite (CJ-01).
-pub trait Join {
-    /// Lets `work` use a transaction that the application has opened on the store's file. Its jobs, events
-    /// and offsets commit with that transaction. This thread waits for `work`.
-    fn join<T, E: From<Error>>(
-        &self,
-        transaction: &Connection,
-        work: impl AsyncFnOnce(&mut Effects<'_>) -> Result<T, E>,
-    ) -> Result<T, E>;
-}
-
-impl Join for Store {
-    fn join<T, E: From<Error>>(
-        &self,
-        transaction: &Connection,
-        work: impl AsyncFnOnce(&mut Effects<'_>) -> Result<T, E>,
-    ) -> Result<T, E> {
-        self.join_blocking(
-            "sqlite",
-            |sql, parameters| run(transaction, sql, parameters),
-            work,
-        )
-    }
-}
-
-/// Runs one statement on a rusqlite connection, and returns its text value if it has one.
-fn run(conn: &Connection, sql: &str, parameters: &[Option<&str>]) -> Result<Option<String>, ForeignError> {
-    let found = conn.prepare_cached(sql).and_then(|mut statement| {
-        statement
-            .query_row(params_from_iter(parameters), |row| row.get(0))
-            .optional()
-    });
-    found.map(Option::flatten).map_err(|error| ForeignError {
-        code: error.sqlite_error().map(|error| error.extended_code.to_string()),
-        source: error.into(),
-    })
 }
 
 /// Parses the `state` that `LIVE_JOB` or `DEAD_JOB` has selected.

@@ -123,7 +123,7 @@ impl EngineEffects for SqliteTransaction {
     /// Reads or changes a step of a workflow: a named result that is stored with its job.
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
-            let statements = steps::statements(&call)?;
+            let statements = steps::statements(&call);
             let answer = self.write_at(move |tx, now| steps::run(tx.connection(), statements, &call, now));
             StepReply::parse(answer.await?.as_deref())
         })

@@ -3,10 +3,7 @@
 //! `read_at` and `write_at` run a closure in a snapshot or in the next commit, and pass it the current time.
 //! `WorkerEngine` documents each method.
 
-use esker_coord_api::{
-    BoxFuture, Name, NextTime, Result,
-    internal::{Activity, WorkerEngine},
-};
+use esker_coord_api::{Activity, BoxFuture, Name, NextTime, Result, WorkerEngine};
 
 use crate::{
     SqliteEngine,

@@ -12,8 +12,7 @@
 use std::collections::BTreeSet;
 
 use esker_coord_api::{
-    Name, NextTime,
-    internal::{ACTIVITY_MINUTES, Activity, ActivityByQueue, MAX_PRUNED, next_pruning},
+    ACTIVITY_MINUTES, Activity, ActivityByQueue, MAX_PRUNED, Name, NextTime, next_pruning,
 };
 use rusqlite::{Connection, params};
 

@@ -3,7 +3,7 @@
 //! A worker registers again periodically, which updates its `seen_at`. An entry is stale once that time is more than
 //! `WORKER_TTL_S` away from the present, in either direction, because the clock may be set back.
 
-use esker_coord_api::internal::WORKER_TTL_S;
+use esker_coord_api::WORKER_TTL_S;
 use rusqlite::{Connection, params};
 
 use crate::Error;

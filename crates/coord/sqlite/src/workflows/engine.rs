@@ -1,8 +1,7 @@
 //! The engine's calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Name, Result, Step, StepAction, StepCall, StepReply,
-    internal::{StepReset, WorkflowEngine},
+    BoxFuture, Child, Name, Result, Step, StepAction, StepCall, StepReply, StepReset, WorkflowEngine,
 };
 
 use crate::{
@@ -14,7 +13,7 @@ use crate::{
 impl WorkflowEngine for SqliteEngine {
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
-            let statements = steps::statements(&call)?;
+            let statements = steps::statements(&call);
             let answer = if call.action == StepAction::Read {
                 self.read_at(move |snapshot, now| steps::run(snapshot.connection(), statements, &call, now))
             } else {

@@ -18,10 +18,7 @@
 //! An insert into a view, such as `esker_add_step`, runs that view's trigger like a procedure. Every statement of an
 //! action mentions `?1`, even if it needs no parameter, so that all can be bound in the same way.
 
-use esker_coord_api::{
-    Budget, Child, Joined, Name, Payload, Step, StepAction, StepCall,
-    internal::{StepReset, Timer},
-};
+use esker_coord_api::{Budget, Child, Joined, Name, Payload, Step, StepAction, StepCall, StepReset, Timer};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{
@@ -201,8 +198,8 @@ const CHILDREN: &str = "SELECT count(*) FILTER (WHERE ended = 'done'), count(*) 
 
 /// The statements of a call, in order. The first statement that returns a row ends the call, and that row is
 /// the reply.
-pub(crate) fn statements(call: &StepCall) -> esker_coord_api::Result<&'static [&'static str]> {
-    Ok(match call.action {
+pub(crate) fn statements(call: &StepCall) -> &'static [&'static str] {
+    match call.action {
         StepAction::Read => &[READ],
         StepAction::Save(..) => &[LOCK, NEEDS_CLAIM, READ, INSERT, STORED],
         StepAction::Spawn(_) => &[LOCK, NEEDS_CLAIM, READ, INSERT, SERIAL_KEY, STORED],
@@ -221,8 +218,7 @@ pub(crate) fn statements(call: &StepCall) -> esker_coord_api::Result<&'static [&
         StepAction::Send(_) => &[LOCK, IS_GONE, SEND, STORED],
         StepAction::Reopen(_) => &[LOCK, NEEDS_CLAIM, REOPEN, STORED],
         StepAction::MarkUnreadable(_) => &[LOCK, NEEDS_CLAIM, MARK_UNREADABLE, STORED],
-        _ => return Err(call.unknown()),
-    })
+    }
 }
 
 /// Runs the [`statements`] of a call, and returns the reply. `None` means that the step does not exist.

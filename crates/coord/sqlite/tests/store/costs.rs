@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::Clock;
+use esker_coord_runtime::Clock;
 use esker_coord_sqlite::{Error, Options, Settings, SqliteEngine, Synchronous};
 use esker_db_sqlite::Error as DatabaseError;
 use esker_testing::thorough::scaled;

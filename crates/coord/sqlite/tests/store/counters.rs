@@ -1,6 +1,6 @@
 //! The check of the counters (DB-33).
 
-use esker_coord_api::internal::check_counters;
+use esker_coord_runtime::check_counters;
 
 use crate::support::{Fixture, batch};
 

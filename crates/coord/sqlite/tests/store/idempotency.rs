@@ -1,7 +1,8 @@
 //! Idempotency keys in the views, and what they cost other jobs (CJ-33 to CJ-35).
 
-use esker_coord_api::{Clock, NewJob};
-use esker_coord_sqlite::{Join, Settings, rusqlite::Connection};
+use esker_coord::sqlite::Join;
+use esker_coord_runtime::{Clock, NewJob};
+use esker_coord_sqlite::{Settings, rusqlite::Connection};
 use esker_coord_suite::idempotency::cost::run_jobs_without_the_table;
 use tokio::task::block_in_place;
 

@@ -1,6 +1,6 @@
 //! The views against the suite's table of a job's options.
 
-use esker_coord_api::Clock;
+use esker_coord_runtime::Clock;
 use esker_coord_sqlite::{
     Settings,
     rusqlite::{self, Connection, ffi::SQLITE_CONSTRAINT_TRIGGER},

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use esker_coord_sqlite::{Join, rusqlite::Connection};
+use esker_coord::sqlite::Join;
+use esker_coord_sqlite::rusqlite::Connection;
 use esker_coord_suite::joining::{self, EveryCall};
 use tokio::task::block_in_place;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{Clock, Name, internal::GuardRequest};
+use esker_coord_runtime::{Clock, GuardRequest, Name};
 use esker_coord_sqlite::Settings;
 
 use crate::support::Fixture;

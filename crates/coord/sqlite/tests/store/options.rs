@@ -1,9 +1,6 @@
 //! Options that are added to a claimed job.
 
-use esker_coord_api::{
-    Claim, Engine as _, LocalName, Name,
-    internal::{JobExtras, QueueEngine as _},
-};
+use esker_coord_runtime::{Claim, JobExtras, LocalName, Name, QueueEngine as _};
 use esker_coord_sqlite::rusqlite::Connection;
 use esker_coord_suite::Shortcuts as _;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{Clock, Job, NewJob, QueueOptions, Start};
+use esker_coord_runtime::{Clock, Job, NewJob, QueueOptions, Start};
 use esker_coord_sqlite::{
     Settings,
     rusqlite::{Connection, OptionalExtension, types::Value},
@@ -216,10 +216,10 @@ async fn cj_22_another_program_saves_steps_and_sends_signals_and_no_step_outlive
     let [jobs, parts] =
         ["q", "parts"].map(|name| fixture.store.queue(name, QueueOptions::default()).unwrap());
     let ids = jobs.enqueue_batch(["lives", "dies"]).await.unwrap();
-    let handler = async |job: &esker_coord_api::Attempt| {
+    let handler = async |job: &esker_coord_runtime::Attempt| {
         job.spawn("parts", &parts, ["a"]).await?;
         if job.id == ids[1] {
-            return Err(esker_coord_api::JobError::fail("bad"));
+            return Err(esker_coord_runtime::JobError::fail("bad"));
         }
         assert_eq!(job.wait("approval", Duration::MAX).await?, Some(true));
         Ok(())
@@ -361,7 +361,7 @@ async fn cj_04_another_program_gives_jobs_a_tenant_and_repeats_a_signal() {
     assert_eq!(running.len(), 1);
     assert_eq!((running[0].job().id, running[0].job().priority), (ids[0], 5));
     running[0].release().await.unwrap();
-    let handler = async |job: &esker_coord_api::Attempt| {
+    let handler = async |job: &esker_coord_runtime::Attempt| {
         for number in [1, 2] {
             assert_eq!(job.receive("paid", Duration::from_mins(150)).await?, Some(number));
         }

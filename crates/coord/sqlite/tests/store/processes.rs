@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{Clock, QueueOptions, Store};
+use esker_coord_runtime::{Clock, QueueOptions, Store};
 use esker_coord_sqlite::{Options, Settings, rusqlite::Connection};
 use esker_coord_suite::{
     crowd, killing,

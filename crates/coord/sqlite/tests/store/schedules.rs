@@ -1,6 +1,6 @@
 //! Schedules that this host cannot read.
 
-use esker_coord_api::{Clock, Engine as _, Firing, Name, NextTime};
+use esker_coord_runtime::{Clock, Firing, Name, NextTime, ScheduleEngine as _};
 use esker_coord_sqlite::{Settings, rusqlite::Connection};
 
 use crate::support::{Fixture, engine, queue};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{Clock, Error, Outcome, Store};
+use esker_coord_runtime::{Clock, Error, Outcome, Store};
 use esker_coord_sqlite::{Database, Effects, Options, SCHEMA, Schema, SqliteEngine, SqliteTransaction};
 
 use crate::support::queue;

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_coord_api::{Clock, NewJob, Repeat, Start};
+use esker_coord_runtime::{Clock, NewJob, Repeat, Start};
 use esker_coord_sqlite::{Error, Settings, rusqlite::Connection};
 use esker_db_sqlite::internal::write_alone;
 

@@ -1,6 +1,6 @@
 //! The calls on streams that only SQLite has: those of a write's closure, and the view for batches.
 
-use esker_coord_api::Error;
+use esker_coord_runtime::Error;
 use esker_coord_sqlite::rusqlite::Connection;
 
 use crate::support::{Fixture, engine};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use esker_coord_api::{Queue, QueueOptions, Store};
+use esker_coord_runtime::{Queue, QueueOptions, Store};
 use esker_coord_sqlite::{Settings, SqliteEngine, Stats, rusqlite::Connection};
 use tempfile::TempDir;
 

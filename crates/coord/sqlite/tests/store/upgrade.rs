@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use esker_coord_api::{
-    Claim, Clock, Engine, Job, JobState, LocalName, LockAttempt, Name, QueueOptions, Store,
+use esker_coord_runtime::{
+    Claim, Clock, Job, JobState, LocalName, LockAttempt, LockEngine as _, Name, QueueEngine as _,
+    QueueOptions, Store,
 };
 use esker_coord_sqlite::{Database, Options, SCHEMA, Settings, SqliteEngine, rusqlite::Connection};
 

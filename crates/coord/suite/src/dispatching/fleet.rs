@@ -12,10 +12,9 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{
-    Attempt, CancellationToken, Job, JobError, JobPage, Queue, SettingsChange, Start, Store, Transaction,
-    WorkOptions,
-    internal::{Execution, dispatch, without_isolation},
+use esker_coord_runtime::{
+    Attempt, CancellationToken, Execution, Job, JobError, JobPage, Queue, SettingsChange, Start, Store,
+    Transaction, WorkOptions, dispatch, without_isolation,
 };
 use esker_testing::{histories, poll_while, random::Random, thorough::sample};
 use tokio::{

@@ -1,6 +1,6 @@
 //! What idempotency keys cost other jobs, for the engines that have tables.
 
-use esker_coord_api::{NewJob, Queue};
+use esker_coord_runtime::{NewJob, Queue};
 
 use super::{finish, keyed};
 use crate::world::{claim, secs};

@@ -1,9 +1,8 @@
 //! The steps of a history that use queue settings, snoozes, and the steps of jobs.
 
-use esker_coord_api::{
-    Claim, Engine, JobPage, Name, Phase, Result, SettingsChange, StepAction, StepCall, StepReply,
-    internal::{ClaimEnd, Crash, JobExtras, SettingsEdit, StepReset, Timer},
-    internal::WorkflowEngine as _,
+use esker_coord_runtime::{
+    Claim, ClaimEnd, Crash, Engine, JobExtras, JobPage, Name, Phase, Result, SettingsChange, SettingsEdit,
+    StepAction, StepCall, StepReply, StepReset, Timer, WorkflowEngine as _,
 };
 use esker_testing::random::Random;
 

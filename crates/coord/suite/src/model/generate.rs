@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use esker_coord_api::{JobKeys, QueueOptions, Repeat, SavedOffset, Start};
+use esker_coord_runtime::{JobKeys, QueueOptions, Repeat, SavedOffset, Start};
 use esker_testing::{histories, random::Random};
 
 use super::step::{

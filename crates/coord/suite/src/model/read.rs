@@ -1,7 +1,7 @@
 //! Reading and comparing the stored data of both sides.
 
-use esker_coord_api::{
-    DeadPage, Engine, JobChange, NextTime, ReadFrom, Result, StreamEvent, internal::QueueEngine as _,
+use esker_coord_runtime::{
+    DeadPage, Engine, JobChange, NextTime, QueueEngine as _, ReadFrom, Result, StreamEvent,
 };
 
 use super::{

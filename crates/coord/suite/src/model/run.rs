@@ -1,12 +1,10 @@
 //! The run of a history on an engine and on memory, with a comparison of every answer.
 
-use esker_coord_api::{
-    Claim, Claimed, Engine, Firing, LockAttempt, Name, ReadFrom, Store,
-    internal::{ClaimEnd, StepReset},
-    internal::QueueEngine as _,
-    internal::WorkflowEngine as _,
-};
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::{
+    Claim, ClaimEnd, Claimed, Engine, Firing, LockAttempt, Name, QueueEngine as _, ReadFrom, StepReset,
+    Store, WorkflowEngine as _,
+};
 
 use super::{
     Open,
@@ -44,7 +42,7 @@ macro_rules! both {
     ($run:expr, $handle:expr, |$side:ident| $call:expr) => {{
         let $side = $run.engine($handle);
         let engine = answered("the engine", $call.await)?;
-        let $side: &dyn esker_coord_api::Engine = &$run.memory;
+        let $side: &dyn esker_coord_runtime::Engine = &$run.memory;
         let memory = answered("memory", $call.await)?;
         (engine, memory)
     }};
@@ -461,7 +459,7 @@ fn spoiled(wrong: Option<Wrong>, queue: &Name, claim: &Claim) -> (Name, Claim) {
     (queue, claim)
 }
 
-async fn end(engine: &dyn Engine, queue: &Name, claim: Claim, end: End) -> esker_coord_api::Result<bool> {
+async fn end(engine: &dyn Engine, queue: &Name, claim: Claim, end: End) -> esker_coord_runtime::Result<bool> {
     let queue = queue.clone();
     let text = |error: Option<&str>| error.map(str::to_owned);
     match end {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Debug};
 
-use esker_coord_api::{Inspection, Job, Result};
+use esker_coord_runtime::{Inspection, Job, Result};
 
 /// The first difference, if there is one.
 pub(crate) type Verdict<T = ()> = std::result::Result<T, String>;

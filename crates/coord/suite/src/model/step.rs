@@ -2,9 +2,9 @@
 
 use std::{fmt, ops::RangeInclusive};
 
-use esker_coord_api::{
-    CheckedJob, CheckedSchedule, JobKeys, Name, NewEvent, Payload, QueueOptions, Start,
-    internal::{JobExtras, ScheduleOptions},
+use esker_coord_runtime::{
+    CheckedJob, CheckedSchedule, JobExtras, JobKeys, Name, NewEvent, Payload, QueueOptions, ScheduleOptions,
+    Start,
 };
 use esker_testing::histories;
 

@@ -1,6 +1,6 @@
 //! A transaction on both sides, with reads from outside before its commit.
 
-use esker_coord_api::{EngineTransaction, Payload, ReadFrom};
+use esker_coord_runtime::{EngineTransaction, Payload, ReadFrom};
 
 use super::{
     run::{Run, both},

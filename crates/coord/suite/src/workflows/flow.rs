@@ -2,7 +2,7 @@
 
 use std::{future::pending, pin::Pin, time::Duration};
 
-use esker_coord_api::{Attempt, JobError};
+use esker_coord_runtime::{Attempt, JobError};
 use esker_testing::random::Random;
 use tokio::task::yield_now;
 

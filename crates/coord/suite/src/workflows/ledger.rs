@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-use esker_coord_api::{Attempt, CancellationToken, Payload, Step};
+use esker_coord_runtime::{Attempt, CancellationToken, Payload, Step};
 
 /// Something that happens while a step runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

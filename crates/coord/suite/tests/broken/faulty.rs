@@ -7,16 +7,14 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Clock, DeadPage, Engine, EngineEffects,
-    EngineTransaction, Firing, Job, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload, ReadFrom,
-    Result, SavedOffset, StepCall, StepReply, Store, StreamEvent,
-    internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, LockEngine as _, QueueEngine as _, ScheduleEngine as _,
-        StreamEngine as _, TransactionEngine as _, WakeEngine as _,
-    },
-};
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::{
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, ClaimEnd, Claimed, Clock, Crash, DeadPage,
+    Engine, EngineEffects, EngineTransaction, Exchange, ExchangeReply, Firing, Job, LocalName, LockAttempt,
+    LockEngine as _, Name, NewEvent, NextTime, Payload, QueueEngine as _, ReadFrom, Result, SavedOffset,
+    ScheduleEngine as _, StepCall, StepReply, Store, StreamEngine as _, StreamEvent, TransactionEngine as _,
+    WakeEngine as _,
+};
 use esker_coord_suite::{Wrapped, Wrapper};
 
 use crate::Tokens;

@@ -7,12 +7,11 @@ use std::{
     thread,
 };
 
-use esker_coord_api::{
-    CheckedJob, CheckedSchedule, Claim, Claimed, Clock, DeadPage, Firing, LocalName, LockAttempt, Name,
-    NewEvent, NextTime, ReadFrom, Result,
-    internal::{ClaimEnd, LockEngine as _, QueueEngine as _, ScheduleEngine as _},
-};
 use esker_coord_memory::MemoryEngine;
+use esker_coord_runtime::{
+    CheckedJob, CheckedSchedule, Claim, ClaimEnd, Claimed, Clock, DeadPage, Firing, LocalName, LockAttempt,
+    LockEngine as _, Name, NewEvent, NextTime, QueueEngine as _, ReadFrom, Result, ScheduleEngine as _,
+};
 use esker_coord_suite::{block_on, run, run_model};
 use esker_testing::thorough::sample;
 use faulty::{Fault, Faulty};

@@ -17,7 +17,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use esker_coord_api::{Error, Store};
+use esker_coord_runtime::{Error, Store};
 use esker_events_api::Clock;
 use esker_nostr::{Event, EventFields as _, hex};
 use hyper::{

@@ -9,8 +9,8 @@
 //! reorder the text around it.
 
 use axum::body::Bytes;
-use esker_coord_api::internal::inspect_without_streams;
-use esker_coord_api::{Inspection, QueueInspection};
+use esker_coord_runtime::inspect_without_streams;
+use esker_coord_runtime::{Inspection, QueueInspection};
 use esker_dashboard::internal as dashboard;
 use hyper::StatusCode;
 use maud::{Markup, html};

@@ -151,7 +151,7 @@ async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Accepted>) {
 /// Answers the events of a turn that has failed. Clients see a handler's own errors, but not the database's.
 fn fail(node: &Node, events: Vec<Accepted>, error: &HandlerError) {
     let reason = PrefixedReason::failure(&**error);
-    let error = esker_coord_api::with_sources(&**error);
+    let error = esker_coord_runtime::with_sources(&**error);
     tracing::warn!(error, events = events.len(), "a write turn failed");
 
     let outcome = Outcome::Failed(error);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use esker_coord_api::{DeadPage, JobPage, Queue, QueueOptions};
+use esker_coord_runtime::{DeadPage, JobPage, Queue, QueueOptions};
 use esker_nostr::{Event, EventFields, Filter, Keys};
 use esker_relay::{
     Hook, Server,

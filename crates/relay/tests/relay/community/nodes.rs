@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use esker_coord_api::Store;
+use esker_coord_runtime::Store;
 use esker_events::{Preset, internal::with_search};
 use esker_events_api::{Clock, EventStore};
 use esker_nostr::{Event, Keys};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use esker_coord::sqlite::rusqlite::{Connection, params};
-use esker_coord_api::{JobPage, Phase, QueueOptions};
+use esker_coord_runtime::{JobPage, Phase, QueueOptions};
 use esker_events_api::Clock;
 use esker_nostr::{Event, EventFields, Filter, Keys};
 use esker_relay::{
@@ -50,7 +50,7 @@ async fn jobs(nodes: &Nodes, queue: &str, phase: Option<Phase>) -> Vec<String> {
         .unwrap();
     let jobs = queue.jobs(JobPage::default().phase(phase)).await.unwrap();
     let author =
-        |job: &esker_coord_api::Job| Event::parse(job.payload.as_bytes()).unwrap().pubkey().to_string();
+        |job: &esker_coord_runtime::Job| Event::parse(job.payload.as_bytes()).unwrap().pubkey().to_string();
     jobs.iter().map(author).collect()
 }
 

@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::Store;
 use esker_events::{Preset, internal::with_search};
 use esker_events_api::{Clock, EventStore};
 use esker_relay::{

@@ -3,7 +3,7 @@
 //! A *consumer* is a named reader of a stream, which saves the offset of the last event that it has handled.
 
 use esker_coord::inspection::LockInspection;
-use esker_coord_api::internal::{ConsumerStatus, MAX_LISTED_CONSUMERS};
+use esker_coord_runtime::{ConsumerStatus, MAX_LISTED_CONSUMERS};
 
 use super::{Check, Finding, LONG_WAIT_S};
 use crate::{

@@ -9,7 +9,7 @@ use std::{
 };
 
 use esker_coord::{Store, postgres::PostgresEngine};
-use esker_coord_api::internal::{HeldSnapshot, old_snapshot};
+use esker_coord_runtime::{HeldSnapshot, old_snapshot};
 use esker_db_postgres::{
     Database, Error, Options, WakeMode,
     internal::{MIGRATE_ADVICE, check_standbys, grant_advice},

@@ -13,10 +13,7 @@ use std::{
 
 use anyhow::Context as _;
 use esker_coord::{Lock, LockGuard, Name, Store};
-use esker_coord_api::{
-    internal::{GuardRequest, inspect_without_streams},
-    with_sources,
-};
+use esker_coord_runtime::{GuardRequest, inspect_without_streams, with_sources};
 use esker_db_api::internal::parse_seconds;
 use esker_external::internal::{Program, Scope, Signal, exit_code};
 use tokio::{

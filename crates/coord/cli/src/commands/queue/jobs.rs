@@ -4,7 +4,7 @@
 //! failed permanently.
 
 use esker_coord::{Clock, Job, JobPage, JobState, Phase, Store};
-use esker_coord_api::internal::{JobList, engine_of};
+use esker_coord_runtime::{JobList, engine_of};
 use esker_support::text::elide;
 use serde_json::{Value, json};
 

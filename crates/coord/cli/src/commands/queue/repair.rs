@@ -12,7 +12,7 @@
 
 use anyhow::Context as _;
 use esker_coord::{BulkOperation, Queue, Store};
-use esker_coord_api::internal::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings};
+use esker_coord_runtime::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings};
 use serde_json::Value;
 
 use super::{ChangedJobs, JobAddress, ensure_queue_exists, report};

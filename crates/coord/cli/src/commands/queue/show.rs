@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use esker_coord::{ChangedTo, Child, Step, Store};
-use esker_coord_api::internal::{
+use esker_coord_runtime::{
     JobDetails, Reason, RetryWarning, StepHistory, engine_of, queue_reasons, replay_warning,
 };
 use serde_json::{Value, json};

@@ -17,7 +17,7 @@ use std::{
 
 use anyhow::Context as _;
 use esker_coord::{Attempt, CancellationToken, JobError, Store, WorkOptions, WorkReport};
-use esker_coord_api::internal::{Execution, Observers, Remote, dispatch, without_isolation};
+use esker_coord_runtime::{Execution, Observers, Remote, dispatch, without_isolation};
 use esker_dashboard::internal::Metrics;
 use esker_db_api::internal::parse_seconds;
 use esker_external::internal::{EXIT_FAIL, EXIT_SNOOZE, Exchange, Program, Scope};

@@ -4,7 +4,7 @@
 //! Events are deleted in several transactions, so an interrupt may leave a part of them.
 
 use esker_coord::{Store, inspection::StreamInspection};
-use esker_coord_api::internal::{Trim, prepare_trim};
+use esker_coord_runtime::{Trim, prepare_trim};
 use serde_json::json;
 
 use super::{ConsumerArgs, find};

@@ -7,7 +7,7 @@ mod waits;
 use std::{sync::Arc, time::Duration};
 
 use esker_coord::{JobError, Worker};
-use esker_coord_api::internal::{replay_warning, worker_waits};
+use esker_coord_runtime::{replay_warning, worker_waits};
 use esker_testing::log::Log;
 use tokio::time::sleep;
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_coord::{JobContext, JobError, Worker};
-use esker_coord_api::sleep;
+use esker_coord_runtime::sleep;
 
 use super::{HOUR, interpret, names_both};
 use crate::{

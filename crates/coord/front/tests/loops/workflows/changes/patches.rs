@@ -3,7 +3,7 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use esker_coord::{JobError, JobPage, JobState, Task as _, WorkOptions, Worker};
-use esker_coord_api::internal::replay_warning;
+use esker_coord_runtime::replay_warning;
 use tokio::{task::spawn_local, time::sleep};
 
 use super::{HOUR, interpret};

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_coord::JobError;
-use esker_coord_api::internal::Remote;
+use esker_coord_runtime::Remote;
 use tokio::time::{Instant, sleep};
 
 use super::{HOUR, interpret};

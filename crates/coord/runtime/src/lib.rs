@@ -1,0 +1,78 @@
+//! Internal to Esker. Applications use `esker-coord`.
+//!
+//! What runs on a coordination engine: the [`Store`] with its handles, the workers and the workflows. It exports all of
+//! `esker-coord-api` too.
+//!
+//! Each subject has a folder, named as in the api. The file of the same name, such as `worker.rs`, describes its modules. The
+//! handles need tokio only for background tasks, such as a worker.
+
+mod admin;
+mod debug;
+mod join_blocking;
+mod locks;
+mod queues;
+mod schedules;
+mod store;
+mod streams;
+mod wakes;
+mod worker;
+mod workflows;
+
+pub use admin::{
+    declarations::{Declarations, QueueDeclaration, Undeclared, override_warnings},
+    findings::{check_counters, old_snapshot, queue_reasons},
+    slices::{BulkOperation, Trim, prepare_trim},
+};
+pub use esker_coord_api::*;
+pub use locks::{
+    guard::{GuardRequest, LockGuard, LockLost, leave_to_expire},
+    lock::Lock,
+};
+pub use queues::{
+    journal::JobOutcome,
+    outbox::{Outbox, queue_or_outbox},
+    queue::{JobHandle, Queue, engine_of, without_isolation},
+    task::{Task, Tasks},
+};
+pub use schedules::{
+    schedule::Schedule,
+    scheduler::{SchedulerOptions, fire_due_schedules},
+};
+pub use store::{Store, engine, inspect_without_streams};
+pub use streams::{
+    batch::{EventBatch, advance_offset},
+    feed::{EVENTS_PER_PAGE, has_subscriptions},
+    managing::slowest_consumers,
+    receiver::{EventReceiver, count_missed, failed_reads, next_buffered},
+    stream::Stream,
+};
+pub use tokio_util::sync::CancellationToken;
+#[cfg(feature = "tower")]
+pub use worker::tower::serve;
+pub use worker::{
+    attempt::{Attempt, facts::FailureObserver, result_waits::ResultWait},
+    consumer::{
+        BatchHandler, Consumer, ConsumerStop, ReadyBatches,
+        options::{ConsumerOptions, DEFAULT_BATCH_TIMEOUT},
+    },
+    decline::{decline, worker_waits},
+    dispatcher::{Execution, dispatch},
+    error::{FailureCause, JobError, JobFailure},
+    executors::{Executor, ExecutorId, ExecutorSlot, Executors},
+    isolation::{DispatcherGroup, SimulatedProcess},
+    options::WorkOptions,
+    outcomes::{JobMetrics, Measurement, Observers},
+    presence::{LiveWorker, is_unserved, live_workers},
+    remote::Remote,
+    report::WorkReport,
+    result::store_result,
+    start::Placement,
+    typed::{BatchContext, JobContext, Next, StepOptions, Worker, WorkflowContext},
+    untyped::work_ready_observed,
+};
+pub use workflows::{
+    retries::{StepAttempt, StepOutcome, StepPolicy},
+    retry_warning::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings},
+    run_state::WorkflowRun,
+    step_error::StepError,
+};

@@ -1,0 +1,289 @@
+//! Waiting in a lock's line (CL-05 to CL-07).
+//!
+//! A waiter repeats its request after each wake, at the holder's expiry, and at a polling interval. A free lock is
+//! *reserved* for the waiters ahead. If they do not take it in time, they seem to be frozen, and this waiter
+//! *overtakes* them.
+//!
+//! The *line* is the lock's queue of waiters in the database. A *wake* is a hint, sent at each release, that may be
+//! lost. A *fence* is a number that increases with each new holder. The *owner* is the name under which a waiter holds
+//! the lock. A request is *in doubt* if it has failed in a way that leaves its effect unknown, as with a lost
+//! connection. A *cleanup* is a background task that cancels the request of a dropped waiter. `store.0` is the storage
+//! engine, and `store.1` lists the running cleanups.
+//!
+//! Invariants:
+//! - The first waiter polls more often than any reservation lasts, so a lost wake never costs it its turn.
+//! - A waiter overtakes only at the fence for which it has waited. Each new holder begins a new reservation.
+//! - A waiter that is dropped or fails frees the lock only if no other waiter uses the same owner.
+
+use std::{pin::pin, time::Duration};
+
+use esker_db_api::{
+    internal::{Instant, random},
+    sleep,
+};
+use futures_util::{FutureExt as _, select_biased};
+use tokio::runtime::Handle;
+
+use super::cleanup::{self, CLEANUP_WAIT, within};
+use crate::{
+    BoxFuture, Error, LocalName, Lock, LockReply, LockRequest, Name, Outcome, Result, Store, WakeReceiver,
+    lock_channel, wakes::wait::until,
+};
+
+/// The longest time between two requests, because a wake can be lost.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The polling interval of the first waiter. It is shorter than every [`reservation`], so a lost wake costs no turn.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time between two requests for a lock that is about to expire.
+const EXPIRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The least time between two requests, for each waiter ahead. Every release wakes the whole line, and this keeps the
+/// rate of its requests from growing with the square of its length.
+const PAUSE_PER_WAITER: Duration = Duration::from_millis(2);
+
+/// The time for which a waiter leaves a free lock to those ahead: 600 ms with one waiter ahead, 675 ms with two, and
+/// always at most 750 ms. It grows with `ahead`, so that the earliest waiter overtakes first.
+fn reservation(ahead: u32) -> Duration {
+    Duration::from_millis(750 - 150 / u64::from(ahead.max(1)))
+}
+
+/// One caller's wait for a lock. If it is dropped in a tokio runtime, it leaves the line. It also frees the lock if a
+/// request has taken it, but the caller has not received it.
+pub(crate) struct Waiter {
+    pub(super) store: Store,
+    pub(super) request: LockRequest,
+    /// `false` if other waiters may hold the lock under the same owner. This waiter then never frees the lock.
+    has_unique_owner: bool,
+    /// The request that is under way. The cleanup waits for its answer, so that the cancellation cannot arrive first.
+    in_flight: Option<BoxFuture<'static, Result<LockReply>>>,
+    last_reply: Option<LockReply>,
+    /// The last fence of the free lock, and the moment at which this waiter first saw it reserved for others.
+    reserved_since: Option<(i64, Instant)>,
+    /// `true` if a request has failed, but may have taken effect or may still do so.
+    pub(super) is_in_doubt: bool,
+    /// `true` if the store may have this waiter in the line or as the holder.
+    needs_cleanup: bool,
+    /// The receiver for the lock's wakes. `None` until listening has succeeded.
+    wakes: Option<WakeReceiver>,
+    /// The runtime for the cleanup. Without one, a dropped waiter's entry and lock are left to expire.
+    runtime: Option<Handle>,
+}
+
+impl Waiter {
+    pub(crate) fn new(store: &Store, name: Name, owner: LocalName, ttl: i64, has_unique_owner: bool) -> Self {
+        Self {
+            store: store.clone(),
+            request: LockRequest {
+                name,
+                owner,
+                ttl,
+                waiter: random(|rng| rng.i64(..)),
+                is_first: true,
+                overtakes_after: None,
+            },
+            has_unique_owner,
+            in_flight: None,
+            last_reply: None,
+            reserved_since: None,
+            is_in_doubt: false,
+            needs_cleanup: false,
+            wakes: None,
+            runtime: Handle::try_current().ok(),
+        }
+    }
+
+    /// Waits for the lock. The first error ends the wait.
+    pub(crate) async fn wait(mut self) -> Result<Lock> {
+        loop {
+            if let Some(lock) = self.request().await? {
+                self.hand_over();
+                return Ok(lock);
+            }
+            self.pause().await?;
+        }
+    }
+
+    /// Takes the lock if it is this waiter's turn, and otherwise stands in the line.
+    pub(super) async fn request(&mut self) -> Result<Option<Lock>> {
+        let engine = self.store.0.clone();
+        let request = self.request.clone();
+        self.send(Box::pin(async move { engine.request_lock(request).await }))
+            .await
+    }
+
+    /// Takes the lock if it is free, whoever waits for it.
+    pub(super) async fn request_out_of_turn(&mut self) -> Result<Option<Lock>> {
+        let engine = self.store.0.clone();
+        let request = self.request.clone();
+        let attempt = async move { engine.try_lock(request.name, request.owner, request.ttl).await };
+        let lock = self
+            .send(Box::pin(attempt.map(|attempt| Ok(attempt?.into()))))
+            .await?;
+
+        // A refused attempt has not joined the line.
+        self.needs_cleanup = lock.is_some();
+        Ok(lock)
+    }
+
+    /// Awaits a request, notes its reply, and returns the lock if the waiter holds it.
+    async fn send(&mut self, request: BoxFuture<'static, Result<LockReply>>) -> Result<Option<Lock>> {
+        let asked = Instant::now();
+        let reply = self.in_flight.insert(request).await;
+        self.in_flight = None;
+
+        let is_unknown = is_unknown(&reply);
+        self.is_in_doubt |= is_unknown;
+        self.needs_cleanup |= is_unknown || reply.is_ok();
+
+        let reply = reply?;
+        let was_holder = matches!(self.last_reply.replace(reply), Some(LockReply::Held { .. }));
+        self.request.is_first = false;
+
+        let LockReply::Held { fence, until } = reply else {
+            return Ok(None);
+        };
+
+        let name = self.request.name.clone();
+        let ttl = self.request.ttl;
+        // A request also returns `Held` if the owner had the lock already, and does not extend it then. So the whole
+        // ttl is left only if no other waiter, no request in doubt and no earlier request can have taken the lock.
+        // Otherwise the time left is the one that the store reports.
+        let is_new = self.has_unique_owner && !self.is_in_doubt && !was_holder;
+        let left = if is_new {
+            Duration::from_secs(ttl.unsigned_abs())
+        } else {
+            until.wait
+        };
+        Ok(Some(Lock::new(
+            self.store.0.clone(),
+            name,
+            fence,
+            ttl,
+            asked,
+            left,
+        )))
+    }
+
+    /// Disables the cleanup. Call this when the caller gets the lock, and so becomes responsible for releasing it.
+    pub(super) fn hand_over(&mut self) {
+        self.needs_cleanup = false;
+    }
+
+    /// Waits until the next request may have another answer.
+    pub(super) async fn pause(&mut self) -> Result<()> {
+        if self.wakes.is_none() && self.listen().await {
+            // The lock may have been released before the listening began.
+            return Ok(());
+        }
+
+        // `limit` is the longest time to wait, and `expiry` the time at which the holder's lock expires. `expiry.wait`
+        // is the time that was left until then.
+        let (ahead, limit, expiry) = match self.last_reply {
+            Some(LockReply::HeldByOther { expiry, ahead }) if expiry.wait.is_zero() => {
+                (ahead, EXPIRY_PAUSE, None)
+            }
+            Some(LockReply::HeldByOther { expiry, ahead: 0 }) => (0, FIRST_POLL_INTERVAL, Some(expiry)),
+            Some(LockReply::HeldByOther { expiry, ahead }) => (ahead, POLL_INTERVAL, Some(expiry)),
+            Some(LockReply::Reserved { last_fence, ahead }) => {
+                (ahead, self.reservation_left(last_fence, ahead), None)
+            }
+            Some(LockReply::Held { .. }) | None => return Ok(()),
+        };
+
+        let timer = sleep(limit);
+        let expired = until(&*self.store.0, expiry);
+        let woken = async {
+            let Some(wakes) = &mut self.wakes else {
+                return std::future::pending().await;
+            };
+            if ahead > 0 {
+                sleep(PAUSE_PER_WAITER * ahead).await;
+            }
+            wakes.recv().await.ok_or(Error::Closed)
+        };
+        select_biased! {
+            woken = pin!(woken.fuse()) => drop(woken?),
+            () = expired.fuse() => {}
+            () = pin!(timer.fuse()) => {}
+        }
+
+        // Once the reservation is over, the next request overtakes the waiters ahead.
+        if let Some(LockReply::Reserved { last_fence, ahead }) = self.last_reply
+            && self.reservation_left(last_fence, ahead).is_zero()
+        {
+            self.request.overtakes_after = Some(last_fence);
+        }
+        Ok(())
+    }
+
+    /// Returns whether listening has begun. Without it, the waiter polls.
+    async fn listen(&mut self) -> bool {
+        let listening = self.store.0.listen(lock_channel(&self.request.name));
+        self.wakes = within(FIRST_POLL_INTERVAL, listening).await.and_then(Result::ok);
+        self.wakes.is_some()
+    }
+
+    /// Returns the time for which the lock stays reserved for those ahead. The first call with a new fence starts that
+    /// time.
+    fn reservation_left(&mut self, last_fence: i64, ahead: u32) -> Duration {
+        let known = self.reserved_since.filter(|(fence, _)| *fence == last_fence);
+        let (_, since) = *self
+            .reserved_since
+            .insert(known.unwrap_or((last_fence, Instant::now())));
+        reservation(ahead).saturating_sub(since.elapsed())
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        let in_flight = self.in_flight.take();
+        let needs_cleanup = self.needs_cleanup || in_flight.is_some();
+        let Some(runtime) = self.runtime.as_ref().filter(|_| needs_cleanup) else {
+            return;
+        };
+
+        let store = self.store.clone();
+        let request = self.request.clone();
+        let has_unique_owner = self.has_unique_owner;
+        let mut is_in_doubt = self.is_in_doubt;
+        let mut last_reply = self.last_reply;
+        // The store lists this cleanup until `under_way` is dropped, so that a new request for the lock can wait for
+        // it.
+        let under_way = store.1.begin(&request.name);
+        cleanup::spawn(runtime, async move {
+            if let Some(in_flight) = in_flight {
+                let reply = within(CLEANUP_WAIT, in_flight).await;
+                is_in_doubt |= reply.as_ref().is_none_or(is_unknown);
+                last_reply = reply.and_then(Result::ok).or(last_reply);
+            }
+
+            // With a `holder`, the cancellation also releases the lock. That is worth retries, because the lock would
+            // otherwise stay taken until it expires.
+            let may_hold = is_in_doubt || matches!(last_reply, Some(LockReply::Held { .. }));
+            let holder = (may_hold && has_unique_owner).then(|| request.owner.clone());
+            let cancel =
+                || (store.0).cancel_lock_request(request.name.clone(), request.waiter, holder.clone());
+            if holder.is_some() {
+                cleanup::retry(&request.name, request.ttl, cancel).await;
+            } else {
+                // If this fails, the others overtake the waiter.
+                let _cancelled = cancel().await;
+            }
+            drop(under_way);
+
+            // A request in doubt may still reach the store after the cancellation, and take the lock.
+            if is_in_doubt && has_unique_owner {
+                cleanup::cancel_repeatedly(&store, &request).await;
+            }
+        });
+    }
+}
+
+/// Returns `true` if a request has failed, but may have taken effect.
+fn is_unknown(reply: &Result<LockReply>) -> bool {
+    reply
+        .as_ref()
+        .is_err_and(|error| error.outcome() == Outcome::Unknown)
+}

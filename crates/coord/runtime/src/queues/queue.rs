@@ -1,0 +1,349 @@
+//! Queues and the handles of claimed jobs (CQ-*).
+//!
+//! A *claim* is a worker's exclusive hold on a job until a deadline. The worker *acknowledges* a job that is done,
+//! which deletes it. A job that has failed permanently or expired is *dead*, and stays stored. All other jobs are
+//! *live*.
+
+use std::{sync::Arc, time::Duration};
+
+use esker_db_api::internal::{Instant, random};
+use serde::de::DeserializeOwned;
+
+use crate::{
+    Admission, CheckedJob, Claim, ClaimEnd, Claimed, DeadPage, Effects, Engine, Exchange, Job, LocalName,
+    Name, NewJob, QueueOptions, Result, StepReset, WakeReceiver, backoff, ceil_seconds, channels,
+    clamp_limit, positive,
+};
+
+/// A handle to a queue, with the options for new jobs. Cloning is cheap.
+#[derive(Clone)]
+pub struct Queue {
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) name: Name,
+    options: QueueOptions,
+    /// True if this handle's workers isolate a job that may have crashed a worker: they run its last attempt while no
+    /// other job runs, so that another crash is the job's own. False if handlers cannot kill the worker's process
+    /// (CJ-21).
+    pub(crate) isolates: bool,
+}
+
+impl Queue {
+    pub(crate) fn new(engine: Arc<dyn Engine>, name: Name, options: QueueOptions) -> Result<Self> {
+        options.check()?;
+        Ok(Self {
+            engine,
+            name,
+            options,
+            isolates: true,
+        })
+    }
+
+    /// The queue's name.
+    pub fn name(&self) -> &str {
+        self.name.as_str()
+    }
+
+    /// The options for new jobs.
+    pub fn options(&self) -> QueueOptions {
+        self.options
+    }
+
+    /// Enqueues a job and returns its id. A bare payload becomes a job with the default options.
+    pub async fn enqueue(&self, job: impl Into<NewJob>) -> Result<i64> {
+        let ids = self.enqueue_batch([job]).await?;
+        Ok(ids[0])
+    }
+
+    /// Enqueues several jobs in one transaction and returns their ids, in order (CQ-09).
+    pub async fn enqueue_batch(&self, jobs: impl IntoIterator<Item = impl Into<NewJob>>) -> Result<Vec<i64>> {
+        let jobs = CheckedJob::batch(jobs, self.options)?;
+        if jobs.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        self.engine.enqueue(self.name.clone(), jobs).await
+    }
+
+    /// Enqueues a job with this queue's options inside a transaction, and returns its id. The transaction must
+    /// belong to the same store, or be one that the store has [joined](crate::Store::join_foreign).
+    ///
+    /// [`Effects::enqueue`] does the same given only the queue's name, and uses the default queue options (CT-04).
+    pub async fn enqueue_in(&self, effects: &mut Effects<'_>, job: impl Into<NewJob>) -> Result<i64> {
+        let ids = self.enqueue_batch_in(effects, [job]).await?;
+        Ok(ids[0])
+    }
+
+    /// Enqueues several jobs with this queue's options inside a transaction of the same store, and returns their
+    /// ids, in order.
+    pub async fn enqueue_batch_in(
+        &self,
+        effects: &mut Effects<'_>,
+        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+    ) -> Result<Vec<i64>> {
+        effects.store(&self.name, self.options, jobs).await
+    }
+
+    /// Claims the next job, or returns `None` if no job is ready (CQ-02).
+    ///
+    /// Prefer a [`Worker`](crate::Worker). Use this in a test, or if your own loop must decide when to claim. You then
+    /// renew and end the claim yourself, through the [`JobHandle`].
+    pub async fn claim_one(&self, worker: &str) -> Result<Option<JobHandle>> {
+        Ok(self.claim_batch(worker, 1).await?.pop())
+    }
+
+    /// Claims up to `n` jobs. Returns fewer if fewer are ready (CQ-02) or their payloads are large (CX-05), and
+    /// none if `n` is zero or negative.
+    ///
+    /// Prefer a [`Worker`](crate::Worker). Use this to handle several jobs together, such as in one request to another
+    /// system. You then renew and end each claim yourself, through its [`JobHandle`].
+    pub async fn claim_batch(&self, worker: &str, n: i64) -> Result<Vec<JobHandle>> {
+        let worker = LocalName::new(worker)?;
+        let n = clamp_limit(n);
+        if n == 0 {
+            return Ok(Vec::new());
+        }
+
+        let asked = Instant::now();
+        let exchange = Exchange::claim(self.name.clone(), worker.clone(), new_token(), n, Admission::All);
+        let claimed = self.engine.exchange(exchange).await?.into_claim().jobs;
+
+        let handle = |claimed| JobHandle::new(self.engine.clone(), claimed, worker.clone(), asked);
+        Ok(claimed.into_iter().map(handle).collect())
+    }
+
+    /// Acknowledges several jobs from this queue in one transaction, and returns the number of claims that were
+    /// still valid (CQ-06).
+    pub async fn ack_batch<'h>(&self, handles: impl IntoIterator<Item = &'h JobHandle>) -> Result<usize> {
+        let claims: Vec<Claim> = handles
+            .into_iter()
+            .filter(|handle| handle.job.queue == self.name)
+            .map(|handle| handle.claim.clone())
+            .collect();
+        if claims.is_empty() {
+            return Ok(0);
+        }
+
+        let acked = self.engine.ack(self.name.clone(), claims).await?;
+        Ok(acked.into_iter().filter(|acked| *acked).count())
+    }
+
+    /// Deletes a job that is not dead, even if a worker has claimed it, and returns whether the job existed
+    /// (CQ-06). The worker's next call for this job returns `false`.
+    pub async fn cancel(&self, id: i64) -> Result<bool> {
+        self.engine.cancel(self.name.clone(), id).await
+    }
+
+    /// Looks up a live or dead job in this queue (CQ-05).
+    pub async fn get_job(&self, id: i64) -> Result<Option<Job>> {
+        self.engine.get_job(self.name.clone(), id).await
+    }
+
+    /// Marks all expired jobs as dead, and deletes dead jobs that are past their retention period. Returns the
+    /// number of jobs marked as dead (CQ-06).
+    ///
+    /// The store never sweeps automatically. A claim only marks the expired jobs that it encounters.
+    ///
+    /// This is one transaction. For many jobs, use [`sweep_in_slices`](Self::sweep_in_slices).
+    pub async fn sweep_expired(&self) -> Result<u64> {
+        self.engine.sweep_expired(self.name.clone()).await
+    }
+
+    /// Returns the time at which the next job can be claimed, in unix seconds. This is now or earlier if a job is
+    /// already claimable, and `None` if there is nothing to wait for (CQ-07).
+    pub async fn next_ready_at(&self) -> Result<Option<i64>> {
+        Ok(self
+            .engine
+            .next_ready(self.name.clone())
+            .await?
+            .map(|time| time.at))
+    }
+
+    /// Returns a receiver that wakes when jobs are enqueued.
+    pub async fn listen(&self) -> Result<WakeReceiver> {
+        self.engine.listen(channels::queue(&self.name)).await
+    }
+
+    /// Immediately wakes the queue's workers that use this store or a clone of it (CJ-03).
+    ///
+    /// Calling this is optional. After committing a joined transaction, it avoids a delay where the store has to
+    /// poll: behind a transaction pooler, or on SQLite without file change notifications.
+    pub fn wake(&self) {
+        self.engine.wake_here(&channels::queue(&self.name));
+    }
+
+    /// Returns a page of dead jobs, ordered by id (CI-02).
+    pub async fn dead_jobs(&self, page: DeadPage) -> Result<Vec<Job>> {
+        if page.limit <= 0 {
+            return Ok(Vec::new());
+        }
+        self.engine.dead_jobs(self.name.clone(), page).await
+    }
+
+    /// Makes a dead job pending again, and returns whether it did (CI-02). Its attempts are reset, it can be claimed
+    /// immediately, and it never expires. It stays dead while another job has its unique key.
+    pub async fn redrive(&self, id: i64) -> Result<bool> {
+        self.engine
+            .redrive(self.name.clone(), id, StepReset::default())
+            .await
+    }
+
+    /// [Redrives](Self::redrive) all dead jobs and returns how many are pending again (CI-02).
+    ///
+    /// This is one transaction. For many jobs, use [`redrive_in_slices`](Self::redrive_in_slices).
+    pub async fn redrive_all(&self) -> Result<u64> {
+        self.engine.redrive_all(self.name.clone()).await
+    }
+
+    /// Deletes all dead jobs and returns how many there were (CI-02).
+    ///
+    /// This is one transaction. For many jobs, use [`purge_in_slices`](Self::purge_in_slices).
+    pub async fn purge_dead(&self) -> Result<u64> {
+        self.engine.purge_dead(self.name.clone()).await
+    }
+}
+
+/// A random token, so that no two claims share one and nobody can guess it.
+pub(crate) fn new_token() -> i64 {
+    random(|rng| rng.i64(1..))
+}
+
+/// A claimed job.
+///
+/// Its methods take effect only while the claim is valid, that is, until the deadline passes or the job is
+/// cancelled. After that, they change nothing and return `false` (CQ-03).
+pub struct JobHandle {
+    pub(crate) engine: Arc<dyn Engine>,
+    job: Job,
+    /// Identifies this claim to the store, by the job's id, the worker's name and a random token.
+    pub(crate) claim: Claim,
+    /// The moment before the claim was requested, by this process's clock.
+    pub(crate) asked: Instant,
+}
+
+impl JobHandle {
+    pub(crate) fn new(
+        engine: Arc<dyn Engine>,
+        Claimed { job, token }: Claimed,
+        worker: LocalName,
+        asked: Instant,
+    ) -> Self {
+        Self {
+            engine,
+            claim: Claim {
+                id: job.id,
+                worker,
+                token,
+            },
+            job,
+            asked,
+        }
+    }
+
+    /// The job, as it was right after the claim.
+    pub fn job(&self) -> &Job {
+        &self.job
+    }
+
+    /// Decodes the payload as JSON. A decoding error does not end the claim, so call [`fail`](Self::fail) in that
+    /// case (CQ-10).
+    pub fn payload_as<T: DeserializeOwned>(&self) -> Result<T> {
+        self.job.payload_as()
+    }
+
+    /// Acknowledges the job as done, which deletes it.
+    pub async fn ack(&self) -> Result<bool> {
+        let acked = self.engine.ack(self.queue(), vec![self.claim.clone()]).await?;
+        Ok(acked.first() == Some(&true))
+    }
+
+    /// Acknowledges the job inside a transaction (CJ-01). The job is done only if the transaction commits.
+    ///
+    /// Returns `false` if the claim is no longer valid. Roll the transaction back in that case, because another
+    /// worker may run the job again.
+    pub async fn ack_in(&self, effects: &mut Effects<'_>) -> Result<bool> {
+        let acked = effects
+            .engine()
+            .ack(self.queue(), vec![self.claim.clone()])
+            .await?;
+        Ok(acked.first() == Some(&true))
+    }
+
+    /// Returns the claim token, which lets another program or a stored procedure acknowledge the job: pass it with
+    /// the job's id to `ack_job` in SQL (CJ-04). Each claim of the job has a different token.
+    pub fn token(&self) -> i64 {
+        self.claim.token
+    }
+
+    /// Reports a failure, and retries the job after `delay` seconds or after the default back-off (CQ-04). If no
+    /// attempts are left, the job becomes dead.
+    ///
+    /// The error is stored with the job. For an [`Error`](crate::Error), pass its [`report`](crate::Error::report),
+    /// which includes the cause.
+    pub async fn retry(&self, error: Option<&str>, delay: Option<i64>) -> Result<bool> {
+        let delay = delay.unwrap_or_else(|| backoff(self.job.attempts, self.job.options.backoff_base_s));
+        let error = error.map(str::to_owned);
+        self.end(ClaimEnd::Retry { error, delay }).await
+    }
+
+    /// Like [`retry`](Self::retry), with a delay that is rounded up to whole seconds.
+    pub async fn retry_in(&self, error: Option<&str>, delay: Duration) -> Result<bool> {
+        self.retry(error, Some(ceil_seconds(delay))).await
+    }
+
+    /// Reports a permanent failure, which makes the job dead. For an [`Error`](crate::Error), pass its
+    /// [`report`](crate::Error::report), which includes the cause.
+    pub async fn fail(&self, error: Option<&str>) -> Result<bool> {
+        self.end(ClaimEnd::Fail(error.map(str::to_owned))).await
+    }
+
+    /// Releases the job back to the queue. It becomes pending again, and the attempt does not count.
+    pub async fn release(&self) -> Result<bool> {
+        self.end(ClaimEnd::Release).await
+    }
+
+    /// Puts the job off for `delay` seconds, at least one. The attempt does not count (CQ-15).
+    pub async fn snooze(&self, delay: i64) -> Result<bool> {
+        self.end(ClaimEnd::Snooze(delay.max(1))).await
+    }
+
+    /// Like [`snooze`](Self::snooze), with a delay that is rounded up to whole seconds.
+    pub async fn snooze_for(&self, delay: Duration) -> Result<bool> {
+        self.snooze(ceil_seconds(delay)).await
+    }
+
+    /// Moves the deadline to `extend` seconds from now. `extend` must be positive.
+    pub async fn heartbeat(&self, extend: i64) -> Result<bool> {
+        positive("extend", extend)?;
+        self.engine
+            .heartbeat(self.queue(), self.claim.clone(), extend)
+            .await
+    }
+
+    /// Like [`heartbeat`](Self::heartbeat), with a duration that is rounded up to whole seconds.
+    pub async fn heartbeat_for(&self, extend: Duration) -> Result<bool> {
+        self.heartbeat(ceil_seconds(extend)).await
+    }
+
+    async fn end(&self, end: ClaimEnd) -> Result<bool> {
+        self.engine
+            .end_claim(self.queue(), self.claim.clone(), end, None)
+            .await
+    }
+
+    pub(crate) fn queue(&self) -> Name {
+        self.job.queue.clone()
+    }
+}
+
+/// Returns the engine behind a queue, and the name that it has there.
+pub fn engine_of(queue: &Queue) -> (&dyn Engine, crate::Name) {
+    (&*queue.engine, queue.name.clone())
+}
+
+/// Turns off isolation for this handle of a queue. With isolation, a job that may have crashed its worker's process
+/// next runs alone (CJ-21). Workers that start a process for each job do not need that, because a crash cannot harm
+/// other jobs.
+pub fn without_isolation(mut queue: Queue) -> Queue {
+    queue.isolates = false;
+    queue
+}

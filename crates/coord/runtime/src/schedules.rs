@@ -1,0 +1,4 @@
+//! The handle of a schedule, and the loop that fires schedules on the leader (CD-*).
+
+pub(crate) mod schedule;
+pub(crate) mod scheduler;

@@ -1,0 +1,136 @@
+//! Listing streams, moving consumers, and deleting consumers, events and streams (CS-16 to CS-19, CS-26, CI-22).
+//!
+//! A *consumer* is a named reader of a stream, and its saved *offset* is the position of the last event that it has
+//! handled. A *projection* is data that it derives from the events. Working *in slices* means using many short
+//! transactions, so that other writes can run in between.
+
+use crate::{
+    ConsumerDeletion, ConsumerQuery, ConsumerStatus, Error, LocalName, MAX_LISTED_CONSUMERS, Name, ReadFrom,
+    Result, Store, Stream, StreamInspection,
+    admin::slices::{Trim, prepare_trim},
+    channels,
+};
+
+impl Stream {
+    /// Returns the offset of the newest event that was ever published, or 0. A subscription
+    /// [after](Self::subscribe_after) that offset gets only later events.
+    pub async fn newest_offset(&self) -> Result<i64> {
+        self.engine.newest_offset(self.name.clone()).await
+    }
+
+    /// Returns the offset before the oldest stored event, or the newest offset if none is stored.
+    pub(crate) async fn start_offset(&self) -> Result<i64> {
+        // In this order, an event that is published between the two reads comes after the result.
+        let newest = self.newest_offset().await?;
+        let oldest = self.read_since(0, 1).await?;
+        Ok(oldest.first().map_or(newest, |event| event.offset - 1))
+    }
+
+    /// Lets a consumer handle all events again, for example to rebuild a projection, and returns its previous
+    /// offset (CS-26).
+    ///
+    /// Unlike a [seek](Self::seek) to 0, it fails with [`RewindRefused`](Error::RewindRefused) if the consumer is
+    /// unknown, or if the stream's first events are gone.
+    pub async fn rewind(&self, consumer: &str) -> Result<i64> {
+        let stored = self
+            .engine
+            .consumer(self.name.clone(), LocalName::new(consumer)?)
+            .await?;
+        let reason = match (stored, self.start_offset().await?) {
+            (Some(_), 0) => return self.seek(consumer, 0).await,
+            (Some(_), start) => {
+                format!("the stream has no events up to offset {start}; to replay only the rest, seek to 0")
+            }
+            (None, _) => "it has no saved offset".to_owned(),
+        };
+
+        Err(Error::rewind_refused(&self.name, consumer, reason))
+    }
+
+    /// Moves a consumer past the event at `offset`, if that is its next one, and returns whether it was (CS-16).
+    ///
+    /// Use this for an event that a [consumer](crate::Worker::consumer) cannot handle. Unlike a
+    /// [seek](Self::seek), it changes nothing if the consumer has moved meanwhile.
+    pub async fn skip(&self, consumer: &str, offset: i64) -> Result<bool> {
+        let consumer = LocalName::new(consumer)?;
+        let stored = self.engine.consumer(self.name.clone(), consumer.clone()).await?;
+        if stored.is_none() {
+            return Ok(false);
+        }
+
+        // Reading the offset in the transaction also locks the consumer until the commit.
+        let mut transaction = self.engine.begin().await?;
+        let saved = transaction
+            .get_offset(self.name.clone(), consumer.clone())
+            .await?;
+        let next = transaction
+            .read(self.name.clone(), ReadFrom::After(saved), 1)
+            .await?;
+        if next.first().is_none_or(|event| event.offset != offset) {
+            transaction.rollback().await?;
+            return Ok(false);
+        }
+
+        // Save only if the offset is still `saved`. The wake-up, sent at the commit, then tells a running consumer
+        // that it has moved.
+        let now_saved = transaction
+            .save_offset(self.name.clone(), consumer, offset, saved..=saved)
+            .await?
+            .check(&self.name, offset)?;
+        transaction.wake(channels::stream(&self.name)).await?;
+        transaction.commit().await?;
+        Ok(now_saved == offset)
+    }
+
+    /// Deletes the events that all consumers have handled, and returns their number (CS-17). Without consumers, it
+    /// deletes nothing. It works [in slices](Self::trim_in_slices).
+    pub async fn trim_consumed(&self) -> Result<u64> {
+        prepare_trim(self, Trim::Consumed).await?.finish().await
+    }
+
+    /// Deletes a consumer's saved offset, and returns whether it had one (CS-18). The consumer then no longer
+    /// holds back [`trim_consumed`](Self::trim_consumed), and would start again at the first event.
+    ///
+    /// Fails with [`ConsumerRunning`](Error::ConsumerRunning) while a worker runs the consumer.
+    pub async fn delete_consumer(&self, consumer: &str) -> Result<bool> {
+        let lock = Name::consumer_lock(self.name(), consumer);
+        let deleting = self
+            .engine
+            .delete_consumer(self.name.clone(), LocalName::new(consumer)?, lock);
+
+        match deleting.await? {
+            ConsumerDeletion::Deleted => Ok(true),
+            ConsumerDeletion::Missing => Ok(false),
+            ConsumerDeletion::Running => Err(Error::consumer_running(&self.name, consumer)),
+        }
+    }
+
+    /// Deletes the stream's events and consumers, and returns the number of events (CS-19). It works
+    /// [in slices](Self::trim_in_slices).
+    ///
+    /// The store remembers the stream's name and newest offset, so a later event never gets the offset of a
+    /// deleted one.
+    pub async fn delete(&self) -> Result<u64> {
+        prepare_trim(self, Trim::WholeStream).await?.finish().await
+    }
+}
+
+impl Store {
+    /// Returns a page of the streams that [`inspect`](Self::inspect) lists: up to `limit` whose names come after
+    /// `after` (CI-22). Begin with `""`, and continue with the last name of each page until one is empty.
+    pub async fn inspect_streams(&self, after: &str, limit: i64) -> Result<Vec<StreamInspection>> {
+        // The engine starts at `first`, inclusive. No name has a control character, so `after` followed by U+0001 sorts
+        // behind `after` and before every later name. A NUL is cut off, because PostgreSQL refuses it.
+        let first = format!("{}\u{1}", after.split('\0').next().unwrap_or_default());
+        let limit = u32::try_from(limit.max(0)).unwrap_or(u32::MAX);
+        self.0.inspect_streams(first, limit).await
+    }
+}
+
+/// Returns the consumers that need attention most, in that order.
+pub async fn slowest_consumers(store: &Store) -> crate::Result<Vec<ConsumerStatus>> {
+    store
+        .0
+        .consumer_statuses(ConsumerQuery::Slowest, MAX_LISTED_CONSUMERS)
+        .await
+}

@@ -1,0 +1,4 @@
+//! Waiting for a wake or a time (CW-*).
+
+pub(crate) mod change_signal;
+pub(crate) mod wait;

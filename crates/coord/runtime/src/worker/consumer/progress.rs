@@ -1,0 +1,306 @@
+//! The next batch of a consumer, and what follows from its handler's result (CS-13, CS-15).
+//!
+//! A *consumer* is a named reader of a stream. Its *offset* is the position of the last event that it has handled, and
+//! a handler *saves* a batch by moving that offset past it. Each worker that has the consumer is a *replica*, and only
+//! the one with the consumer's lock runs it. A *seek* sets the offset from outside, and a *rewind* is a seek to 0. A
+//! *trim* deletes a stream's oldest events.
+//!
+//! The stored offset decides whether a batch is done, whatever the handler has returned. After a failure, the
+//! consumer is *narrowed*: it handles the events of that batch one at a time, to isolate the event that fails. The
+//! failure is stored with the consumer, so that another replica can continue from it.
+
+use std::time::Duration;
+
+use super::{BatchHandler, Consumer};
+use crate::{
+    ConsumerFailure, EventBatch, JobError, ReadFrom, Result, StoredConsumer, StoredFailure, StreamEvent,
+    backoff,
+    streams::receiver::{count_missed, log_missed},
+    worker::error::FailureAction,
+};
+
+/// The back-off begins with a second, and stops doubling after this many attempts, at about a minute.
+const LAST_DOUBLING: i64 = 7;
+
+/// The most characters of a stored error.
+const MAX_ERROR_CHARS: usize = 8000;
+
+/// The error for a handler that returns `Ok` without moving the offset.
+const NOT_SAVED: &str = "the handler has returned, but its batch is not saved, so all of its work is repeated; \
+    save the batch, and commit";
+
+/// The error for a batch whose handler was dropped, because its replica lost the consumer's lock.
+const LOCK_LOST: &str = "the batch was interrupted, because its worker could not renew the consumer's lock; \
+    on SQLite, keep each transaction shorter than half of the consumer's ttl";
+
+/// What a consumer does after a batch.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum AfterBatch {
+    /// Read the next batch at once.
+    Continue,
+    /// Wait for `delay`, and then retry from the stored offset.
+    BackOff {
+        delay: Duration,
+        /// True if the next batch is smaller than the one that has failed.
+        is_narrowing: bool,
+    },
+}
+
+/// One replica's view of its consumer's progress.
+pub(super) struct ConsumerProgress<'a> {
+    consumer: &'a Consumer,
+    /// The stored offset, as it was last read.
+    offset: i64,
+    /// True if `handle` has just read the offset, so that `next_batch` need not read it again.
+    is_offset_fresh: bool,
+    /// The failed attempts at that offset.
+    failures: i64,
+    /// The events up to this offset are handled one at a time.
+    narrowed_to: i64,
+    /// True if the store had a failure of this consumer at the last `load`, at any offset.
+    has_stored_failure: bool,
+    /// Describes the batch whose handler has not returned, so that `resume` can report it if the handler is dropped.
+    running: Option<ConsumerFailure>,
+}
+
+impl<'a> ConsumerProgress<'a> {
+    pub(super) fn new(consumer: &'a Consumer) -> Self {
+        Self {
+            consumer,
+            offset: 0,
+            is_offset_fresh: false,
+            failures: 0,
+            narrowed_to: 0,
+            has_stored_failure: false,
+            running: None,
+        }
+    }
+
+    /// Reads the stored offset and failure, and returns whether the offset has changed.
+    ///
+    /// A new consumer begins just before the oldest stored event, and not at 0. Handlers take offset 0 to mean that
+    /// they get the stream from its start, which is not true after a trim.
+    pub(super) async fn load(&mut self) -> Result<bool> {
+        let Consumer { stream, name, .. } = self.consumer;
+        let stored = match stream.engine.consumer(stream.name.clone(), name.clone()).await? {
+            Some(stored) => stored,
+            None => {
+                // This saves if there is no stored offset, or if that is in the given range. None is ever -1, so an
+                // offset that was stored meanwhile stays, and is returned.
+                let offset = stream
+                    .save(name.clone(), stream.start_offset().await?, -1..=-1)
+                    .await?;
+                StoredConsumer {
+                    offset,
+                    failure: None,
+                }
+            }
+        };
+
+        let has_moved = stored.offset != self.offset;
+        // A seek backwards ends the narrowing.
+        if stored.offset < self.offset {
+            self.narrowed_to = 0;
+        }
+        if has_moved {
+            self.offset = stored.offset;
+            self.failures = 0;
+        }
+
+        // A failure that is stored for the current offset continues the count of attempts and the narrowing, even if
+        // another replica has stored it.
+        self.has_stored_failure = stored.failure.is_some();
+        let current = stored
+            .failure
+            .filter(|failure| failure.saved_offset == stored.offset);
+        if let Some(failure) = current.and_then(|failure| ConsumerFailure::from_json(&failure.json)) {
+            self.failures = self.failures.max(failure.attempt);
+            self.narrowed_to = self.narrowed_to.max(failure.last_offset);
+        }
+        Ok(has_moved)
+    }
+
+    /// Reloads the progress after this replica has been without the consumer's lock, or without the database.
+    ///
+    /// A batch that was interrupted counts as failed. On SQLite, its own long transaction may have blocked the
+    /// lock's renewal, which only a smaller batch can avoid.
+    pub(super) async fn resume(&mut self, handler: &impl BatchHandler) -> Result<()> {
+        self.is_offset_fresh = false;
+        let has_moved = self.load().await?;
+
+        if let Some(mut failure) = self.running.take().filter(|_| !has_moved) {
+            failure.attempt = self.failures + 1;
+            LOCK_LOST.clone_into(&mut failure.error);
+            self.note_failure(failure, handler).await;
+        }
+        Ok(())
+    }
+
+    /// Reads the events after the stored offset, or returns `None` if there are none.
+    pub(super) async fn next_batch(&mut self) -> Result<Option<EventBatch>> {
+        let Consumer {
+            stream,
+            name,
+            options,
+            ..
+        } = self.consumer;
+        if !std::mem::take(&mut self.is_offset_fresh) {
+            self.load().await?;
+        }
+
+        let limit = if self.offset < self.narrowed_to {
+            1
+        } else {
+            options.batch_size
+        };
+        let after = ReadFrom::After(self.offset);
+        let events = stream.engine.read(stream.name.clone(), after, limit).await?;
+
+        // Clear the stored failure if the consumer has moved past it, or if the failing event was trimmed.
+        if self.has_stored_failure && (self.failures == 0 || events.is_empty()) {
+            self.failures = 0;
+            self.store_failure(None).await;
+        }
+
+        if events.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(EventBatch {
+            stream: stream.clone(),
+            consumer: name.clone(),
+            saved_offset: self.offset,
+            missed: self.count_missed(&events).await?,
+            attempt: self.failures + 1,
+            events,
+        }))
+    }
+
+    /// Counts the events that were trimmed between the consumer's offset and a batch.
+    ///
+    /// Subscriptions share the function `count_missed`, for which nothing is missed at offset 0. A consumer at offset 0
+    /// expects the whole stream, so this method handles that case itself.
+    async fn count_missed(&self, events: &[StreamEvent]) -> Result<u64> {
+        let Consumer { stream, name, .. } = self.consumer;
+        if self.offset > 0 || events[0].offset == 1 {
+            return count_missed(stream, Some(name.as_str()), self.offset, events).await;
+        }
+
+        // The first event is not at offset 1. Either events were trimmed, or the store has skipped offsets after a
+        // restore or a fail-over, so as to use none twice (CX-12). Only the stream's statistics can tell these apart.
+        // `inspect_streams` lists one stream, beginning at this name.
+        let found = stream.engine.inspect_streams(stream.name.to_string(), 1).await?;
+        let missed = found.iter().find_map(|found| {
+            let consumer = found
+                .consumers
+                .iter()
+                .find(|consumer| consumer.name == name.as_str());
+            consumer.map(|consumer| found.missed(consumer).unsigned_abs())
+        });
+        Ok(log_missed(stream, Some(name.as_str()), missed.unwrap_or(0)))
+    }
+
+    /// Lets the handler work on a batch, and reports its failure.
+    pub(super) async fn handle(
+        &mut self,
+        batch: EventBatch,
+        handler: &impl BatchHandler,
+    ) -> Result<AfterBatch> {
+        let offsets = batch.events[0].offset..=batch.last_offset();
+        let mut failure = ConsumerFailure::new(&batch.stream.name, &batch.consumer, offsets, batch.attempt);
+
+        self.running = Some(failure.clone());
+        let result = handler.handle(batch).await;
+        self.running = None;
+
+        // If the offset cannot be read, the handler's error must still be reported.
+        let has_moved = match (self.load().await, &result) {
+            (Ok(has_moved), _) => has_moved,
+            (Err(error), Ok(())) => return Err(error),
+            (Err(_), Err(_)) => false,
+        };
+        self.is_offset_fresh = has_moved;
+
+        let error = match result {
+            Ok(()) if has_moved => return Ok(AfterBatch::Continue),
+            Ok(()) => JobError::retry(NOT_SAVED),
+            Err(error) => error,
+        };
+        failure.error = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
+
+        // Handlers return the same errors as for jobs. `Fail` gives up on a job, but a consumer never gives up on an
+        // event, so `Fail` retries too. The last two arms only postpone the batch: they count no failure, and do not
+        // narrow.
+        let delay_s = match error.action {
+            FailureAction::Retry(Some(delay_s)) => delay_s,
+            FailureAction::Retry(None) | FailureAction::Crash | FailureAction::Fail => {
+                backoff(failure.attempt.min(LAST_DOUBLING), 1)
+            }
+            FailureAction::Snooze(delay_s) | FailureAction::Decline(delay_s) => {
+                return Ok(pause(delay_s, false));
+            }
+            FailureAction::Release | FailureAction::Replay => return Ok(pause(0, false)),
+        };
+
+        if has_moved {
+            self.note_failure_after_move(failure, handler);
+            return Ok(AfterBatch::Continue);
+        }
+
+        let is_narrowing = failure.first_offset < failure.last_offset;
+        self.note_failure(failure, handler).await;
+        Ok(pause(delay_s, is_narrowing))
+    }
+
+    /// Counts, stores and reports a failure, and narrows the consumer up to the end of the failed batch.
+    async fn note_failure(&mut self, failure: ConsumerFailure, handler: &impl BatchHandler) {
+        self.failures = failure.attempt;
+        self.narrowed_to = self.narrowed_to.max(failure.last_offset);
+
+        self.store_failure(Some(&failure)).await;
+        handler.report(failure);
+    }
+
+    /// Handles the error of a batch during which the offset has moved.
+    ///
+    /// If the offset is at the batch's end, the handler has saved the batch and failed afterwards, which is reported.
+    /// Otherwise a seek or another replica has moved the offset and made the save fail, which is only logged.
+    fn note_failure_after_move(&self, failure: ConsumerFailure, handler: &impl BatchHandler) {
+        if self.offset == failure.last_offset {
+            return handler.report(failure);
+        }
+
+        tracing::info!(
+            stream = failure.stream,
+            consumer = failure.consumer,
+            offset = self.offset,
+            "the consumer was moved during a batch, and continues from its new offset"
+        );
+    }
+
+    /// Stores or clears the failure. An error is only logged, because the next attempt writes the failure again.
+    async fn store_failure(&self, failure: Option<&ConsumerFailure>) {
+        let Consumer { stream, name, .. } = self.consumer;
+        let stored = failure.map(|failure| StoredFailure {
+            saved_offset: self.offset,
+            json: serde_json::to_string(failure).expect("numbers and text can be encoded"),
+        });
+
+        let storing = stream
+            .engine
+            .set_consumer_failure(stream.name.clone(), name.clone(), stored);
+        if let Err(error) = storing.await {
+            tracing::warn!(
+                stream = stream.name(),
+                consumer = %name,
+                error = error.report(),
+                "could not store the state of a failing consumer"
+            );
+        }
+    }
+}
+
+/// Returns a back-off of at least a second, so that no handler can keep the database busy.
+fn pause(delay_s: i64, is_narrowing: bool) -> AfterBatch {
+    let delay = Duration::from_secs(delay_s.max(1).unsigned_abs());
+    AfterBatch::BackOff { delay, is_narrowing }
+}

@@ -1,0 +1,314 @@
+//! The end of a run: decides the job's next state, and stores it.
+//!
+//! A *run* is one execution of a job's handler, under a *claim*: the worker's expiring, exclusive right to the job. The
+//! handler's result becomes a `Verdict`. Storing the verdict ends the claim. If the claim is no longer valid, nothing
+//! is stored, and the outcome is `RunOutcome::Lost`.
+//!
+//! A *crash* is the death of the process in which a handler ran. Any job in that process may have caused it, so the
+//! crash is stored with the job, and a worker can later *isolate* the job: run it alone, so that another crash is known
+//! to be its own (CJ-21). `Attempt::previous_crash` is the crash because of which this run is isolated.
+//!
+//! An *attempt* is a run that counts against the job's `max_attempts`. A job is *dead* once it has failed permanently. A
+//! *step* is a named piece of a handler's work, whose value is saved so that later runs do not repeat it. An operator
+//! can *redrive* a dead job, which makes it pending again. A redrive *from* a step also forgets that step and the later
+//! ones, so that they run again.
+//!
+//! A worker's *dispatcher* runs many jobs, each in a *slot*, and its `Placement` says in which processes they run. The
+//! *grace period* is the time that a stopping worker gives its running handlers.
+
+use std::{any::Any, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use esker_db_api::{Backoff, panic_message, sleep};
+use futures_util::future::select;
+
+use super::RunContext;
+use crate::{
+    ClaimEnd, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff, last_error,
+    worker::{
+        attempt::{Attempt, Interruption},
+        error::{FailureAction, FailureCause, JobError, JobFailure},
+        report::RunOutcome,
+        start::Placement,
+    },
+    workflows::retries::note_end_of_run,
+};
+
+/// How long `VerdictWriter::prepare` may continue after the grace period of a stopping worker has expired.
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The next state that a run asks for.
+pub(super) enum Verdict {
+    /// The handler has succeeded, so the job is acknowledged as done.
+    Ack,
+    /// A transaction of the handler has acknowledged the job, if it was committed.
+    InTransaction,
+    /// The handler waits for a timer, a signal or child jobs. This request to the store suspends the job until then.
+    Sleep(Box<StepCall>),
+    /// The job is retried, delayed, released or marked as dead, as the error's `action` says.
+    NotDone(JobError, FailureCause),
+}
+
+impl Verdict {
+    /// The verdict of a handler that has returned or panicked.
+    pub(super) fn of(done: Result<Result<(), JobError>, Box<dyn Any + Send>>, job: &Attempt) -> Self {
+        match done {
+            Ok(Ok(())) if job.in_transaction.load(Relaxed) => Self::InTransaction,
+            Ok(Ok(())) => Self::Ack,
+            Ok(Err(error)) => Self::NotDone(error, FailureCause::Error),
+            Err(panic) => {
+                let error = JobError::retry(format!("panicked: {}", panic_message(&*panic)));
+                Self::NotDone(error, FailureCause::Panic)
+            }
+        }
+    }
+
+    /// The verdict of a handler that the worker has dropped before it returned.
+    pub(super) fn after(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Timeout => {
+                Self::NotDone(JobError::retry(last_error::TIMED_OUT), FailureCause::Timeout)
+            }
+            Interruption::Sleep(call) => Self::Sleep(call),
+            Interruption::Abort(error) => Self::NotDone(error, FailureCause::Error),
+        }
+    }
+
+    /// The verdict that gives the job back to its queue without counting the attempt. Its cause is a placeholder,
+    /// because a release is not reported as a failure.
+    pub(super) fn release() -> Self {
+        Self::NotDone(JobError::release(), FailureCause::Error)
+    }
+
+    /// Stores the verdict, and notes a stored failure for the run's report.
+    pub(super) async fn conclude(self, job: &Attempt, context: RunContext<'_>) -> Result<RunOutcome> {
+        let writer = VerdictWriter { job, context };
+        match self {
+            Self::Ack => writer.ack().await,
+            Self::Sleep(call) => Box::pin(writer.sleep(&call)).await,
+            Self::NotDone(error, cause) => Box::pin(writer.end_claim(error, cause)).await,
+            Self::InTransaction => {
+                // The worker cannot see whether the transaction was committed, so it tries to store a retry. A commit
+                // has ended the claim, so a lost claim counts as an acknowledgement.
+                let error = JobError::retry("the handler's transaction was not committed");
+                let outcome = Box::pin(writer.end_claim(error, FailureCause::Error)).await?;
+                Ok(if outcome == RunOutcome::Lost {
+                    RunOutcome::Acked
+                } else {
+                    outcome
+                })
+            }
+        }
+    }
+}
+
+/// Stores the verdict of one run.
+struct VerdictWriter<'a> {
+    job: &'a Attempt,
+    context: RunContext<'a>,
+}
+
+impl VerdictWriter<'_> {
+    async fn ack(&self) -> Result<RunOutcome> {
+        let handle = &self.job.handle;
+        let assignment = self.context.assignment();
+        let ack = || async move {
+            // A job that a dispatcher has assigned to a slot is acknowledged through that slot.
+            match assignment {
+                Some(assignment) => assignment.slot.ack(handle).await,
+                None => handle.ack().await,
+            }
+        };
+        self.store(RunOutcome::Acked, ack).await
+    }
+
+    /// Suspends the job. If the store refuses that, the run counts as lost.
+    async fn sleep(&self, call: &StepCall) -> Result<RunOutcome> {
+        // `false` means that the run has not crashed.
+        self.prepare(false).await;
+
+        let engine = &self.job.handle.engine;
+        let sleep = || async move { Ok(engine.step(call.clone()).await? != StepReply::Refused) };
+        self.store(RunOutcome::Snoozed, sleep).await
+    }
+
+    /// Stores the end of a run that has not completed its job.
+    ///
+    /// It translates twice. The `FailureAction` in `error` is what the run asks for. That becomes a `ClaimEnd`, the
+    /// change that the store makes to the job, and then a `RunOutcome`, which the worker reports.
+    async fn end_claim(&self, error: JobError, cause: FailureCause) -> Result<RunOutcome> {
+        let job = self.job;
+        let action = error.action;
+        self.prepare(action == FailureAction::Crash).await;
+
+        // `job.attempts` is the count at the time of the claim. With the option `attempts_per_step`, each step gets the
+        // full number of attempts, so saving a step resets the stored count (CP-11). The back-off and the job's death
+        // depend on the count, so a failure asks for the current one.
+        let attempt = match action {
+            FailureAction::Retry(_) | FailureAction::Crash | FailureAction::Fail => {
+                job.counted_attempts().await
+            }
+
+            // The other actions skip that read, so that a stopping worker can release its jobs at once.
+            _ => job.attempts,
+        };
+        let usual_delay = || backoff(attempt, job.options.backoff_base_s);
+        let retry = |delay: Option<i64>| ClaimEnd::Retry {
+            error: error.text.clone(),
+            delay: delay.unwrap_or_else(usual_delay),
+        };
+
+        // `end` is the change to store. `crash` is the crash to store with it, as its *extent*: the death of one
+        // process or of the whole worker. `Decline` offers the job again after a delay, without counting the attempt.
+        let is_spared = action == FailureAction::Crash && self.spares_last_attempt(attempt).await?;
+        let (end, crash) = match action {
+            FailureAction::Retry(delay) => (retry(delay), None),
+            FailureAction::Crash if is_spared => {
+                let end = ClaimEnd::Decline {
+                    reason: error.to_string(),
+                    delay: usual_delay(),
+                };
+                (end, Some(self.context.placement().crash_extent()))
+            }
+            FailureAction::Crash => (retry(None), Some(self.context.placement().crash_extent())),
+            FailureAction::Fail => (ClaimEnd::Fail(error.text.clone()), None),
+            FailureAction::Snooze(delay) => (ClaimEnd::Snooze(delay.max(1)), None),
+            // The remaining actions store the job's previous crash again, so that its next run is isolated too.
+            // `Replay` comes from a handler with steps that must start over from its saved steps in order to continue.
+            // Like `Release`, it makes the job pending at once, without counting the attempt.
+            FailureAction::Release | FailureAction::Replay => {
+                (ClaimEnd::Release, job.previous_crash.get().copied())
+            }
+            FailureAction::Decline(delay) => {
+                let reason = error.to_string();
+                (
+                    ClaimEnd::Decline { reason, delay },
+                    job.previous_crash.get().copied(),
+                )
+            }
+        };
+
+        // Classify the change for the worker's report. A spared crash is reported as a retry, and a `Replay` as a
+        // snooze. A `Retry` without attempts left makes the job dead.
+        let panicked = cause == FailureCause::Panic;
+        let outcome = match end {
+            _ if is_spared => RunOutcome::Retried { panicked },
+            ClaimEnd::Retry { .. } if attempt < job.options.max_attempts => RunOutcome::Retried { panicked },
+            ClaimEnd::Retry { .. } | ClaimEnd::Fail(_) => RunOutcome::Failed { panicked },
+            ClaimEnd::Release if action == FailureAction::Release => RunOutcome::Released,
+            ClaimEnd::Release | ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. } => RunOutcome::Snoozed,
+        };
+
+        // `error.step` names a step whose saved value the handler could not decode. (If the step's own work has failed,
+        // `workflows/retries.rs` clears the field first.) The mark needs the claim, so it precedes the last write.
+        let is_dead = matches!(outcome, RunOutcome::Failed { .. });
+        if is_dead && let Some(step) = &error.step {
+            self.mark_unreadable(step).await;
+        }
+
+        let handle = &job.handle;
+        let write = || {
+            handle
+                .engine
+                .end_claim(handle.queue(), handle.claim.clone(), end.clone(), crash)
+        };
+        let outcome = self.store(outcome, write).await?;
+
+        if matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. }) {
+            let failure = JobFailure {
+                error: error.text.unwrap_or_default(),
+                cause,
+                attempt,
+                is_dead,
+            };
+            // `facts` holds what the worker reports to its metrics and error hooks after the run.
+            job.facts.failure.get_or_init(|| failure);
+        }
+        Ok(outcome)
+    }
+
+    /// Returns whether a crash has ended the job's last attempt in a process that it shared with others. That
+    /// attempt does not count, and runs again alone (CJ-47).
+    ///
+    /// The job then does not die of a crash that another job may have caused. A job with only one attempt is never
+    /// spared.
+    async fn spares_last_attempt(&self, attempt: i64) -> Result<bool> {
+        let job = self.job;
+        let is_last_retry = attempt > 1 && attempt >= job.options.max_attempts;
+        let has_shared_process =
+            job.previous_crash.get().is_none() && self.context.placement() != Placement::SingleJobProcesses;
+
+        // Only a dispatcher isolates jobs.
+        let can_isolate = self.context.dispatched.is_some();
+        Ok(is_last_retry && has_shared_process && can_isolate && job.queue_settings().await?.isolate)
+    }
+
+    /// Finishes the bookkeeping of an isolated run, while the claim still allows writes. Other runs write nothing here.
+    ///
+    /// 1. While a job waits to run alone, its stored count of attempts is lowered by one, so that another job's crash
+    ///    cannot use up its last attempt. If the run has ended during that wait, the count is restored.
+    /// 2. Each step that has begun in isolation and not finished gets a note of whether the run `has_crashed`. A later
+    ///    run can then fail a step that has crashed its process, instead of repeating it (CP-16).
+    ///
+    /// A stopping worker abandons both writes after `LAST_WRITES_TIMEOUT`, once its grace period has expired.
+    async fn prepare(&self, has_crashed: bool) {
+        let writing = async {
+            // If this fails, the count stays too low, which only gives the job one more attempt.
+            let _not_counted = self.job.count_deferred_attempt().await;
+            note_end_of_run(self.job, has_crashed).await;
+        };
+        let time_is_over = async {
+            self.context.grace_expired.cancelled().await;
+            sleep(LAST_WRITES_TIMEOUT).await;
+        };
+        select(pin!(writing), pin!(time_is_over)).await;
+    }
+
+    /// Marks the step whose value the job could not decode. The mark lets an operator replace that value with a signal,
+    /// a value that is sent to the job from outside (CP-10). If the mark cannot be written, the remaining repair is a
+    /// redrive from that step.
+    async fn mark_unreadable(&self, step: &Name) {
+        let handle = &self.job.handle;
+        let mark = self
+            .job
+            .step_call(step, StepAction::MarkUnreadable(handle.claim.clone()));
+        if let Err(error) = handle.engine.step(mark).await {
+            tracing::warn!(
+                job = self.job.id,
+                error = error.report(),
+                "could not mark a step as unreadable; redrive the job from it"
+            );
+        }
+    }
+
+    /// Runs `write`, which returns whether the claim was valid. Returns `outcome` if it was, and otherwise `Lost`.
+    ///
+    /// A transient error is retried until the claim has certainly expired, or the worker's grace period is over.
+    async fn store<F>(&self, outcome: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
+    where
+        F: Future<Output = Result<bool>>,
+    {
+        let grace_expired = self.context.grace_expired;
+        let mut backoff = Backoff::default();
+        let mut may_be_stored = false;
+        loop {
+            let error = match write().await {
+                // If an earlier call lost its answer and the claim is gone now, that call did the work.
+                Ok(was_valid) if was_valid || may_be_stored => return Ok(outcome),
+                Ok(_) => return Ok(RunOutcome::Lost),
+                Err(error) => error,
+            };
+            if !error.is_transient() || !self.job.lease.may_be_valid() || grace_expired.is_cancelled() {
+                return Err(error);
+            }
+
+            may_be_stored |= error.outcome() == Outcome::Unknown;
+            tracing::warn!(
+                queue = %self.job.queue,
+                job = self.job.id,
+                error = error.report(),
+                "could not store the result of a job; retrying"
+            );
+            grace_expired.run_until_cancelled(backoff.wait()).await;
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Workflows: jobs that save steps, and continue from them in a later run (CP-*).
+//!
+//! Each layer uses only those before it:
+//!
+//! 1. `reading.rs`, `signals.rs`, `repair.rs` and `retry_warning.rs` read and change it from outside the job.
+//! 2. `replay.rs` and `run_state.rs`: the state of one run, which its [`Attempt`](crate::Attempt) holds.
+//! 3. `calls.rs`: the attempt's methods that run steps, wait and spawn. `drive.rs` polls the handler that calls them.
+//! 4. `retries.rs`: steps with their own attempts and saved errors, for all languages.
+//! 5. `typed_run.rs` gives them to Rust, and `saving.rs` has `Attempt::step`, which uses them inside a workflow.
+//!
+//! A *step* is a named value that is stored with a job, such as the result of some work, a timer or a signal. Each
+//! *run* of the job starts its handler from the top, and saved steps return their values at once: this is a *replay*. A
+//! value that the handler gets from a step is an *answer*.
+
+pub(crate) mod calls;
+mod drive;
+mod reading;
+mod repair;
+pub(crate) mod replay;
+pub(crate) mod retries;
+pub(crate) mod retry_warning;
+pub(crate) mod run_state;
+mod saving;
+mod signals;
+pub(crate) mod step_error;
+mod typed_run;

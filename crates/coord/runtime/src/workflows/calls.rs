@@ -1,0 +1,386 @@
+//! Runs or replays one step, and has the helpers that all calls of a handler share (CP-*).
+//!
+//! A *step* is a named value that is stored with a job. Each *run* of the job starts its handler from the top, and
+//! saved steps return their values at once: this is a *replay*. `Attempt` is one run. Its writes carry its *claim*, the
+//! worker's expiring right to the job, and the store refuses them once the claim is lost.
+//!
+//! - A `Call` is one use of `step`, `sleep`, `spawn` or a similar method. The value that it returns is its *answer*. A
+//!   `StepCall` is something else: one request to the store about a step.
+//! - An *order* is a number from a counter of the job. A step stores one for its start, and one for its answer.
+//! - A *signal* is a value that was sent to the job from outside, and is stored as a step.
+//! - A *workflow* (`TypedRun`) is a handler that retries each step by itself, and saves every try under its own name.
+//! - `self.replay()` is the run's cache of the saved steps.
+//! - `self.sequencer` lets concurrent calls continue one at a time, by giving a *permit* to the lowest `Rank`.
+//!
+//! Each call registers with the sequencer, and looks its step up in the cache. It then waits for a permit, before it
+//! returns a saved value or starts new work. So concurrent calls continue in the same order in every run. The ranks in
+//! this file are, lowest first: `Load` to read the saved steps, `Recorded` to return the answer with a given order,
+//! `Failure` to return an error, and `Start` to begin new work.
+
+mod changes;
+mod children;
+mod patches;
+mod waits;
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    reading::read_all,
+    replay::{rank::Rank, sequencer::Call},
+};
+use crate::{
+    Effects, Error, Name, Payload, Step, StepAction, StepCall, StepReply, encode,
+    worker::{attempt::Attempt, error::JobError},
+};
+
+impl Attempt {
+    /// Like [`step`](Self::step), but without the special case for workflows, and without `count_call`.
+    pub(super) async fn run_step<T, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, JobError>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, JobError>>,
+    {
+        let call = self.sequencer.enter();
+        let name = step_name(name)?;
+        let reserved = self.reserve(&name)?;
+
+        let body = async {
+            let value = match self.find(&call, &name).await? {
+                // A step without a value is a wait or a sleep that has not ended, and one with children is a spawn.
+                Some(step) if step.value.is_none() || step.children.is_some() => {
+                    return Err(other_use(&name));
+                }
+                Some(step) if step.is_signal() => return Err(taken_by_signal(&name)),
+                // `answer` returns the saved value in its recorded order. Its last two arguments, a timeout and a
+                // timer, matter only for a step that has no value yet.
+                Some(step) => self.answer(&call, step, 0, None).await?,
+                None => {
+                    // This ends the run if the new step shows that the code no longer fits the job's saved steps.
+                    self.admit_new_step(&call, &name).await?;
+                    call.wait_for_permit(Rank::Start).await;
+                    // A worker that is shutting down starts no new work, and gives the job back to its queue.
+                    if self.stopping.is_cancelled() {
+                        return Err(JobError::release());
+                    }
+
+                    let value = encode(&call.work(Box::pin(work())).await?).map_err(lasting)?;
+                    self.save(&call, &name, value).await?
+                }
+            };
+
+            reserved.keep();
+            self.decode(&name, &value)
+        };
+        finish(&call, body).await
+    }
+
+    /// Saves the result of a step, and returns the stored value once the call has its permit. If the step was already
+    /// stored, that earlier value is returned.
+    async fn save(&self, call: &Call<'_>, name: &Name, value: Payload) -> Result<Payload, JobError> {
+        let order = self.replay().next_order();
+        let mut save = self.step_call(name, StepAction::Save(self.handle.claim.clone(), value.clone()));
+        save.order = Some(order);
+        save.is_answer = true;
+
+        let mut step = Step::named(name);
+        let reply = self.write(save).await;
+
+        // `Stored` means that this request has saved the value, and `Value` that the step already had one. After a
+        // repeated request, that value may come from the first try of this very save.
+        let has_retried = self.replay().has_retried;
+        match reply {
+            Ok(StepReply::Stored(_)) => {
+                step.value = Some(value);
+                step.begin_order = Some(order);
+                step.answer_order = Some(order);
+                self.replay().remember(name, step.clone());
+            }
+            // The step's own work has saved the value with `save_in`.
+            Ok(StepReply::Value(earlier)) if earlier == value && !has_retried => {
+                step.value = Some(earlier);
+                step.begin_order = Some(order);
+            }
+            // The stored value may also come from a signal, or from a write whose reply was lost.
+            Ok(StepReply::Value(_)) => {
+                step = self.stored_step(name).await?.ok_or_else(lost_claim)?;
+                if step.is_signal() {
+                    return Err(taken_by_signal(name));
+                }
+                self.replay().remember(name, step.clone());
+            }
+            Ok(_) => return Err(other_use(name)),
+            Err(error) => {
+                // The write may have succeeded despite the error. A replay would then return the value at this order,
+                // so the error is returned at the same place among the answers.
+                call.wait_to_fail(Rank::Recorded(order)).await;
+                return Err(error.after_permit());
+            }
+        }
+
+        self.answer(call, step, 0, None).await
+    }
+
+    /// Like [`saved`](Self::saved), but reads exactly this name, even if it holds a failed try of a workflow's step.
+    pub(super) async fn saved_as_stored<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, JobError> {
+        let (call, name) = self.begin_call(name)?;
+        let body = async {
+            let was_loaded = self.replay().is_loaded();
+            match self.find(&call, &name).await?.and_then(|step| step.value) {
+                // A signal may have arrived since the cache was filled.
+                None if was_loaded => self.read(&name).await,
+                found => Ok(found),
+            }
+        };
+
+        let value = call.run(body).await?;
+        value.map_or(Ok(None), |value| self.decode_unless_empty(&name, &value))
+    }
+
+    /// Counts a call of the handler, registers it with the sequencer, and validates the name of its step.
+    pub(super) fn begin_call(&self, name: &str) -> Result<(Call<'_>, Name), JobError> {
+        self.count_call();
+        Ok((self.sequencer.enter(), step_name(name)?))
+    }
+
+    /// Counts a new call of the handler, and returns its number. A workflow compares these numbers to learn whether the
+    /// handler has made another call after a step's error.
+    pub(crate) fn count_call(&self) -> u64 {
+        self.calls.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Returns the number of the handler's latest call.
+    pub(super) fn latest_call(&self) -> u64 {
+        self.calls.load(Relaxed)
+    }
+
+    /// Saves a *note*: a step that Esker keeps for itself, and that the handler never asks for. It is saved even if the
+    /// worker is stopping. Without an `order`, it comes after all other steps. The run must have read its steps.
+    pub(super) async fn save_note(&self, name: &str, order: Option<i64>) -> Result<(), JobError> {
+        let action = StepAction::Save(self.handle.claim.clone(), Payload::new("true"));
+        let mut save = self.step_call(&step_name(name)?, action);
+        save.order = order.or_else(|| Some(self.replay().next_order()));
+        self.sequencer.enter().run(self.write(save)).await.map(drop)
+    }
+
+    /// Returns a step's place in the order of the job's steps, if this run knows the step.
+    pub(super) fn saved_order(&self, name: &str) -> Option<i64> {
+        let step = self.replay().get(&Name::trusted(name))?;
+        Some(step.begin_order.unwrap_or(0))
+    }
+
+    /// Returns a step as this run knows it. The first call reads all steps.
+    pub(super) async fn find(&self, call: &Call<'_>, name: &Name) -> Result<Option<Step>, JobError> {
+        if !self.replay().is_loaded() {
+            call.wait_for_permit(Rank::Load).await;
+        }
+
+        // Read the steps if the cache is empty, or if it may be stale for this step and the store has the step.
+        let (is_loaded, may_be_stale) = {
+            let replay = self.replay();
+            (replay.is_loaded(), replay.may_be_stale(name))
+        };
+        if !is_loaded
+            || may_be_stale && self.act(self.step_call(name, StepAction::Read)).await? != StepReply::Missing
+        {
+            let steps = self.stored_steps().await?;
+
+            // Tell the sequencer which saved steps the handler should *reach*, which means ask for.
+            if !is_loaded {
+                self.sequencer.expect(&steps);
+
+                // This run has saved these steps in a transaction before its first read, so they count as reached.
+                let written = self.replay().unconfirmed_names();
+                for name in written {
+                    self.sequencer.reach(name.as_str());
+                }
+            }
+            self.replay().load(steps, name);
+        }
+
+        self.sequencer.reach(name.as_str());
+        Ok(self.replay().get(name))
+    }
+
+    /// Reads a step's value from the store, bypassing the cache.
+    async fn read(&self, name: &Name) -> Result<Option<Payload>, JobError> {
+        Ok(match self.act(self.step_call(name, StepAction::Read)).await? {
+            StepReply::Value(value) => Some(value),
+            _ => None,
+        })
+    }
+
+    async fn stored_steps(&self) -> Result<Vec<Step>, JobError> {
+        let read = || read_all(&*self.handle.engine, &self.queue, self.id);
+        self.retrying(read).await?.ok_or_else(lost_claim)
+    }
+
+    async fn stored_step(&self, name: &Name) -> Result<Option<Step>, JobError> {
+        let steps = self.stored_steps().await?;
+        Ok(steps.into_iter().find(|step| step.name == name.as_str()))
+    }
+
+    /// Sends a request to the store, with retries. Fails if the claim was lost.
+    pub(crate) async fn act(&self, call: StepCall) -> Result<StepReply, JobError> {
+        held(self.retrying(|| self.handle.engine.step(call.clone())).await?)
+    }
+
+    /// Like [`act`](Self::act), for a change of a step. The cache distrusts that step until the caller passes its new
+    /// state to `Replay::remember`.
+    pub(super) async fn write(&self, call: StepCall) -> Result<StepReply, JobError> {
+        self.note_write(&call);
+        self.act(call).await
+    }
+
+    /// Saves or spawns inside the handler's transaction.
+    ///
+    /// This never reads the steps first, because that read could wait for the transaction. If they are not loaded, the
+    /// store chooses the step's order.
+    pub(super) async fn write_in(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &Name,
+        action: StepAction,
+    ) -> Result<StepReply, JobError> {
+        let mut call = self.step_call(name, action);
+        call.order = {
+            let mut replay = self.replay();
+            replay.is_loaded().then(|| replay.next_order())
+        };
+
+        self.note_write(&call);
+        // `unless_locked` times out rather than deadlock with a transaction of the handler that locks the job.
+        held(self.unless_locked(effects.engine().step(call)).await?)
+    }
+
+    /// Marks the step's cache entry as stale, and notes a save or a spawn as progress. Progress may reset the job's
+    /// count of attempts (CP-11).
+    fn note_write(&self, call: &StepCall) {
+        let mut replay = self.replay();
+        replay.mark_unconfirmed(&call.name);
+        replay.has_progressed |= matches!(call.action, StepAction::Save(..) | StepAction::Spawn(_));
+    }
+
+    /// Decodes the value of a step. If the job dies of the error, a signal can correct the value (CP-10).
+    pub(crate) fn decode<T: DeserializeOwned>(&self, name: &Name, value: &Payload) -> Result<T, JobError> {
+        value.decode().map_err(|error| {
+            let text = format!(
+                "the value of the step {:?} cannot be read: {}",
+                name.as_str(),
+                error.report()
+            );
+            self.undecodable(text).about(name.clone())
+        })
+    }
+
+    /// Like [`decode`](Self::decode), for a wait. Its value is empty after a timeout.
+    pub(super) fn decode_unless_empty<T: DeserializeOwned>(
+        &self,
+        name: &Name,
+        value: &Payload,
+    ) -> Result<Option<T>, JobError> {
+        (!value.as_bytes().is_empty())
+            .then(|| self.decode(name, value))
+            .transpose()
+    }
+
+    /// Reserves a step's name for one call. Fails if another call of this run has the name.
+    pub(super) fn reserve(&self, name: &Name) -> Result<Reserved<'_>, JobError> {
+        self.replay().reserve(name)?;
+        Ok(Reserved {
+            attempt: self,
+            name: Some(name.clone()),
+        })
+    }
+
+    /// Reserves the first of the names `name`, `name#2`, … that is free, and returns it.
+    pub(super) fn reserve_next(&self, name: &str) -> (Name, Reserved<'_>) {
+        let name = self.replay().reserve_next(name);
+        let reserved = Reserved {
+            attempt: self,
+            name: Some(name.clone()),
+        };
+        (name, reserved)
+    }
+}
+
+/// The step name that a running call has reserved. It is free again if the call fails or is dropped, so that the
+/// handler can try once more.
+pub(super) struct Reserved<'a> {
+    attempt: &'a Attempt,
+    name: Option<Name>,
+}
+
+impl Reserved<'_> {
+    /// Keeps the name reserved for the rest of the run, because its call has got a value.
+    pub(super) fn keep(mut self) {
+        self.name = None;
+    }
+}
+
+impl Drop for Reserved<'_> {
+    fn drop(&mut self) {
+        if let Some(name) = &self.name {
+            self.attempt.replay().free(name);
+        }
+    }
+}
+
+/// Runs the body of a call, and holds back its error until no other step's work is running. Otherwise `try_join!` would
+/// drop that work. An error that is marked with `after_permit` has waited already.
+pub(super) fn finish<T>(
+    call: &Call<'_>,
+    body: impl Future<Output = Result<T, JobError>>,
+) -> impl Future<Output = Result<T, JobError>> {
+    let body = Box::pin(body);
+    call.run(async move {
+        let mut result = body.await;
+        if let Err(error) = &mut result
+            && !std::mem::take(&mut error.has_had_permit)
+        {
+            call.wait_to_fail(Rank::Failure).await;
+        }
+        result
+    })
+}
+
+pub(crate) fn step_name(name: &str) -> Result<Name, JobError> {
+    Name::new(name).map_err(lasting)
+}
+
+/// Returns the reply, or an error if the store has refused the call because the claim was lost.
+pub(super) fn held(reply: StepReply) -> Result<StepReply, JobError> {
+    match reply {
+        StepReply::Refused => Err(lost_claim()),
+        reply => Ok(reply),
+    }
+}
+
+/// Converts an error that another attempt would have too, so that the job is not retried.
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+pub(crate) fn lasting(error: Error) -> JobError {
+    JobError::fail(error.report())
+}
+
+/// The error for a name that was saved by another kind of call, such as `spawn` instead of `step`.
+pub(super) fn other_use(name: &Name) -> JobError {
+    JobError::fail(format!(
+        "the name {:?} belongs to another kind of step",
+        name.as_str()
+    ))
+}
+
+fn lost_claim() -> JobError {
+    JobError::retry("the claim was lost before the step was saved")
+}
+
+fn taken_by_signal(name: &Name) -> JobError {
+    JobError::fail(format!(
+        "a signal has taken the name of the step {:?}; redrive the job from that step to discard the signal",
+        name.as_str()
+    ))
+}

@@ -1,0 +1,243 @@
+//! Lets a handler spawn child jobs and wait for them (CP-05, CP-12).
+//!
+//! An `Attempt` is one *run* of a job's handler, which always starts from the top. A *step* is a named record that is
+//! stored with the job, so that a later run does not repeat its work. A spawn is a step that has children. Its value is
+//! the result of the join, which is saved when they have all ended.
+//!
+//! A *call* is one use of a method such as `spawn`. The methods share the helpers of `calls.rs`:
+//!
+//! - `begin_call` registers the call with the run's *sequencer*, which makes concurrent calls continue in the same
+//!   order in every run. A call continues when it gets a *permit*. `Rank::Recorded` asks for the position (*order*)
+//!   that an earlier run has stored, and `Rank::Start` asks to begin new work.
+//! - `find` looks a step up in `self.replay()`, the run's cache of the saved steps.
+//! - `reserve` keeps other calls of this run from using the name. The name is freed again unless `keep` is called.
+//! - `call.run` runs the body of a call. `finish` does too, but holds an error back until the running steps have ended.
+//! - `other_use` is the error for a name that belongs to another kind of step.
+//!
+//! Each write carries the *claim*, the worker's expiring right to the job. `held` fails if the store has refused a
+//! write because the claim was lost. `Effects` is a transaction of the handler. To *redrive* a dead job is to make it
+//! pending again.
+
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::atomic::Ordering::Relaxed,
+    time::Duration,
+};
+
+use super::{finish, held, lasting, other_use, step_name};
+use crate::{
+    CheckedJob, Child, Effects, Joined, Name, NewJob, Queue, Step, StepAction, StepReply, Transaction,
+    worker::{attempt::Attempt, error::JobError},
+    workflows::{reading::read_children, replay::rank::Rank},
+};
+
+impl Attempt {
+    /// Enqueues jobs as children of this one, unless an earlier run has done so under this name (CP-05).
+    /// [`join`](Self::join) waits for them.
+    ///
+    /// A child can be in any queue. It must not have a unique key or an idempotency key. In this job's queue,
+    /// it must not have this job's serial key either.
+    pub async fn spawn(
+        &self,
+        name: &str,
+        queue: &Queue,
+        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+    ) -> Result<(), JobError> {
+        let (call, name) = self.begin_call(name)?;
+        let reserved = self.reserve(&name)?;
+        let jobs = check_children(queue, jobs)?;
+
+        let body = async {
+            match self.find(&call, &name).await? {
+                Some(step) if step.children.is_none() => return Err(other_use(&name)),
+                // An earlier run has spawned the children.
+                Some(step) => {
+                    // A step that an earlier release of Esker has saved has no order, and goes first.
+                    call.wait_for_permit(Rank::Recorded(step.begin_order.unwrap_or(0)))
+                        .await;
+                }
+                None => {
+                    // This ends the run if the new step shows that the code no longer fits the job's saved steps.
+                    self.admit_new_step(&call, &name).await?;
+                    call.wait_for_permit(Rank::Start).await;
+
+                    // The step and its children are committed together.
+                    let live = jobs.len() as u64;
+                    let mut transaction =
+                        Transaction::new(self.retrying(|| self.handle.engine.begin()).await?);
+                    if !self.spawn_checked(&mut transaction, &name, queue, jobs).await? {
+                        return Err(other_use(&name));
+                    }
+                    transaction.commit().await?;
+
+                    // Cache the step as it is stored: no child has ended, and all are live.
+                    let mut replay = self.replay();
+                    let mut step = Step::named(&name);
+                    step.children = Some((Joined::default(), live));
+                    step.begin_order = Some(replay.next_order());
+                    replay.remember(&name, step);
+                }
+            }
+            reserved.keep();
+            Ok(())
+        };
+        finish(&call, body).await
+    }
+
+    /// Like [`spawn`](Self::spawn), inside the handler's transaction. If that is rolled back, the handler may
+    /// call this again.
+    pub async fn spawn_in(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &str,
+        queue: &Queue,
+        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+    ) -> Result<(), JobError> {
+        let (call, name) = self.begin_call(name)?;
+        // A workflow must not spawn within the work of another step, because a replay skips that work.
+        self.refuse_nesting(&call, &name)?;
+        let jobs = check_children(queue, jobs)?;
+
+        // The hash identifies the children within this run, and is not stored. If the step exists, the hash tells a
+        // retry of this call from a different call that reuses the name.
+        let mut hash = DefaultHasher::new();
+        for job in &jobs {
+            (&queue.name, &job.payload).hash(&mut hash);
+        }
+
+        let body = async {
+            let is_new = self.spawn_checked(effects, &name, queue, jobs).await?;
+
+            // A new step locks the job until the handler's transaction ends. This flag makes the run's other writes
+            // time out, rather than wait for that lock forever.
+            self.has_saved_in.fetch_or(is_new, Relaxed);
+            if !is_new
+                && self
+                    .find(&call, &name)
+                    .await?
+                    .is_some_and(|step| step.children.is_none())
+            {
+                return Err(other_use(&name));
+            }
+
+            // Reserve the name. The hash is passed only if the step existed already.
+            self.replay()
+                .reserve_for_children(&name, (!is_new).then(|| hash.finish()))
+        };
+        call.run(body).await
+    }
+
+    /// Saves the step, and enqueues its children. Returns `false` if the step already exists.
+    async fn spawn_checked(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &Name,
+        queue: &Queue,
+        jobs: Vec<CheckedJob>,
+    ) -> Result<bool, JobError> {
+        let spawn = StepAction::Spawn(self.handle.claim.clone());
+        let StepReply::Stored(parent_key) = self.write_in(effects, name, spawn).await? else {
+            return Ok(false);
+        };
+
+        // `parent_key` is this job's serial key. Jobs of one queue with the same serial key run in order.
+        if parent_key.is_some()
+            && queue.name == self.queue
+            && jobs.iter().any(|job| job.keys.serial_key == parent_key)
+        {
+            return Err(JobError::fail(
+                "a child must not have its parent's serial key, because each would wait for the other",
+            ));
+        }
+
+        if !jobs.is_empty() {
+            // `Adopt` makes the enqueued jobs the children of the step.
+            let ids = effects.engine().enqueue(queue.name.clone(), jobs).await?;
+            let adopt = self.step_call(name, StepAction::Adopt(ids));
+            held(effects.engine().step(adopt).await?)?;
+        }
+        Ok(true)
+    }
+
+    /// Waits until each child with this name is done, dead or cancelled, and returns the counts (CP-05).
+    /// Meanwhile the job [sleeps](Self::sleep).
+    ///
+    /// The counts are saved. If a dead child is redriven before this job has begun another step, its next run
+    /// joins again.
+    pub async fn join(&self, name: &str) -> Result<Joined, JobError> {
+        let (call, name) = self.begin_call(name)?;
+        let body = async {
+            let found = self
+                .find(&call, &name)
+                .await?
+                .filter(|step| step.children.is_some());
+            let mut step = found.ok_or_else(|| {
+                JobError::fail(format!(
+                    "no children were spawned under the name {:?}",
+                    name.as_str()
+                ))
+            })?;
+
+            // The saved counts are out of date if a child that they count as dead was redriven since. The join is then
+            // reopened, unless the handler has begun a step after it got the counts, because that step may depend on
+            // them.
+            if step.has_revived_children()
+                && step
+                    .answer_order
+                    .is_some_and(|order| self.replay().ends_with(order))
+            {
+                // The timeouts of `join_within` are steps of their own. Those that have not fired start anew.
+                let timeouts = self.replay().open_timeouts(&name);
+                for name in timeouts.iter().chain([&name]) {
+                    self.write(self.step_call(name, StepAction::Reopen(self.handle.claim.clone())))
+                        .await?;
+                }
+                step.value = None;
+                step.answer_order = None;
+            }
+
+            // `answer` suspends the job until the children have ended, and returns the counts. `i64::MAX` seconds means
+            // no timeout, and `None` says that the step is not a timer.
+            Ok(self.answer(&call, step, i64::MAX, None).await?.decode()?)
+        };
+        finish(&call, body).await
+    }
+
+    /// Like [`join`](Self::join), but returns `None` if the children have not ended within `timeout` of the
+    /// first call (CP-12). They keep running, and the job may cancel them or join them again.
+    pub async fn join_within(&self, name: &str, timeout: Duration) -> Result<Option<Joined>, JobError> {
+        // The timeout is a step with a name of its own, which races against the join.
+        let timer = self.next_timeout(step_name(name)?.as_str());
+        self.within(&timer, timeout, self.join(name)).await
+    }
+
+    /// Returns the children with this name in the order of their spawn, with their results (CP-12).
+    ///
+    /// The list is not saved. If a later run must see the same list, call this inside a [`step`](Self::step).
+    pub async fn children(&self, name: &str) -> Result<Vec<Child>, JobError> {
+        let call = self.sequencer.enter();
+        let name = step_name(name)?;
+        let read = || read_children(&*self.handle.engine, &self.queue, self.id, name.clone());
+        Ok(call.run(self.retrying(read)).await?)
+    }
+}
+
+/// Applies the queue's options to the jobs, and rejects the keys that could deduplicate a child. Every error is
+/// permanent (`lasting`), because a retry would fail in the same way.
+fn check_children(
+    queue: &Queue,
+    jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+) -> Result<Vec<CheckedJob>, JobError> {
+    let jobs = CheckedJob::batch(jobs, queue.options()).map_err(lasting)?;
+    if jobs.iter().any(|job| job.keys.unique_key.is_some()) {
+        return Err(JobError::fail(
+            "a child must not have a unique key, because another job could take its place",
+        ));
+    }
+    if jobs.iter().any(|job| job.extras.idempotency_key.is_some()) {
+        return Err(JobError::fail(
+            "a child must not have an idempotency key, because another job could take its place",
+        ));
+    }
+    Ok(jobs)
+}

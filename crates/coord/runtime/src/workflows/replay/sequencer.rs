@@ -1,0 +1,419 @@
+//! Decides in which order a handler's concurrent steps continue, and when its job goes to sleep (CP-07).
+//!
+//! A *step* is a named value that is saved with a job. Each *run* of the job starts its handler from the top, and
+//! *replays* the steps that earlier runs have saved. A handler may combine steps with `select!` and `join!`. If `a` won
+//! `select!(a, b)` in the first run, it must win in every replay, even when both values are saved by then.
+//!
+//! So each request for a step is a [`Call`], which waits for a [permit](Call::wait_for_permit) before it returns a
+//! value or starts work. The [`Driver`] polls the handler until it is *idle*, that is, pending and not woken. Then it
+//! gives a permit to the call with the lowest [`Rank`]. The calls and the driver share their state in a `Sequencer`.
+//!
+//! Invariants:
+//! - No permit is given while a call is busy in the store, because that call may come back with a lower rank.
+//! - A call returns an error, and the job goes to sleep, only when no step's work is running.
+//! - A *stalled* call, which the handler has stopped polling, holds up neither of those.
+//!
+//! Terms:
+//!
+//! - An *answer* is a value that a step returns to the handler. A *result* is a saved step that has been answered, or
+//!   that has spawned child jobs.
+//! - An *order* is a number from a counter of the job. A step saves the order at which it began, and the order at which
+//!   the handler first got its answer. A replay returns the answers by their orders.
+//! - A step's *work* is the closure that computes its value. *Other work* is any future of the handler that is not a
+//!   call, such as a timer. It is *hidden* if the handler runs in another process.
+//! - A *branch* is one of the handler's concurrent futures. It *reaches* a saved step by asking for it.
+//! - A *patch* is a named change of the handler's code. The handler asks whether it applies, which it does only if the
+//!   job has not saved steps beyond that point with the old code.
+//! - A job *sleeps* by dropping its handler. The store makes it ready again when an awaited step has an answer.
+
+mod driver;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    task::{Context, Poll, Wake, Waker},
+};
+
+use super::{
+    call_waker::CallWaker,
+    catch_up::{OtherWork, ReplayProgress},
+    rank::Rank,
+};
+use crate::{CHANGE_NOTE, Name, Step};
+
+pub(crate) use self::driver::{Driver, Suspension};
+
+/// If a call is polled this often within one poll of its handler, the handler is blocking on it with its own
+/// executor. The driver cannot run then, so the call continues without a permit.
+const POLLS_WHEN_BLOCKING: u32 = 100;
+
+#[derive(Debug, PartialEq)]
+enum CallState {
+    /// The call is active outside the step's work, for example in the store.
+    Busy,
+    /// The step's work is running.
+    Running,
+    /// The call wants a permit. `fails` is true if it will return an error, so that it must wait until no work runs.
+    Ready { rank: Rank, fails: bool },
+    /// The call waits for the step with this name, which has no answer yet. The job may sleep on it.
+    Waiting(Name),
+}
+
+/// What the sequencer knows about one unfinished call.
+#[derive(Debug)]
+struct CallEntry {
+    state: CallState,
+    /// The id of the call within which this one was made, if steps are nested.
+    parent: Option<u64>,
+    /// Forwards wakes to the future that has last polled the call.
+    waker: Arc<CallWaker>,
+    /// True if the call was woken but not polled, like a pinned future outside its `select!`. A stalled call
+    /// does not hold up the others.
+    is_stalled: bool,
+    /// True once the step's work has started. If the call is dropped, a later run repeats that work.
+    has_begun: bool,
+}
+
+impl CallEntry {
+    fn wake(&self) {
+        self.waker.wake_by_ref();
+    }
+}
+
+/// The state that the calls of one run share with its driver.
+#[derive(Debug, Default)]
+struct Calls {
+    /// The unfinished calls by id. Ids grow in the order in which the calls were made.
+    entries: BTreeMap<u64, CallEntry>,
+    last_id: u64,
+    /// The call that is being polled.
+    current: Option<u64>,
+    /// The number of polls of the handler.
+    polls: u64,
+    /// The number of changes to `entries`. The driver compares it to learn whether any call has made progress.
+    changes: u64,
+    /// The orders of the answers that earlier runs have had, and this one has not.
+    expected: BTreeSet<i64>,
+    /// The order of the last step that earlier runs have begun.
+    last_saved_order: Option<i64>,
+    /// The progress of the replay. Its `unreached` has the saved steps that the handler has not asked for yet. If a
+    /// step stays unreached, the code seems to have changed. But its branch may only be slow, so `delay` tells how long
+    /// a permit should wait for that branch.
+    catch_up: ReplayProgress,
+    /// The waker of the task that runs the handler. The driver sets it after the first call.
+    task: Option<Waker>,
+}
+
+impl Calls {
+    /// The calls that want a permit: the rank and id of each, and whether it then fails.
+    fn ready(&self) -> impl Iterator<Item = (Rank, u64, bool)> {
+        self.entries.iter().filter_map(|(id, entry)| match entry.state {
+            CallState::Ready { rank, fails } => Some((rank, *id, fails)),
+            _ => None,
+        })
+    }
+
+    /// Returns the call that gets the next permit, in the form of `ready`.
+    ///
+    /// That is the call with the lowest rank, with one exception. If an unreached saved step would come before that
+    /// call, a patch goes first, because its branch may reach the step only after the patch is decided.
+    fn next(&self) -> Option<(Rank, u64, bool)> {
+        let lowest = self.ready().min()?;
+        let unreached = self.catch_up.unreached.first_order();
+        if unreached.is_some_and(|order| Rank::Recorded(order) < lowest.0) {
+            return self
+                .ready()
+                .find(|(rank, ..)| *rank == Rank::Patch)
+                .or(Some(lowest));
+        }
+        Some(lowest)
+    }
+
+    /// Gives a call its permit, by making it busy and waking it. A permit for `Rank::Start` goes to all calls that want
+    /// to start, so that their work runs concurrently.
+    fn give_permit(&mut self, rank: Rank, id: u64, work: OtherWork) {
+        self.catch_up.note_permit(rank, work);
+
+        // Stop expecting the answers up to this rank, whether or not the handler has asked for them.
+        while !rank.is_decision()
+            && self
+                .expected
+                .first()
+                .is_some_and(|first| Rank::Recorded(*first) <= rank)
+        {
+            self.expected.pop_first();
+        }
+
+        let starts = CallState::Ready {
+            rank: Rank::Start,
+            fails: false,
+        };
+        for (entry_id, entry) in &mut self.entries {
+            if *entry_id == id || rank == Rank::Start && entry.state == starts {
+                entry.state = CallState::Busy;
+                entry.wake();
+            }
+        }
+    }
+}
+
+/// The calls of one run.
+#[derive(Debug, Default)]
+pub(crate) struct Sequencer {
+    calls: Mutex<Calls>,
+    /// True once the handler has made a call.
+    is_used: AtomicBool,
+    /// True if the handler runs in another process, so that its wakers do not show its other work.
+    has_hidden_work: AtomicBool,
+    /// True while a handler in another process asks that its job not be put to sleep.
+    stays_awake: AtomicBool,
+}
+
+impl Sequencer {
+    /// Registers a new call in the state [`CallState::Busy`].
+    pub(crate) fn enter(&self) -> Call<'_> {
+        self.is_used.store(true, SeqCst);
+        let mut calls = self.calls();
+        calls.last_id += 1;
+        calls.changes += 1;
+
+        let id = calls.last_id;
+        let parent = calls.current;
+        let waker = Arc::<CallWaker>::default();
+        calls.entries.insert(
+            id,
+            CallEntry {
+                state: CallState::Busy,
+                parent,
+                waker: Arc::clone(&waker),
+                is_stalled: false,
+                has_begun: false,
+            },
+        );
+        Call {
+            sequencer: self,
+            id,
+            waker,
+        }
+    }
+
+    /// Takes the steps that earlier runs have saved, which this run is expected to reach.
+    pub(crate) fn expect(&self, steps: &[Step]) {
+        let mut calls = self.calls();
+        calls.expected = steps.iter().filter_map(|step| step.answer_order).collect();
+        calls.last_saved_order = steps.iter().filter_map(|step| step.begin_order).max();
+        calls.catch_up.unreached.load(steps);
+        // The step `CHANGE_NOTE` holds an earlier run's warning that the code has changed.
+        calls.catch_up.has_warning = steps.iter().any(|step| step.name == CHANGE_NOTE);
+    }
+
+    /// Notes that the handler has asked for a step.
+    pub(crate) fn reach(&self, name: &str) {
+        let catch_up = &mut self.calls().catch_up;
+        catch_up.unreached.reach(name);
+        // The worker's other runs may need to know that this code has the step: see `wait_for_branch`.
+        catch_up.probe.note_reach(name);
+    }
+
+    /// Notes that the handler gets the answer of a step with these orders.
+    pub(crate) fn note_answer(&self, begin_order: Option<i64>, answer_order: i64) {
+        let mut calls = self.calls();
+        // This answer may win a race, so earlier waits without an answer need not be reached any more.
+        calls.catch_up.unreached.pass(answer_order);
+
+        // If an earlier run began this step, the handler has skipped the unreached results before it. Their branches
+        // have presumably lost a `select!`. That does not hold while a new step wants its permit, because changed code
+        // may have replaced those results with the new step.
+        let has_new_step = calls.ready().any(|(rank, ..)| rank == Rank::NewStep);
+        if let Some(order) = begin_order
+            && begin_order <= calls.last_saved_order
+            && !has_new_step
+        {
+            calls.catch_up.unreached.presume_lost_before(order);
+        }
+    }
+
+    /// Reads or changes the progress of the replay.
+    pub(crate) fn catch_up<T>(&self, access: impl FnOnce(&mut ReplayProgress) -> T) -> T {
+        access(&mut self.calls().catch_up)
+    }
+
+    /// Returns `true` if the caller is part of a step's work.
+    pub(crate) fn is_inside_call(&self) -> bool {
+        self.calls().current.is_some()
+    }
+
+    /// Sets whether the handler may have other work that its wakers do not show.
+    pub(crate) fn expect_hidden_work(&self, is_possible: bool) {
+        self.has_hidden_work.store(is_possible, SeqCst);
+    }
+
+    /// Sets whether the job must not be put to sleep, at the request of a handler in another process.
+    pub(crate) fn keep_awake(&self, stays_awake: bool) {
+        self.stays_awake.store(stays_awake, SeqCst);
+    }
+
+    /// Returns the waker of the handler's task. Unlike the clones of the handler's own waker, its clones do not count
+    /// as other work.
+    pub(crate) fn task(&self) -> Option<Waker> {
+        self.calls().task.clone()
+    }
+
+    /// Classifies the handler's other work. `has_other_futures` is true if a future that is not a call holds its waker.
+    fn other_work(&self, has_other_futures: bool) -> OtherWork {
+        if has_other_futures || self.stays_awake.load(SeqCst) {
+            OtherWork::Seen
+        } else if self.has_hidden_work.load(SeqCst) {
+            OtherWork::Possible
+        } else {
+            OtherWork::None
+        }
+    }
+
+    fn calls(&self) -> MutexGuard<'_, Calls> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One call of a step, a wait or the like.
+pub(crate) struct Call<'s> {
+    sequencer: &'s Sequencer,
+    id: u64,
+    waker: Arc<CallWaker>,
+}
+
+impl Call<'_> {
+    /// Runs the body of the call. The body is boxed, because each level of nested steps would otherwise
+    /// multiply the size of the handler's future.
+    pub(crate) fn run<T>(&self, body: impl Future<Output = T>) -> impl Future<Output = T> {
+        let mut body = Box::pin(body);
+        let waker = Waker::from(Arc::clone(&self.waker));
+        poll_fn(move |cx| {
+            let _current = self.become_current(cx.waker());
+            body.as_mut().poll(&mut Context::from_waker(&waker))
+        })
+    }
+
+    /// True if the work of a step has made this call.
+    pub(crate) fn is_nested(&self) -> bool {
+        let calls = self.sequencer.calls();
+        calls
+            .entries
+            .get(&self.id)
+            .is_some_and(|entry| entry.parent.is_some())
+    }
+
+    /// Records that the handler still polls this call, for a call that is not polled through `run`.
+    pub(crate) fn note_poll(&self, waker: &Waker) {
+        drop(self.become_current(waker));
+    }
+
+    /// Runs the work of a step.
+    pub(crate) async fn work<T>(&self, work: impl Future<Output = T>) -> T {
+        self.set_state(CallState::Running);
+        self.sequencer
+            .calls()
+            .entries
+            .entry(self.id)
+            .and_modify(|entry| entry.has_begun = true);
+        let result = work.await;
+        self.set_state(CallState::Busy);
+        result
+    }
+
+    /// Waits until all calls with a lower rank have had their permits.
+    pub(crate) async fn wait_for_permit(&self, rank: Rank) {
+        self.park(CallState::Ready { rank, fails: false }).await;
+    }
+
+    /// Like [`wait_for_permit`](Self::wait_for_permit), but also waits until no other step is running.
+    pub(crate) async fn wait_to_fail(&self, rank: Rank) {
+        self.park(CallState::Ready { rank, fails: true }).await;
+    }
+
+    /// Lets the job sleep until this step has an answer. Returns only if the job stays awake, so that the
+    /// caller can check for the answer again.
+    pub(crate) async fn wait_for(&self, step: Name) {
+        self.park(CallState::Waiting(step)).await;
+    }
+
+    /// Enters `state`, and waits until the driver makes the call busy again.
+    async fn park(&self, state: CallState) {
+        let needs_permit = matches!(state, CallState::Ready { .. });
+        let parked_in = self.set_state(state);
+        // The polls of this call within the handler's poll number `parked_in`.
+        let mut polls = 0;
+
+        poll_fn(|cx| {
+            let calls = self.sequencer.calls();
+            let is_busy = calls
+                .entries
+                .get(&self.id)
+                .is_none_or(|entry| entry.state == CallState::Busy);
+            if is_busy || polls == POLLS_WHEN_BLOCKING {
+                return Poll::Ready(());
+            }
+
+            // The handler may block on this call with its own executor, which polls again only after a wake. So the
+            // call wakes itself until the handler returns to the driver, or until `POLLS_WHEN_BLOCKING` is reached.
+            if needs_permit && calls.polls == parked_in {
+                polls += 1;
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending
+        })
+        .await;
+        self.set_state(CallState::Busy);
+    }
+
+    /// Sets the call's state, and returns the number of the handler's current poll.
+    fn set_state(&self, state: CallState) -> u64 {
+        let mut calls = self.sequencer.calls();
+        calls.changes += 1;
+        calls
+            .entries
+            .entry(self.id)
+            .and_modify(|entry| entry.state = state);
+        calls.polls
+    }
+
+    /// Begins a poll of this call: stores the caller's waker, and clears `is_stalled`. Until the guard is
+    /// dropped, new calls count as nested in this one.
+    fn become_current(&self, waker: &Waker) -> CurrentCallGuard<'_> {
+        self.waker.register(waker);
+        let mut calls = self.sequencer.calls();
+        calls
+            .entries
+            .entry(self.id)
+            .and_modify(|entry| entry.is_stalled = false);
+        CurrentCallGuard {
+            sequencer: self.sequencer,
+            outer: calls.current.replace(self.id),
+        }
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        self.waker.disconnect();
+        let mut calls = self.sequencer.calls();
+        calls.changes += 1;
+        calls.entries.remove(&self.id);
+    }
+}
+
+/// Restores the current call, also after a panic.
+struct CurrentCallGuard<'s> {
+    sequencer: &'s Sequencer,
+    outer: Option<u64>,
+}
+
+impl Drop for CurrentCallGuard<'_> {
+    fn drop(&mut self) {
+        self.sequencer.calls().current = self.outer;
+    }
+}

@@ -1,0 +1,115 @@
+//! The warning before a redrive retries a step whose failure the workflow has already reacted to (CI-16).
+//!
+//! A workflow is a job that runs in named *steps*, whose results are saved. A *redrive* makes a dead (failed) job
+//! pending again, and retries the step whose error ended it. If the workflow had already compensated for that error,
+//! such as with a refund, the redrive does not undo the compensation. So the command line and the dashboard name the
+//! steps that finished after the failure. A step's `begin_order` is its position in the job's history.
+
+use std::fmt;
+
+use crate::{JobList, Phase, Queue, RESULT_STEP, Result, Step, StepHistory, decode_patch};
+
+/// The most dead jobs that are checked before a redrive of a whole queue. Each check costs a query.
+pub const MAX_CHECKED_JOBS: usize = 1000;
+
+/// The most later steps that a warning names.
+const MAX_NAMED_STEPS: usize = 5;
+
+/// Steps have finished after the failure that a redrive retries. One of them may be a refund.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RetryWarning {
+    failed_step: String,
+    later_steps: Vec<String>,
+}
+
+impl RetryWarning {
+    /// Returns the warning for a dead job with these steps, if it needs one. `from` is the step from which the job is
+    /// to run again, if the operator has chosen one.
+    pub fn of_steps(steps: &[StepHistory], from: Option<&str>) -> Option<Self> {
+        let retried = steps
+            .iter()
+            .filter(|step| step.is_retried_by_redrive() || from == Some(step.name.as_str()));
+
+        // A failure `is_final` if the step had no attempt left, so that the workflow got the error. Each redrive can
+        // add such a failure, but the compensation ran only after the first. So the first one counts.
+        let failures = retried.filter_map(|step| {
+            let failure = step.failures.iter().find(|failure| failure.is_final)?;
+            Some((failure.step.begin_order, &step.name))
+        });
+        let (failed_at, failed_step) = failures.min()?;
+
+        let mut later: Vec<_> = steps
+            .iter()
+            .filter_map(|step| {
+                let work = step.outcome.as_ref().filter(|outcome| is_work(outcome))?;
+                Some((work.begin_order, &step.name))
+            })
+            .filter(|(order, name)| *order > failed_at && *name != failed_step)
+            .collect();
+        later.sort_unstable();
+
+        (!later.is_empty()).then(|| Self {
+            failed_step: failed_step.clone(),
+            later_steps: later.into_iter().map(|(_, name)| name.clone()).collect(),
+        })
+    }
+
+    /// Reads the steps of a dead job, and returns its warning.
+    pub async fn of_job(queue: &Queue, id: i64, from: Option<&str>) -> Result<Option<Self>> {
+        let steps = StepHistory::group(queue.steps(id).await?);
+        Ok(Self::of_steps(&steps, from))
+    }
+}
+
+impl fmt::Display for RetryWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shown = self.later_steps.iter().take(MAX_NAMED_STEPS);
+        let names: Vec<_> = shown.map(|name| format!("{name:?}")).collect();
+        let noun = if names.len() == 1 { "step" } else { "steps" };
+
+        write!(f, "The {noun} {}", names.join(", "))?;
+        if let more @ 1.. = self.later_steps.len() - names.len() {
+            write!(f, " and {more} more")?;
+        }
+        write!(f, " finished after {:?} had failed.", self.failed_step)
+    }
+}
+
+/// Returns `true` for a step that has run the application's code or spawned child jobs. Sleeps and waits, which have a
+/// deadline, and signals (values sent to the job) change nothing outside the job.
+fn is_work(step: &Step) -> bool {
+    let is_result = step.value.is_some() && step.deadline.is_none() && !step.is_signal();
+    // Two kinds of saved values are only bookkeeping: the job's own result, and a patch, which records whether the
+    // job follows a change of the workflow's code.
+    step.children.is_some() || is_result && step.name != RESULT_STEP && decode_patch(step).is_none()
+}
+
+/// The warnings for the dead jobs of a queue.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct RetryWarnings {
+    /// The jobs that have a warning, ordered by id.
+    pub jobs: Vec<(i64, RetryWarning)>,
+    /// True if the queue has more than [`MAX_CHECKED_JOBS`] dead jobs.
+    pub has_unchecked_jobs: bool,
+}
+
+impl RetryWarnings {
+    /// Checks up to [`MAX_CHECKED_JOBS`] dead jobs.
+    pub async fn of_queue(queue: &Queue) -> Result<Self> {
+        let list = JobList::In(Phase::Dead);
+        let scan = queue.engine.scan_jobs(queue.name.clone(), list).await?;
+
+        let mut jobs = Vec::new();
+        // `after(list, 0)` returns all ids that the scan has found, in ascending order.
+        for id in scan.after(list, 0).into_iter().take(MAX_CHECKED_JOBS) {
+            if let Some(warning) = RetryWarning::of_job(queue, id, None).await? {
+                jobs.push((id, warning));
+            }
+        }
+        Ok(Self {
+            jobs,
+            has_unchecked_jobs: scan.ids.len() > MAX_CHECKED_JOBS,
+        })
+    }
+}
