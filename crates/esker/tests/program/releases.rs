@@ -4,7 +4,6 @@ mod community;
 mod files;
 mod mirror;
 mod requests;
-mod schema;
 mod steps;
 mod worker;
 

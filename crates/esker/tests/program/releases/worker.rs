@@ -1,6 +1,7 @@
 //! What the worker of `fixtures/coordination.rs` left when it stopped, a free lock, and a schedule added at run time.
 
 use std::{
+    future::{Ready, ready},
     path::Path,
     sync::{Arc, Mutex},
 };
@@ -42,9 +43,9 @@ fn drain(log: &Log) -> Vec<String> {
 }
 
 /// The work of a saved step, which must not run.
-async fn repeat<T>(log: &Log) -> Result<T, JobError> {
+fn repeat<T>(log: &Log) -> Ready<Result<T, JobError>> {
     note(log, "a saved step ran again".into());
-    Err(JobError::fail("repeated"))
+    ready(Err(JobError::fail("repeated")))
 }
 
 async fn trip(_: Trip, job: WorkflowContext<Log>) -> Result<(), JobError> {
