@@ -171,7 +171,10 @@ mod postgres {
         // The lock stops each call inside the old functions, until the upgrade has committed.
         let migrator = Migrator::new(&database.url()).unwrap();
         let script = migrator.script(&migrator.versions().await.unwrap(), &SCHEMAS);
-        let upgrade = format!("BEGIN; LOCK esker.queues, esker.jobs; {}", script.unwrap());
+        let upgrade = format!(
+            "BEGIN; LOCK esker.queues, esker.jobs, esker.idempotency_keys; {}",
+            script.unwrap()
+        );
         let owner = database.client().await;
         owner.batch_execute(&upgrade).await.unwrap();
         let count = async |query| -> i64 { owner.query_one(query, &[]).await.unwrap().get(0) };

@@ -117,6 +117,6 @@ fn store_k04_a_command_creates_only_the_tables_that_it_uses() {
         file.query_row(components, [], |row| row.get::<_, String>(0))
             .unwrap()
     };
-    assert_eq!(tables("events.db"), "epoch,events,events newest,history,wakes");
-    assert_eq!(tables("queues.db"), "coord,coord newest,epoch,history,wakes");
+    assert_eq!(tables("events.db"), "epoch,events,history,wakes");
+    assert_eq!(tables("queues.db"), "coord,epoch,history,wakes");
 }
