@@ -1,8 +1,23 @@
 -- Enqueueing many jobs in one call (CJ-25).
 
--- As `whole_seconds`, for the numbers of JSON, which keep all their digits.
-CREATE OR REPLACE FUNCTION {schema}.exact_seconds(value numeric) RETURNS bigint LANGUAGE plpgsql IMMUTABLE STRICT
-AS $$ BEGIN RETURN least(greatest(ceil(value), -9223372036854775808), 9223372036854775807); END $$;
+-- As `whole_seconds`, for the numbers of JSON, which keep all their digits. Unlike `least` and `greatest`, these two
+-- functions keep a null, so the planner can inline the call.
+CREATE OR REPLACE FUNCTION {schema}.exact_seconds(value numeric) RETURNS bigint LANGUAGE sql IMMUTABLE
+AS $$ SELECT numeric_smaller(numeric_larger(ceil(value), -9223372036854775808), 9223372036854775807)::bigint $$;
+
+-- As `whole_number`, for the numbers of JSON.
+CREATE OR REPLACE FUNCTION {schema}.exact_number(option text, value numeric) RETURNS bigint LANGUAGE plpgsql IMMUTABLE STRICT
+AS $$
+BEGIN
+    IF value = trunc(value) AND value BETWEEN -9223372036854775808 AND 9223372036854775807 THEN
+        RETURN value;
+    END IF;
+    RAISE EXCEPTION '% is invalid: it must be a whole number, not %', option, value USING ERRCODE = 'invalid_parameter_value';
+END $$;
+
+-- The options that are not numbers.
+CREATE OR REPLACE FUNCTION {schema}.other_options() RETURNS text[] LANGUAGE sql IMMUTABLE
+AS $$ SELECT '{unique_key,on_repeat,serial_key,tenant,idempotency_key,trace_context,attempts_per_step}'::text[] $$;
 
 -- Checks the options of a job in JSON, and adds the defaults. `extras` is the text of the column `options`.
 -- The checks are guarded, because their calls cost more than all the rest.
@@ -13,48 +28,61 @@ CREATE OR REPLACE FUNCTION {schema}.checked_options(
 ) LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
-    kinds constant jsonb := '{
-        "whole": ["priority", "max_attempts", "serial_limit", "tenant_limit"],
-        "number": ["delay", "run_at", "expires_after", "visibility_timeout_s", "backoff_base_s", "dead_letter_retention_s",
-            "idempotency_ttl_s"],
-        "string": ["unique_key", "on_repeat", "serial_key", "tenant", "idempotency_key", "trace_context"],
-        "boolean": ["attempts_per_step"]}';
-    wrong jsonb;
-    tenant text := options ->> 'tenant';
+    numbers jsonb := options;
+    others jsonb;
+    unknown jsonb;
+    tenant text;
     tenant_limit bigint;
     attempts_per_step boolean;
 BEGIN
     IF jsonb_typeof(options) <> 'object' THEN
         RAISE EXCEPTION 'the options of a job must be a JSON object' USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    wrong := jsonb_path_query_first(options, 'strict $.keyvalue() ? (!(
-        @.value.type() == "string" && @.key == $string[*]
-        || @.value.type() == "number" && (@.key == $number[*] || @.key == $whole[*] && @.value.floor() == @.value
-            && @.value >= -9223372036854775808 && @.value <= 9223372036854775807)
-        || @.value.type() == "boolean" && @.key == $boolean[*]
-        || @.value.type() == "null"))', kinds);
-    IF wrong IS NOT NULL THEN
-        RAISE EXCEPTION USING ERRCODE = 'invalid_parameter_value', MESSAGE = coalesce(
-            (SELECT format('%s is invalid: it must be a JSON %s, not %s', wrong ->> 'key',
-                replace(k.key, 'whole', 'number without a fraction'), wrong -> 'value')
-                FROM jsonb_each(kinds) k WHERE k.value @> (wrong -> 'key')),
-            format('a job has no option %s', wrong -> 'key'));
+    others := options - '{priority,delay,run_at,expires_after,max_attempts,visibility_timeout_s,backoff_base_s,
+        dead_letter_retention_s,serial_limit,tenant_limit,idempotency_ttl_s}'::text[];
+    on_repeat := coalesce(others ->> 'on_repeat', 'skip');
+
+    IF others <> '{}' THEN
+        numbers := options - {schema}.other_options();
+        unknown := jsonb_strip_nulls(others - {schema}.other_options());
+        IF unknown <> '{}' THEN
+            RAISE EXCEPTION 'a job has no option "%"', (SELECT min(k) FROM jsonb_object_keys(unknown) k)
+                USING ERRCODE = 'invalid_parameter_value';
+        ELSIF (others - 'attempts_per_step') @? 'strict $.* ? (@.type() != "string" && @ != null)' THEN
+            RAISE EXCEPTION 'the keys, tenant, on_repeat and trace_context of a job must be JSON strings'
+                USING ERRCODE = 'invalid_parameter_value';
+        ELSIF jsonb_typeof(others -> 'attempts_per_step') NOT IN ('boolean', 'null') THEN
+            RAISE EXCEPTION 'attempts_per_step must be true or false' USING ERRCODE = 'invalid_parameter_value';
+        ELSIF on_repeat NOT IN ('skip', 'skip_until_done', 'replace', 'postpone') THEN
+            RAISE EXCEPTION 'on_repeat is invalid: it must be skip, skip_until_done, replace or postpone, not %', on_repeat
+                USING ERRCODE = 'invalid_parameter_value';
+        END IF;
+        unique_key := others ->> 'unique_key';
+        serial_key := others ->> 'serial_key';
+        tenant := others ->> 'tenant';
+        trace_context := others ->> 'trace_context';
+        attempts_per_step := others ->> 'attempts_per_step';
+        IF coalesce(unique_key, serial_key, tenant, trace_context) IS NOT NULL THEN
+            PERFORM CASE WHEN tenant IS NOT NULL THEN {schema}.check_name('tenant key', tenant) END,
+                CASE WHEN unique_key IS NOT NULL THEN {schema}.check_name('unique key', unique_key) END,
+                CASE WHEN serial_key IS NOT NULL THEN {schema}.check_name('serial key', serial_key) END,
+                CASE WHEN trace_context IS NOT NULL THEN {schema}.check_name('trace context', trace_context) END;
+        END IF;
     END IF;
-    priority := coalesce((options ->> 'priority')::numeric, 0);
-    delay := {schema}.exact_seconds((options ->> 'delay')::numeric);
-    run_at := {schema}.exact_seconds((options ->> 'run_at')::numeric);
-    expires_after := {schema}.exact_seconds((options ->> 'expires_after')::numeric);
-    max_attempts := coalesce((options ->> 'max_attempts')::numeric, 3);
-    visibility_timeout_s := coalesce({schema}.exact_seconds((options ->> 'visibility_timeout_s')::numeric), 300);
-    backoff_base_s := coalesce({schema}.exact_seconds((options ->> 'backoff_base_s')::numeric), 5);
-    dead_letter_retention_s := {schema}.exact_seconds((options ->> 'dead_letter_retention_s')::numeric);
-    tenant_limit := (options ->> 'tenant_limit')::numeric;
-    attempts_per_step := options ->> 'attempts_per_step';
-    unique_key := options ->> 'unique_key';
-    on_repeat := coalesce(options ->> 'on_repeat', 'skip');
-    serial_key := options ->> 'serial_key';
-    serial_limit := coalesce((options ->> 'serial_limit')::numeric, 1);
-    trace_context := options ->> 'trace_context';
+
+    IF numbers @? 'strict $.* ? (@.type() != "number" && @ != null)' THEN
+        RAISE EXCEPTION 'the times, limits and priority of a job must be JSON numbers' USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    priority := coalesce({schema}.exact_number('priority', (numbers ->> 'priority')::numeric), 0);
+    delay := {schema}.exact_seconds((numbers ->> 'delay')::numeric);
+    run_at := {schema}.exact_seconds((numbers ->> 'run_at')::numeric);
+    expires_after := {schema}.exact_seconds((numbers ->> 'expires_after')::numeric);
+    max_attempts := coalesce({schema}.exact_number('max_attempts', (numbers ->> 'max_attempts')::numeric), 3);
+    visibility_timeout_s := coalesce({schema}.exact_seconds((numbers ->> 'visibility_timeout_s')::numeric), 300);
+    backoff_base_s := coalesce({schema}.exact_seconds((numbers ->> 'backoff_base_s')::numeric), 5);
+    dead_letter_retention_s := {schema}.exact_seconds((numbers ->> 'dead_letter_retention_s')::numeric);
+    serial_limit := coalesce({schema}.exact_number('serial_limit', (numbers ->> 'serial_limit')::numeric), 1);
+    tenant_limit := {schema}.exact_number('tenant_limit', (numbers ->> 'tenant_limit')::numeric);
     IF delay IS NOT NULL AND run_at IS NOT NULL THEN
         RAISE EXCEPTION 'give delay or run_at, not both' USING ERRCODE = 'invalid_parameter_value';
     END IF;
@@ -65,17 +93,6 @@ BEGIN
         PERFORM {schema}.check_positive('max_attempts', max_attempts), {schema}.check_positive('visibility_timeout_s', visibility_timeout_s),
             {schema}.check_positive('backoff_base_s', backoff_base_s), {schema}.check_positive('dead_letter_retention_s', dead_letter_retention_s),
             {schema}.check_positive('serial_limit', serial_limit), {schema}.check_positive('tenant_limit', tenant_limit);
-    END IF;
-    IF coalesce(unique_key, serial_key, tenant) IS NOT NULL THEN
-        PERFORM {schema}.check_name(k.kind, k.key)
-            FROM (VALUES ('tenant key', tenant), ('unique key', unique_key), ('serial key', serial_key)) AS k (kind, key) WHERE k.key IS NOT NULL;
-    END IF;
-    IF trace_context IS NOT NULL THEN
-        PERFORM {schema}.check_name('trace context', trace_context);
-    END IF;
-    IF on_repeat NOT IN ('skip', 'skip_until_done', 'replace', 'postpone') THEN
-        RAISE EXCEPTION 'on_repeat is invalid: it must be skip, skip_until_done, replace or postpone, not %', on_repeat
-            USING ERRCODE = 'invalid_parameter_value';
     END IF;
     IF tenant IS NOT NULL OR attempts_per_step THEN
         extras := json_strip_nulls(json_build_object('tenant', tenant, 'tenant_limit', tenant_limit,
