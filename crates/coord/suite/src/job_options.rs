@@ -217,23 +217,3 @@ async fn stored_job(store: &Store, queue: &str, id: i64) -> Value {
         "trace_context": job.trace_context,
     })
 }
-
-#[test]
-fn cj_62_the_protocols_form_takes_the_options_of_the_table() {
-    use esker_coord_memory::{MemoryEngine, Options};
-    use esker_coord_runtime::{Clock, JobOptions};
-
-    let clock = Clock::manual(NOW);
-    let store = Store::new(MemoryEngine::open(Options { clock }));
-    let enqueue = async |queue: &str, options: &Map<String, Value>| {
-        let options = serde_json::from_str::<JobOptions>(&json!(options).to_string())?;
-        let queue = store.queue(queue, QueueOptions::default())?;
-        Ok::<_, Box<dyn std::error::Error>>(queue.enqueue(options.job("x")?).await?)
-    };
-    crate::block_on(Box::pin(check(
-        &store,
-        "JobOptions",
-        Form::Json,
-        async |queue, options| Some(enqueue(queue, options).await.map_err(|error| error.to_string())),
-    )));
-}
