@@ -15,8 +15,7 @@ use std::sync::{Arc, Weak};
 
 use esker_events_api::Observing;
 use esker_events_sync::{
-    Direction, Phase, Screen, Seen, Status, Synchronisation,
-    internal::{DECLINED_AS_PRIVATE, dialer, document_fetcher},
+    DECLINED_AS_PRIVATE, Direction, Phase, Screen, Seen, Status, Synchronisation, dialer, document_fetcher,
 };
 use esker_external::internal::Connector;
 use esker_nostr::{Event, Filter, Keys};

@@ -10,10 +10,7 @@ mod rules;
 
 use anyhow::Context as _;
 use clap::ValueEnum;
-use esker_events_sync::{
-    Status, Synchronisation,
-    internal::{DECLINED_AS_PRIVATE, dialer, document_fetcher},
-};
+use esker_events_sync::{DECLINED_AS_PRIVATE, Status, Synchronisation, dialer, document_fetcher};
 use esker_nostr::Keys;
 use esker_relay::internal::{RELAY_KEY, new_secret};
 

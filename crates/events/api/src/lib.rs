@@ -78,8 +78,3 @@ pub use reconciliation::Reconcile;
 pub use selection::Selection;
 pub use store::{BoxFuture, Error, EventStore, KindStats, Options, Stats};
 pub use tail::{LogTail, Tailed};
-
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{Pager, ReasonPrefix};
-}

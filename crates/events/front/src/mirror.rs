@@ -37,7 +37,7 @@ impl Events {
     /// ```
     pub fn client_mirror(&self, relay: &str) -> ClientMirrorBuilder {
         let synchronisation = self.synchronisation(relay, Direction::Both);
-        esker_events_sync::internal::client_mirror(synchronisation, self.indexes.clone())
+        esker_events_sync::client_mirror(synchronisation, self.indexes.clone())
     }
 
     /// Starts a mirror for a backup, which compares all its events again after each interruption. An app should use

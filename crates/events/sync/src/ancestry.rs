@@ -19,9 +19,8 @@ use std::{
 };
 
 use esker_events_api::{
-    Address, Error, EventStore, Query, Targets,
+    Address, Error, EventStore, Pager, Query, Targets,
     audience::{self, Reach},
-    internal::Pager,
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 

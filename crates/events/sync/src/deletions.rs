@@ -6,10 +6,9 @@
 use std::sync::Arc;
 
 use esker_events_api::{
-    Address, Error, EventStore, Query, Targets,
+    Address, Error, EventStore, Pager, Query, Targets,
     audience::{self, Reach},
     deletion::{blocks, may_reach},
-    internal::Pager,
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 

@@ -65,28 +65,19 @@ use esker_support::redact;
 
 use self::refusal::RelayRefusal;
 pub use self::{
+    ancestry::ExposureTest,
     client::{
         delivery::Delivery,
-        handle::{ClientMirror, ClientMirrorBuilder},
+        handle::{ClientMirror, ClientMirrorBuilder, client_mirror},
     },
-    connection::Connection,
+    connection::{Connection, dialer},
     figures::Figures,
+    holding::{DECLINED_AS_PRIVATE, HoldCriteria, HoldRule, PRIVATE_REMEDY},
     seen::Seen,
+    source::document::{DocumentFetcher, document_fetcher},
     status::{Phase, Status, Tally},
     synchronisation::Synchronisation,
 };
-
-/// Parts that the relay and the program `esker` share with this crate. They may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        ancestry::ExposureTest,
-        client::handle::client_mirror,
-        connection::dialer,
-        holding::{DECLINED_AS_PRIVATE, HoldCriteria, HoldRule, PRIVATE_REMEDY},
-        source::document::{DocumentFetcher, document_fetcher},
-    };
-}
 
 /// The direction in which events are transferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, future::pending, mem, sync::Arc};
 
-use esker_events_api::{Error as StoreError, EventStore, Outcome, Targets, internal::ReasonPrefix};
+use esker_events_api::{Error as StoreError, EventStore, Outcome, ReasonPrefix, Targets};
 use esker_nostr::{Event, EventFields as _, kind};
 use futures_util::FutureExt as _;
 use tokio::{

@@ -6,7 +6,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use esker_events_api::{Change, Error as StoreError, PageLimits, Query, internal::ReasonPrefix};
+use esker_events_api::{Change, Error as StoreError, PageLimits, Query, ReasonPrefix};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 use tokio::time::Instant;
 

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use esker_events_api::audience::held::{self, HeldReplies};
-use esker_events_sync::internal::HoldRule;
+use esker_events_sync::HoldRule;
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use super::{Administration, CommandError};

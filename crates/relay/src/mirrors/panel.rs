@@ -6,10 +6,7 @@
 use std::collections::BTreeMap;
 
 use esker_coord_runtime::{Controls, Inspection};
-use esker_events_sync::{
-    Status, Tally,
-    internal::{DECLINED_AS_PRIVATE, PRIVATE_REMEDY},
-};
+use esker_events_sync::{DECLINED_AS_PRIVATE, PRIVATE_REMEDY, Status, Tally};
 use esker_support::prometheus::MetricFamily;
 use maud::{Markup, html};
 

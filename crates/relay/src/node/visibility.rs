@@ -21,7 +21,7 @@ use esker_events_api::{
     BoxFuture, Error, EventStore, Guard, Guarded,
     audience::{Reach, held},
 };
-use esker_events_sync::internal::{ExposureTest, HoldCriteria, HoldRule};
+use esker_events_sync::{ExposureTest, HoldCriteria, HoldRule};
 use esker_live::Sink;
 use esker_nostr::{Canonical, Event, EventFields as _, Filter, PublicKey, SortedList};
 use tokio::sync::watch;

@@ -14,10 +14,7 @@
 use std::sync::Arc;
 
 use esker_events_api::EventStore;
-use esker_events_sync::{
-    Screen,
-    internal::{HoldCriteria, HoldRule},
-};
+use esker_events_sync::{HoldCriteria, HoldRule, Screen};
 use esker_nostr::{Event, Filter};
 use parking_lot::Mutex;
 

@@ -2,7 +2,7 @@
 
 use esker_coord::Clock;
 use esker_events::{ClientMirror, Direction, Filter, Indexes, Keys, NO_TAGS, sync::Connection};
-use esker_events_sync::internal::client_mirror;
+use esker_events_sync::client_mirror;
 use esker_nostr::{Event, EventFields as _};
 use esker_testing::{
     postgres::Database,

@@ -9,7 +9,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use esker_events_api::{Error as StoreError, EventStore, Query, Reconcile, internal::Pager};
+use esker_events_api::{Error as StoreError, EventStore, Pager, Query, Reconcile};
 use esker_nostr::{
     Canonical, EventFields as _, EventId, Filter, SortedList, hex,
     negentropy::{self, Item, NegentropyError, Oldest, Role, Set, Step},

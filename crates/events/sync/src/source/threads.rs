@@ -18,9 +18,8 @@ use std::{
 };
 
 use esker_events_api::{
-    Address, Error as StoreError, EventStore, Query,
+    Address, Error as StoreError, EventStore, Pager, Query,
     audience::{self, Reach, held},
-    internal::Pager,
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 

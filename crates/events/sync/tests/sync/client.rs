@@ -11,9 +11,7 @@ mod resuming;
 use std::{collections::BTreeSet, slice, time::Duration};
 
 use esker_events_api::Indexes;
-use esker_events_sync::{
-    ClientMirror, ClientMirrorBuilder, Direction, Phase, Status, internal::client_mirror,
-};
+use esker_events_sync::{ClientMirror, ClientMirrorBuilder, Direction, Phase, Status, client_mirror};
 use esker_nostr::{Event, EventFields as _, Filter, Keys};
 use esker_testing::{
     random::Random,

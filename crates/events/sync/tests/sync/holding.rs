@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use esker_events_api::audience::{PendingMoves, held};
-use esker_events_sync::{Connection, Direction, Status, internal::HoldCriteria};
+use esker_events_sync::{Connection, Direction, HoldCriteria, Status};
 use esker_nostr::{Event, EventFields as _, Filter, Keys};
 use esker_testing::relay::{Auth, Fault, Rate, Script, ScriptedRelay};
 

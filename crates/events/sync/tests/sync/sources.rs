@@ -10,7 +10,7 @@ use std::{
 };
 
 use esker_events_api::audience::{PendingMoves, held};
-use esker_events_sync::{Connection, Direction, Phase, Status, Synchronisation, internal::HoldCriteria};
+use esker_events_sync::{Connection, Direction, HoldCriteria, Phase, Status, Synchronisation};
 use esker_nostr::{Event, EventFields as _, Filter, Keys, testing::unsigned};
 use esker_testing::{
     log::Log,

@@ -13,8 +13,7 @@ use esker_events_api::Indexes;
 use esker_events_sync::{
     ClientMirror, ClientMirrorBuilder, Connection,
     Delivery::{self, Accepted, Excluded, NotStored, Pending, Refused},
-    Direction, Error, Phase, Status, Synchronisation,
-    internal::client_mirror,
+    Direction, Error, Phase, Status, Synchronisation, client_mirror,
 };
 use esker_nostr::{Event, EventFields as _};
 use esker_testing::relay::{Fault, Rate};

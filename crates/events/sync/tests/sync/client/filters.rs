@@ -3,7 +3,7 @@
 use std::slice;
 
 use esker_events_api::Indexes;
-use esker_events_sync::{Direction, Phase, Status, internal::client_mirror};
+use esker_events_sync::{Direction, Phase, Status, client_mirror};
 use esker_nostr::{Filter, Keys};
 use esker_testing::relay::Rate;
 use tokio::time::sleep;
