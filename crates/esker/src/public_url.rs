@@ -49,7 +49,7 @@ impl PublicUrl {
                 .all(|letter| letter.is_ascii_alphanumeric() || others.contains(letter))
         };
         if !is_made_of(text, "/-._~%:[]") {
-            return Err("it may have only ASCII letters, digits and `/-._~%:[]`");
+            return Err("its host and its path may have only ASCII letters, digits and `/-._~%`");
         }
 
         let scheme = if text.contains("://") { "" } else { "wss://" };

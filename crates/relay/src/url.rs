@@ -48,6 +48,16 @@ impl Url {
         self.0.path().trim_end_matches('/')
     }
 
+    /// True if a request's path, without its trailing slash, is this URL's. Some clients do not escape characters such as `{`.
+    fn has_path(&self, path: &str) -> bool {
+        let is_equal_when_escaped = || {
+            let mut asked = self.0.clone();
+            asked.set_path(path);
+            asked.path() == self.path()
+        };
+        self.path() == path || self.path().contains('%') && is_equal_when_escaped()
+    }
+
     /// True if its path is that of the console, where clients could not connect.
     pub fn is_console(&self) -> bool {
         self.path() == "/admin" || self.path().starts_with("/admin/")
@@ -117,9 +127,20 @@ impl OwnUrls {
         self.main.as_ref().map_or("", Url::path)
     }
 
+    /// The part of a request's path after the endpoint, or `None` if the path lies elsewhere.
+    pub(crate) fn subpath<'p>(&self, path: &'p str) -> Option<&'p str> {
+        let Some(url) = &self.main else {
+            return Some(path);
+        };
+        let segments = url.path().matches('/').count();
+        let end = path.match_indices('/').nth(segments);
+        let (endpoint, rest) = path.split_at(end.map_or(path.len(), |(at, _)| at));
+        url.has_path(endpoint).then_some(rest)
+    }
+
     /// True if a request's path is the endpoint, with or without a slash at its end.
     pub(crate) fn is_endpoint(&self, path: &str) -> bool {
-        self.endpoint() == path.strip_suffix('/').unwrap_or(path)
+        matches!(self.subpath(path), Some("" | "/"))
     }
 
     /// Checks that `named`, the `relay` tag of an `AUTH` event, means this relay (NIP-42). Without this check,
@@ -164,7 +185,7 @@ impl OwnUrls {
         // A relay without a configured URL blames its configuration, unless a local client has named a loopback
         // URL, which needs no configuration.
         match is_own {
-            true if url.path() == path.trim_end_matches('/') => Ok(()),
+            true if url.has_path(path.trim_end_matches('/')) => Ok(()),
             false if self.is_empty() && !(url.is_loopback() && local_host.is_some()) => Err(UNKNOWN.into()),
             _ => wrong(),
         }
@@ -200,6 +221,17 @@ mod tests {
         for other in ["/", "/nostr//", "/nostr/x", "/Nostr", "/nostrx", "//nostr"] {
             assert!(!nostr.is_endpoint(other), "{other}");
         }
+    }
+
+    #[test]
+    fn relay_09_a_client_may_escape_the_path_or_not() {
+        let urls = OwnUrls::new("wss://relay.example/{x}", &[]);
+        for path in ["/{x}", "/{x}/", "/%7Bx%7D"] {
+            assert!(urls.is_endpoint(path), "{path}");
+            assert_eq!(urls.check_page("https://relay.example/{x}", path, None), Ok(()));
+        }
+        assert_eq!(urls.subpath("/{x}/changes"), Some("/changes"));
+        assert!(!urls.is_endpoint("/{y}") && !urls.is_endpoint("/{x}//"));
     }
 
     #[test]

@@ -140,7 +140,7 @@ async fn endpoint(
     next: Next,
 ) -> Response {
     let settings = site.node.snapshot();
-    let subpath = request.uri().path().strip_prefix(settings.fixed.urls.endpoint());
+    let subpath = settings.fixed.urls.subpath(request.uri().path());
     drop(settings);
 
     match subpath.filter(|_| matches!(*request.method(), Method::GET | Method::HEAD)) {
