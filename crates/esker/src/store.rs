@@ -172,7 +172,7 @@ pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
 pub(crate) fn search_folder(config: &Config, location: &Location) -> Option<PathBuf> {
     let usual = match location {
         Location::Memory => return None,
-        Location::Postgres(url) => esker_events::search_folder(internal::postgres_name(url)),
+        Location::Postgres(url) => esker_events::search_folder(internal::postgres_name(url)?),
         Location::Sqlite { path, .. } => esker_events::search_folder(path),
     };
     let chosen = config.search.folder.as_ref().map(PathBuf::from);
@@ -239,6 +239,9 @@ pub(crate) async fn open_at(
         service::step("verifying the search index");
         // A relay opens the index at once. Another command opens it with its first search.
         let serves = purpose == Purpose::Serving;
+        if let Some(folder) = &folder {
+            internal::warn_of_unused_indexes(folder);
+        }
         store.events = Some(internal::with_search(events, folder, budget, serves).await?);
     }
     Ok(store)

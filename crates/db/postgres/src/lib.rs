@@ -75,6 +75,7 @@ mod silence;
 mod silent_servers;
 mod standbys;
 mod stats;
+mod store_key;
 mod switch_over;
 mod system;
 mod target;
@@ -106,6 +107,7 @@ pub mod internal {
         sessions::is_behind_pooler,
         silence::was_too_slow,
         standbys::{check_standbys, patience},
+        store_key::store_key,
         transaction::{TransactionMode, begin_short_waiting, begin_with_queries, hold_longer},
     };
 }

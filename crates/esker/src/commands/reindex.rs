@@ -1,5 +1,7 @@
 //! `esker reindex`: builds the search index again.
 
+use anyhow::Context as _;
+use esker_coord::Location;
 use serde_json::json;
 
 use crate::{
@@ -12,11 +14,12 @@ use crate::{
 /// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let location = store::configured(&context.config)?;
-    let Some(folder) = store::search_folder(&context.config, &location) else {
+    if matches!(location, Location::Memory) {
         return Err(Usage("an in-memory store has no search index on disk to rebuild".into()).into());
-    };
+    }
 
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
+    let folder = store::search_folder(&context.config, &location).context("the store's URL is invalid")?;
     // A job database has no events, and so no index.
     if store.is_jobs_only {
         store.close().await;

@@ -7,8 +7,8 @@ use std::{
 };
 
 use esker_events_api::{Error as StoreError, EventStore, Options};
-use siphasher::sip::SipHasher13;
 
+pub use crate::search_folder::{postgres_name, warn_of_unused_indexes};
 #[cfg(feature = "coord")]
 pub use crate::write_turn::open_postgres as open_postgres_with_coordination;
 
@@ -120,62 +120,6 @@ pub async fn rebuild_search(
     Err(StoreError::Engine(
         "this build has no search support: enable the feature `search`".into(),
     ))
-}
-
-/// A short name for the store at a PostgreSQL URL, such as `esker-5e0c38a1f9b2d674`. It depends on the server, the database and
-/// the schema as the URL and the `PG*` variables spell them, and not on the password or other options.
-///
-/// The name identifies the store's local search index, so it must stay the same across releases.
-pub fn postgres_name(url: &str) -> String {
-    let url = url.split_once("://").map_or(url, |(_, rest)| rest);
-    // A `?` can be part of the password, so the query is searched for only after the `@` that ends the login. An `@`
-    // after `listener=` belongs to the URL in that option instead.
-    let host = url
-        .find('@')
-        .filter(|at| !url[..*at].contains("listener="))
-        .unwrap_or(0);
-    let (base, query) = url.split_at(url[host..].find('?').map_or(url.len(), |mark| host + mark));
-    let query = query.trim_start_matches('?');
-    let (login, address) = base.split_once('@').unwrap_or(("", base));
-    let (server, database) = match address.split_once('/').unwrap_or((address, "")) {
-        // The default database has the name of the user.
-        (server, "") => (server, login.split(':').next().unwrap_or_default()),
-        named => named,
-    };
-
-    let mut parts = vec![server, database];
-    for option in [
-        "host=",
-        "hostaddr=",
-        "port=",
-        "dbname=",
-        "user=",
-        "schema=",
-        "service=",
-    ] {
-        parts.extend(query.split('&').filter(|pair| pair.starts_with(option)));
-    }
-
-    // An environment variable counts only if the URL lacks the part that the variable supplies.
-    let has_database = address.split_once('/').is_some_and(|(_, name)| !name.is_empty());
-    let left_out = [
-        ("PGHOST", server.is_empty()),
-        ("PGHOSTADDR", server.is_empty()),
-        ("PGSERVICE", server.is_empty() || !has_database),
-        ("PGPORT", !server.contains(':')),
-        ("PGDATABASE", !has_database),
-        ("PGUSER", database.is_empty()),
-    ];
-    let variables = left_out.into_iter().filter(|(_, is_left_out)| *is_left_out);
-    let variables: Vec<_> = variables
-        .filter_map(|(name, _)| std::env::var(name).ok())
-        .collect();
-    parts.extend(variables.iter().map(String::as_str));
-
-    format!(
-        "esker-{:016x}",
-        SipHasher13::new().hash(parts.join("/").as_bytes())
-    )
 }
 
 /// Completes a store's optional indexes in the background, until it is closed. After a failure, it tries again.

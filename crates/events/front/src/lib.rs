@@ -117,6 +117,7 @@ pub mod internal;
 mod mirror;
 mod open;
 mod preset;
+mod search_folder;
 #[cfg(feature = "coord")]
 mod turn;
 mod verify;
@@ -137,8 +138,9 @@ pub use esker_nostr::{
 pub use events::{Error, Events};
 #[cfg(feature = "sync")]
 pub use mirror::Mirror;
-pub use open::{open, open_path, search_folder};
+pub use open::{open, open_path};
 pub use preset::Preset;
+pub use search_folder::search_folder;
 #[cfg(feature = "coord")]
 pub use {
     esker_coord as coord,

@@ -9,7 +9,8 @@ use esker_events_api::{Error as StoreError, EventStore};
 
 use crate::{
     Error, Events, Preset,
-    internal::{build_indexes, open_postgres, postgres_name, with_search},
+    internal::{build_indexes, open_postgres, postgres_name, warn_of_unused_indexes, with_search},
+    search_folder,
 };
 
 /// Opens the events of an app. Call this on a tokio runtime.
@@ -60,7 +61,7 @@ impl Preset {
     ) -> Result<Events, Error> {
         // The folder of the search index. A store in memory keeps its index in memory too.
         let folder = match location {
-            Location::Postgres(url) => Some(search_folder(postgres_name(url))),
+            Location::Postgres(url) => postgres_name(url).map(search_folder),
             Location::Sqlite(path, _) => Some(search_folder(path)),
             _ => None,
         };
@@ -70,6 +71,9 @@ impl Preset {
         build_indexes(Arc::clone(&events));
 
         if self.has_search {
+            if let Some(folder) = &folder {
+                warn_of_unused_indexes(folder);
+            }
             let budget = self.options.query_budget;
             events = if self.is_small {
                 with_client_search(events, folder, budget)?
@@ -129,13 +133,6 @@ pub(crate) fn locate(store: &str) -> Result<Location, Error> {
         }
         _ => location.map_err(Error::Location),
     }
-}
-
-/// The usual folder of the search index, for the path of a store.
-pub fn search_folder(store: impl AsRef<Path>) -> PathBuf {
-    let mut folder = store.as_ref().as_os_str().to_owned();
-    folder.push("-search");
-    folder.into()
 }
 
 /// Creates or migrates the schema of a SQLite file, and opens its store.

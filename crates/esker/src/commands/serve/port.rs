@@ -78,7 +78,7 @@ fn prefix(address: SocketAddr, store: &Location) -> Option<String> {
 pub(crate) fn store_name(store: &Location) -> Option<String> {
     match store {
         Location::Memory => None,
-        Location::Postgres(url) => Some(esker_events::internal::postgres_name(url)),
+        Location::Postgres(url) => esker_events::internal::postgres_name(url),
         Location::Sqlite { path, .. } => file_name(path),
     }
 }
