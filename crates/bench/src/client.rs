@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use esker_events_api::Clock;
-use esker_external::internal::{Connector, send};
+use esker_external::{Connector, send};
 use esker_nostr::{Keys, kind};
 use hyper::Request;
 use serde_json::Value;

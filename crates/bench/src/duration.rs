@@ -1,6 +1,6 @@
 //! The durations in flags, which may be fractions.
 
-use esker_db_api::internal::parse_duration;
+use esker_db_api::parse_duration;
 
 /// Parses a number of seconds, such as `0.5`, or a duration with a unit. Returns seconds.
 pub(crate) fn seconds(text: &str) -> Result<f64, &'static str> {

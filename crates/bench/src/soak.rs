@@ -17,7 +17,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use esker_db_api::internal::parse_seconds;
+use esker_db_api::parse_seconds;
 use esker_events_api::Clock;
 use esker_nostr::Keys;
 use esker_support::{progress, table};

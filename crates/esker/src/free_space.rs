@@ -42,7 +42,7 @@ impl FreeSpace {
         // The nearest folder that exists is on the disk where the rest will be.
         let disk = path
             .ancestors()
-            .map(esker_db_sqlite::internal::disk)
+            .map(esker_db_sqlite::disk)
             .find(|disk| !matches!(disk, Err(error) if error.kind() == io::ErrorKind::NotFound));
         match disk {
             Some(Ok(disk)) => judge(self.what, disk.free).gauge(

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::backup::uploads::free_space;
 use anyhow::Context as _;
 use esker_events_api::Check;
-use esker_external::internal::{HttpClient, RetryPolicy};
+use esker_external::{HttpClient, RetryPolicy};
 use esker_relay::{
     Builder,
     internal::{Administration, Bucket, ByLink, FileCheck, Folder, MediaOptions, Problem, Storage},

@@ -4,7 +4,7 @@
 
 use std::env;
 
-use esker_external::internal::Connector;
+use esker_external::Connector;
 
 use crate::config::Config;
 

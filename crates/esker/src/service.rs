@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_db_sqlite::internal::store_files;
+use esker_db_sqlite::store_files;
 use parking_lot::Mutex;
 
 use crate::{

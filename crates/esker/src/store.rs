@@ -102,7 +102,7 @@ pub(crate) async fn open_settings(config: &Config, access: Access) -> anyhow::Re
 
 /// True for a backup: a SQLite file that no program has used as a live store (DB-30).
 pub(crate) fn is_backup(location: &Location) -> bool {
-    matches!(location, Location::Sqlite { path, .. } if esker_db_sqlite::internal::is_backup(path))
+    matches!(location, Location::Sqlite { path, .. } if esker_db_sqlite::is_backup(path))
 }
 
 /// The location of the configured store.
@@ -124,7 +124,7 @@ pub(crate) fn file(config: &Config) -> Option<PathBuf> {
 
 /// The usual folder for the backups of a SQLite file.
 pub(crate) fn backup_folder(file: &Path) -> PathBuf {
-    esker_db_sqlite::internal::with_suffix(file, "-backups")
+    esker_db_sqlite::with_suffix(file, "-backups")
 }
 
 /// False if the configured store is a SQLite file that has only ever had events.

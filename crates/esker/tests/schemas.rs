@@ -81,7 +81,7 @@ mod sqlite {
 
 #[cfg(feature = "postgres")]
 mod postgres {
-    use esker_db_postgres::{Database, Options, Schema, internal::Migrator, tokio_postgres::error::SqlState};
+    use esker_db_postgres::{Database, Migrator, Options, Schema, tokio_postgres::error::SqlState};
     use esker_testing::{poll_while, postgres};
     use futures_util::future::{join, try_join_all};
 

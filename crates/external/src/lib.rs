@@ -16,17 +16,13 @@ mod system;
 #[cfg(feature = "tls")]
 mod tls;
 
-/// These items may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    #[cfg(feature = "client")]
-    pub use crate::client::{
-        HttpClient, HttpError, RequestBody, ResponseBody, Retries, RetryPolicy, is_transient, requested_pause,
-    };
-    pub use crate::{
-        connector::{ConnectError, Connection, Connector, Stream},
-        http::{retry_after, send},
-        program::{EXIT_FAIL, EXIT_SNOOZE, Exchange, Finished, Program, Scope},
-        system::{Signal, exit_code, script, shell},
-    };
-}
+#[cfg(feature = "client")]
+pub use crate::client::{
+    HttpClient, HttpError, RequestBody, ResponseBody, Retries, RetryPolicy, is_transient, requested_pause,
+};
+pub use crate::{
+    connector::{ConnectError, Connection, Connector, Stream},
+    http::{retry_after, send},
+    program::{EXIT_FAIL, EXIT_SNOOZE, Exchange, Finished, Program, Scope},
+    system::{Signal, exit_code, script, shell},
+};

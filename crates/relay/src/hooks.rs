@@ -24,7 +24,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use esker_coord_runtime::{Attempt, CancellationToken, JobError, Name, Queue, QueueOptions, WorkOptions};
 use esker_events_api::{Guard as _, audience};
-use esker_external::internal::Connector;
+use esker_external::Connector;
 use esker_nostr::{Canonical, Event, Filter, Keys, nip19};
 use tokio::sync::OnceCell;
 

@@ -17,7 +17,7 @@ use esker_events_api::Observing;
 use esker_events_sync::{
     DECLINED_AS_PRIVATE, Direction, Phase, Screen, Seen, Status, Synchronisation, dialer, document_fetcher,
 };
-use esker_external::internal::Connector;
+use esker_external::Connector;
 use esker_nostr::{Event, Filter, Keys};
 use esker_support::redact;
 use tokio::sync::watch;

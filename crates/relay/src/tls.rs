@@ -31,7 +31,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use esker_events_api::Clock;
-use esker_external::internal::Connector;
+use esker_external::Connector;
 use parking_lot::Mutex;
 use tokio::{task::spawn_blocking, time::sleep};
 

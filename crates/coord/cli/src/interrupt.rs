@@ -9,7 +9,7 @@ use std::{
 };
 
 use esker_coord::CancellationToken;
-use esker_external::internal::{Program, Signal};
+use esker_external::{Program, Signal};
 use tokio::sync::watch;
 
 use crate::{

@@ -1,7 +1,7 @@
 //! The options of a job, for each command that enqueues one.
 
 use esker_coord_runtime::JobOptions;
-use esker_db_api::internal::parse_seconds;
+use esker_db_api::parse_seconds;
 
 /// The options of a job, however it is enqueued.
 #[derive(Debug, clap::Args)]

@@ -5,7 +5,7 @@
 
 use std::{io, time::Duration};
 
-use esker_external::internal::Program;
+use esker_external::Program;
 use rustix::process::{Pid, getpid, getppid, set_child_subreaper};
 use tokio::signal::unix::{SignalKind, signal};
 

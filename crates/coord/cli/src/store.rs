@@ -15,8 +15,7 @@ use esker_coord::{
     sqlite::{SCHEMA, Settings, SqliteEngine},
 };
 use esker_db_sqlite::{
-    Database, Options, Schema, Snapshot,
-    internal::{ensure_migrated, open_for_reading, open_sparing_backup},
+    Database, Options, Schema, Snapshot, ensure_migrated, open_for_reading, open_sparing_backup,
     rusqlite::{self, Connection},
 };
 
@@ -167,7 +166,7 @@ pub fn cannot_open(path: &Path) -> String {
 )]
 pub fn cannot_open_postgres(url: &str) -> String {
     #[cfg(feature = "postgres")]
-    if let Ok(migrator) = esker_db_postgres::internal::Migrator::new(url) {
+    if let Ok(migrator) = esker_db_postgres::Migrator::new(url) {
         return format!("cannot open the PostgreSQL store at {}", migrator.server_names());
     }
     "cannot open the PostgreSQL store".to_owned()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use esker_coord_runtime::{QueueSettings, SettingsChange};
-use esker_db_api::internal::parse_duration;
+use esker_db_api::parse_duration;
 use maud::{Markup, html};
 
 use crate::page::{Problem, Query};

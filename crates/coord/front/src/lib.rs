@@ -503,10 +503,9 @@ pub mod postgres {
     pub use esker_coord_postgres::tokio_postgres;
     #[doc(inline)]
     pub use esker_coord_postgres::{
-        Database, Error, Options, PostgresEngine, PostgresTransaction, SCHEMA, Stats, WakeMode,
+        Database, Error, HeldTransaction, Options, PostgresEngine, PostgresTransaction, SCHEMA, Schema,
+        Stats, WakeMode,
     };
-    #[doc(hidden)]
-    pub use esker_coord_postgres::{HeldTransaction, Schema};
 }
 
 /// The engine on SQLite: its options and statistics, and its transactions for your own SQL.
@@ -514,12 +513,10 @@ pub mod postgres {
 pub mod sqlite {
     pub use crate::sqlite_join::Join;
     pub use esker_coord_sqlite::rusqlite;
-    #[doc(hidden)]
-    pub use esker_coord_sqlite::{Clock, HeldTransaction, Outcome, Schema};
     #[doc(inline)]
     pub use esker_coord_sqlite::{
-        Database, Effects, Error, Options, SCHEMA, Savepoint, Settings, Snapshot, SqliteEngine,
-        SqliteTransaction, Stats, Synchronous,
+        Database, Effects, Error, HeldTransaction, Options, SCHEMA, Savepoint, Schema, Settings, Snapshot,
+        SqliteEngine, SqliteTransaction, Stats, Synchronous,
     };
 }
 

@@ -37,7 +37,7 @@ impl PostgresEngine {
     /// [`Database::open`].
     pub async fn open(url: &str, options: Options) -> Result<Self, Error> {
         let database = Database::open(url, options, &[SCHEMA]).await?;
-        esker_db_postgres::internal::ping_idle_connections(&database);
+        esker_db_postgres::ping_idle_connections(&database);
         Ok(Self::on(database))
     }
 

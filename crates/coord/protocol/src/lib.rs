@@ -45,13 +45,9 @@ mod streams;
 #[cfg(unix)]
 mod supervisor;
 
-/// For the program `esker` only. It can change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::requests::serve;
-    #[cfg(unix)]
-    pub use crate::{filter::QueueFilter, process::Launch, supervisor::Supervisor};
+pub use crate::requests::serve;
+#[cfg(unix)]
+pub use crate::{filter::QueueFilter, process::Launch, supervisor::Supervisor};
 
-    /// The environment variable that is set in each process of a worker.
-    pub const WORKER: &str = "ESKER_WORKER";
-}
+/// The environment variable that is set in each process of a worker.
+pub const WORKER: &str = "ESKER_WORKER";

@@ -25,7 +25,7 @@ use std::{
 use anyhow::anyhow;
 use command_fds::{CommandFdExt as _, FdMapping};
 use esker_coord_runtime::Store;
-use esker_external::internal::{Program, Scope, Signal};
+use esker_external::{Program, Scope, Signal};
 use futures_util::{
     FutureExt as _,
     future::{LocalBoxFuture, MaybeDone, maybe_done},
@@ -38,7 +38,7 @@ use super::{
     messages::Hello,
     requests::Session,
 };
-use crate::internal::WORKER;
+use crate::WORKER;
 
 /// The time in which a process must say `hello`.
 const START_TIMEOUT: Duration = Duration::from_mins(2);

@@ -6,7 +6,7 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
-use esker_db_api::internal::Instant;
+use esker_db_api::Instant;
 
 use crate::{
     Effects, Engine, Error, ForeignTransaction, Inspection, LocalName, Lock, LockAttempt, Name, NewJob,

@@ -12,7 +12,7 @@ use esker_coord_runtime::{
     Attempt, CancellationToken, JobContext, JobError, Result, SchedulerOptions, Store, Task as _,
     WorkOptions, Worker, sleep,
 };
-use esker_db_api::{internal::random, panic_message};
+use esker_db_api::{panic_message, random};
 use futures_util::{FutureExt as _, future::join};
 
 pub(crate) use self::{

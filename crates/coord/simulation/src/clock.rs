@@ -8,10 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_db_api::{
-    BoxFuture,
-    internal::{SimulatedTime, simulate},
-};
+use esker_db_api::{BoxFuture, SimulatedTime, simulate};
 
 /// The unix time at which each history begins.
 const START: Duration = Duration::from_hours(500_000);

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
 
 use esker_coord_runtime::SimulatedProcess;
-use esker_db_api::internal::Instant;
+use esker_db_api::Instant;
 use futures_util::FutureExt as _;
 use tokio::{
     runtime::{Builder, Handle, Runtime},

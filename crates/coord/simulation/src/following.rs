@@ -4,7 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_coord_runtime::{EventReceiver, Store, Stream, sleep};
-use esker_db_api::internal::{Instant, random, seed_random};
+use esker_db_api::{Instant, random, seed_random};
 use fastrand::Rng;
 use futures_util::future::{Either, join_all, select};
 use parking_lot::Mutex;

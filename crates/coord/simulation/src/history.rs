@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use esker_coord_runtime::{Claim, Job, JobState};
-use esker_db_api::internal::Instant;
+use esker_db_api::Instant;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::{

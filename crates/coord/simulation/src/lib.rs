@@ -30,7 +30,7 @@ mod sharing;
 
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_coord_runtime::Store;
-use esker_db_api::internal::seed_random;
+use esker_db_api::seed_random;
 use tokio::runtime::Handle;
 
 pub use checks::{Violation, check};

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_coord_runtime::{CancellationToken, GuardRequest, LockGuard, Name, Store, sleep};
-use esker_db_api::internal::{Instant, random, seed_random};
+use esker_db_api::{Instant, random, seed_random};
 use fastrand::Rng;
 
 use crate::{

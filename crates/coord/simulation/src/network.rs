@@ -11,7 +11,7 @@ use std::{
 use esker_coord_runtime::{
     Channel, ClaimEnd, Outcome, Payload, StepAction, StepCall, Store, WakeHub, WakeReceiver, engine, sleep,
 };
-use esker_db_api::internal::{Instant, random};
+use esker_db_api::{Instant, random};
 use fastrand::Rng;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;

@@ -11,7 +11,7 @@ use esker_coord_runtime::{
     CancellationToken, DeadPage, JobPage, Queue, QueueOptions, SettingsChange, Start, Store, Task,
     WorkOptions,
 };
-use esker_db_api::internal::{Instant, since_epoch};
+use esker_db_api::{Instant, since_epoch};
 use fastrand::Rng;
 
 use crate::{

@@ -6,7 +6,7 @@ use esker_coord_memory::{MemoryEngine, Options};
 use esker_coord_runtime::{
     Attempt, CancellationToken, NewJob, QueueOptions, Start, Store, WorkOptions, sleep,
 };
-use esker_db_api::internal::{Instant, seed_random, since_epoch};
+use esker_db_api::{Instant, seed_random, since_epoch};
 use parking_lot::Mutex;
 
 use crate::{

@@ -7,8 +7,8 @@ use std::{path::Path, time::Duration};
 
 use esker_coord_api::{BoxFuture, Clock, Engine, Name, NextTime, Result, StreamEvent};
 use esker_db_sqlite::{
-    Database, HeldTransaction, Options, Savepoint, Snapshot, check_duration,
-    internal::{SeenWake, write_alone, write_unflushed},
+    Database, HeldTransaction, Options, Savepoint, SeenWake, Snapshot, check_duration, write_alone,
+    write_unflushed,
 };
 
 use crate::{
@@ -61,7 +61,7 @@ impl SqliteEngine {
     /// Like [`open`](Self::open), but obeys `migrate=false` among the options of a URL.
     #[doc(hidden)]
     pub fn open_url(path: &Path, of_url: &str, settings: Settings) -> Result<Self, Error> {
-        esker_db_sqlite::internal::ensure_migrated(path, of_url, &[SCHEMA])?;
+        esker_db_sqlite::ensure_migrated(path, of_url, &[SCHEMA])?;
         Self::open(path, settings)
     }
 

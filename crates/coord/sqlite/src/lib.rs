@@ -64,8 +64,6 @@ mod workflows;
 
 pub use engine::{Settings, SqliteEngine};
 pub use error::Error;
-#[doc(hidden)]
-pub use esker_coord_api::{Clock, Outcome};
 pub use esker_db_sqlite::{
     Database, HeldTransaction, Options, Savepoint, Schema, Snapshot, Stats, Synchronous, rusqlite,
 };

@@ -16,7 +16,7 @@ mod outcome;
 mod panic;
 mod random;
 mod time;
-mod versions;
+pub mod versions;
 mod wake;
 
 pub use backoff::Backoff;
@@ -29,19 +29,11 @@ pub use time::{LONGEST_SLEEP, sleep};
 pub use versions::WorkerRegistry;
 pub use wake::{Channel, Closed, RECONNECTED, RESERVED, Wake, WakeHub, WakeReceiver};
 
-/// Parts that Esker's other crates share with this one. They may change in any release.
-pub mod internal {
-    pub use crate::{
-        duration::{parse_duration, parse_seconds},
-        random::{random, seed_random},
-        time::{Instant, SimulatedTime, simulate, since_epoch},
-    };
-
-    /// The versions of tables.
-    pub mod versions {
-        pub use crate::versions::{Need, Versions, row, scripts, version};
-    }
-}
+pub use crate::{
+    duration::{parse_duration, parse_seconds},
+    random::{random, seed_random},
+    time::{Instant, SimulatedTime, simulate, since_epoch},
+};
 
 /// A boxed future, so that traits are object safe and need no runtime (CX-01).
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -7,7 +7,7 @@ mod url;
 
 use std::{collections::BTreeMap, env, path::PathBuf, time::Duration};
 
-use esker_db_api::internal::parse_duration;
+use esker_db_api::parse_duration;
 
 pub(crate) use self::files::PasswordFile;
 use crate::{Error, Options, system::USER_FILES};

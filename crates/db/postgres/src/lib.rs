@@ -98,16 +98,13 @@ pub use schema::Schema;
 pub use stats::Stats;
 pub use transaction::HeldTransaction;
 
-/// Parts that the program `esker` shares with this crate. They may change in any release.
-pub mod internal {
-    pub use crate::{
-        advice::{MIGRATE_ADVICE, grant_advice},
-        liveness::{ping_idle_connections, read_promptly},
-        migrator::Migrator,
-        sessions::is_behind_pooler,
-        silence::was_too_slow,
-        standbys::{check_standbys, patience},
-        store_key::store_key,
-        transaction::{TransactionMode, begin_short_waiting, begin_with_queries, hold_longer},
-    };
-}
+pub use crate::{
+    advice::{MIGRATE_ADVICE, grant_advice},
+    liveness::{ping_idle_connections, read_promptly},
+    migrator::Migrator,
+    sessions::is_behind_pooler,
+    silence::was_too_slow,
+    standbys::{check_standbys, patience},
+    store_key::store_key,
+    transaction::{TransactionMode, begin_short_waiting, begin_with_queries, hold_longer},
+};

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use esker_db_api::internal::versions::Versions;
+use esker_db_api::versions::Versions;
 use tokio_postgres::types::Type;
 
 use crate::{

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use esker_db_api::{
     WorkerRegistry,
-    internal::versions::{self, Need, Versions},
+    versions::{self, Need, Versions},
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_postgres::{Row, error::SqlState, types::Type};

@@ -118,20 +118,15 @@ pub use schema::{Schema, in_memory, script};
 pub use snapshot::Snapshot;
 pub use stats::Stats;
 
-/// Parts that the program `esker` shares with this crate. They may change in any release.
-pub mod internal {
-    pub use crate::{
-        database::{
-            ensure_log_present, find_damage, is_writer_blocked, try_read, write_alone, write_unflushed,
-        },
-        files::{store_files, with_suffix},
-        history::{SCHEMA as HISTORY, jump, note_path, store_id},
-        read_only::{is_backup, open_for_reading, open_sparing_backup},
-        schema::read_versions,
-        space::{Headroom, Priority, check_free_space},
-        system::{Disk, disk, lock_holders::others as other_processes},
-        url::ensure_migrated,
-        wakes::SCHEMA as WAKES,
-        watermark::{SeenWake, Watermark},
-    };
-}
+pub use crate::{
+    database::{ensure_log_present, find_damage, is_writer_blocked, try_read, write_alone, write_unflushed},
+    files::{store_files, with_suffix},
+    history::{SCHEMA as HISTORY, jump, note_path, store_id},
+    read_only::{is_backup, open_for_reading, open_sparing_backup},
+    schema::read_versions,
+    space::{Headroom, Priority, check_free_space},
+    system::{Disk, disk, lock_holders::others as other_processes},
+    url::ensure_migrated,
+    wakes::SCHEMA as WAKES,
+    watermark::{SeenWake, Watermark},
+};

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_db_api::internal::since_epoch;
+use esker_db_api::since_epoch;
 use rusqlite::Connection;
 
 use crate::{
@@ -97,10 +97,7 @@ impl Pacer {
 mod tests {
     use std::sync::{Arc, Mutex};
 
-    use esker_db_api::{
-        BoxFuture,
-        internal::{SimulatedTime, simulate},
-    };
+    use esker_db_api::{BoxFuture, SimulatedTime, simulate};
 
     use super::*;
 

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use esker_db_api::{
     WorkerRegistry,
-    internal::versions::{self, Need, Versions},
+    versions::{self, Need, Versions},
 };
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 

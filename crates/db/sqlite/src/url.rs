@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use esker_db_api::{internal::parse_duration, location::decode};
+use esker_db_api::{location::decode, parse_duration};
 
 use crate::{Database, Error, Options, Schema, Synchronous};
 

@@ -27,7 +27,7 @@ use esker_coord::{
     Clock, Store,
     sqlite::{SCHEMA as COORDINATION, SqliteEngine},
 };
-use esker_db_sqlite::{Database, Error, Options, Schema, internal::other_processes};
+use esker_db_sqlite::{Database, Error, Options, Schema, other_processes};
 use esker_events_api::{Check, CheckReport, EventStore, Part};
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
 use esker_relay::{

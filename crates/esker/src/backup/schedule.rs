@@ -28,10 +28,7 @@ use std::{
 };
 
 use esker_coord::{Clock, engine::with_sources};
-use esker_db_sqlite::{
-    Database,
-    internal::{disk, store_id},
-};
+use esker_db_sqlite::{Database, disk, store_id};
 use esker_relay::{
     Builder, Node, Service,
     internal::{Finding, Level},

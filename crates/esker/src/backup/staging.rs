@@ -14,10 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use esker_db_sqlite::{
-    Database, Error, Options,
-    internal::{note_path, store_files},
-};
+use esker_db_sqlite::{Database, Error, Options, note_path, store_files};
 use esker_support::files::{copy_access, flush_name, unless_missing};
 use tempfile::TempDir;
 

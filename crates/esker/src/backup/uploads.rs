@@ -26,12 +26,12 @@ pub(crate) enum Transfer {
 
 /// The usual folder for the uploaded files of a SQLite file, which may be a backup.
 pub(crate) fn media_folder(file: &Path) -> PathBuf {
-    esker_db_sqlite::internal::with_suffix(file, "-media")
+    esker_db_sqlite::with_suffix(file, "-media")
 }
 
 /// The free bytes of the disk that has this path.
 pub(crate) fn free_space(path: &Path) -> Option<u64> {
-    Some(esker_db_sqlite::internal::disk(path).ok()?.free)
+    Some(esker_db_sqlite::disk(path).ok()?.free)
 }
 
 /// Fills `folder` with the uploaded files that `store` lists, taking them from the folders in `sources`. Without

@@ -57,7 +57,7 @@ impl RelayStore for Config {
             #[cfg(feature = "postgres")]
             if let Location::Postgres(url) = &location {
                 // Build the indexes that an upgrade has left for later. The empty list grants rights to no role.
-                let migrator = esker_db_postgres::internal::Migrator::open(url).await?;
+                let migrator = esker_db_postgres::Migrator::open(url).await?;
                 migrator.finish(&[esker_events_postgres::SCHEMA], &[]).await?;
             }
             Ok(())

@@ -12,7 +12,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use esker_db_sqlite::internal::ensure_log_present;
+use esker_db_sqlite::ensure_log_present;
 use esker_events_api::{Check, CheckReport, EventStore, Finding, Part, Reporter, check::found};
 use esker_support::format::counted;
 use indicatif::ProgressBar;

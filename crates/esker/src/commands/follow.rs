@@ -20,7 +20,7 @@ use esker_events_api::{
     Backoff, Change, ChangeLog, Error as StoreError, EventStore, LogPosition, LogTail, Tailed,
     search::{Candidate, Matcher},
 };
-use esker_external::internal::{Exchange, Program, Scope, shell};
+use esker_external::{Exchange, Program, Scope, shell};
 use esker_nostr::{Event, EventFields, Filter};
 use tokio::time::timeout;
 

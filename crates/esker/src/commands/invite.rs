@@ -1,6 +1,6 @@
 //! `esker invite`: the codes with which people become members (NIP-43).
 
-use esker_db_api::internal::parse_seconds;
+use esker_db_api::parse_seconds;
 use esker_events_api::Clock;
 use esker_relay::internal::{Administration, Invite, Operator, Url, duration};
 use serde_json::json;

@@ -31,7 +31,7 @@ use crate::backup::{
 };
 use anyhow::{Context as _, bail};
 use esker_coord::Location;
-use esker_db_sqlite::internal::{ensure_log_present, find_damage};
+use esker_db_sqlite::{ensure_log_present, find_damage};
 use esker_nostr::Filter;
 use esker_relay::internal::{Relay, accept_access, jump, merge, rotate_sessions};
 use serde_json::json;

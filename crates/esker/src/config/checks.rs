@@ -5,7 +5,7 @@
 
 use std::net::ToSocketAddrs as _;
 
-use esker_external::internal::Connector;
+use esker_external::Connector;
 use esker_nostr::{PublicKey, text::has_secret_key};
 use esker_relay::{Proxies, internal::Url};
 use tracing_subscriber::filter::{LevelFilter, Targets};

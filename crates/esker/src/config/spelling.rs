@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use esker_db_api::internal::parse_duration;
+use esker_db_api::parse_duration;
 use serde_json::Value as Json;
 use toml::de::DeValue;
 

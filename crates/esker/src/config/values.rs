@@ -9,7 +9,7 @@ use esker_jobs::{FENCE_VARIABLE, JOB_VARIABLES};
 use esker_nostr::PublicKey;
 use serde_json::json;
 
-use esker_protocol::internal::WORKER;
+use esker_protocol::WORKER;
 
 use super::{
     Origin, Problems, Value, checks,

@@ -13,8 +13,8 @@ use std::{
 };
 
 use esker_coord::Location;
-use esker_db_api::internal::versions::{Need, Versions};
-use esker_db_sqlite::{Error, Snapshot, internal::read_versions};
+use esker_db_api::versions::{Need, Versions};
+use esker_db_sqlite::{Error, Snapshot, read_versions};
 use esker_events_api::{Part, Reporter, check::found};
 use esker_events_memory::MemoryStore;
 use esker_jobs::store::{open_file, read_and_close};
@@ -71,7 +71,7 @@ impl JobDatabase {
             "SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = $1 AND tablename = 'event_tags')";
 
         let schema = esker_coord::postgres::SCHEMA;
-        let migrator = esker_db_postgres::internal::Migrator::open(url).await?;
+        let migrator = esker_db_postgres::Migrator::open(url).await?;
         let versions = migrator.versions().await?;
 
         // A relay whose version is missing must not look empty.

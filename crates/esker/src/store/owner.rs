@@ -14,7 +14,7 @@ use std::{
 };
 
 use esker_coord::Location;
-use esker_db_sqlite::internal::with_suffix;
+use esker_db_sqlite::with_suffix;
 use parking_lot::Mutex;
 
 use crate::{package, system};

@@ -144,7 +144,7 @@ async fn open_sqlite(
 ) -> Result<Arc<dyn EventStore>, Error> {
     let url = url_options.to_owned();
     let open = move |options, settings| {
-        esker_db_sqlite::internal::ensure_migrated(&path, &url, &[esker_events_sqlite::SCHEMA])
+        esker_db_sqlite::ensure_migrated(&path, &url, &[esker_events_sqlite::SCHEMA])
             .map_err(|error| StoreError::Engine(Box::new(error)))?;
         esker_events_sqlite::SqliteStore::open(&path, options, settings)
     };

@@ -84,7 +84,7 @@ async fn open_sqlite(
 
     let url = url_options.to_owned();
     let open = move |options, settings: Settings| {
-        esker_db_sqlite::internal::ensure_migrated(&path, &url, &[SCHEMA, EVENTS]).map_err(failed)?;
+        esker_db_sqlite::ensure_migrated(&path, &url, &[SCHEMA, EVENTS]).map_err(failed)?;
         let database = Database::open(&path, settings.database.clone(), &[SCHEMA, EVENTS]).map_err(failed)?;
         let events: Arc<dyn EventStore> = Arc::new(SqliteStore::on(database.clone(), options, &settings)?);
         let Usual {

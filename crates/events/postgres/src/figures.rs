@@ -12,7 +12,7 @@
 
 use std::{collections::HashSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use esker_db_postgres::{Database, Error, Planner, internal::read_promptly};
+use esker_db_postgres::{Database, Error, Planner, read_promptly};
 use esker_events_api::{
     KindStats, Stats,
     audience::{Half, created_at},

@@ -53,6 +53,6 @@ mod sums;
 mod writing;
 
 use esker_db_postgres::BY_INDEX;
-pub use esker_db_postgres::{Database, Options as DatabaseOptions, internal::store_key};
+pub use esker_db_postgres::{Database, Options as DatabaseOptions, store_key};
 pub use schema::SCHEMA;
 pub use store::PostgresStore;

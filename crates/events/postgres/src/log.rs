@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use esker_db_postgres::{Database, Error, HeldTransaction, Planner, internal::read_promptly};
+use esker_db_postgres::{Database, Error, HeldTransaction, Planner, read_promptly};
 use esker_events_api::{
     Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal, damage::Damage,
 };

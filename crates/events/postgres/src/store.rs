@@ -16,8 +16,7 @@ use std::{
 };
 
 use esker_db_postgres::{
-    Batcher, Database, Error as DatabaseError, Options as DatabaseOptions,
-    internal::{check_standbys, patience},
+    Batcher, Database, Error as DatabaseError, Options as DatabaseOptions, check_standbys, patience,
 };
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Cursor, Detail, Error, EventStore, Filters, Guard, Indexes, Observer,

@@ -36,10 +36,7 @@ use std::{
     time::Instant,
 };
 
-use esker_db_postgres::{
-    Batcher, Database, Error, HeldTransaction,
-    internal::{TransactionMode, begin_with_queries},
-};
+use esker_db_postgres::{Batcher, Database, Error, HeldTransaction, TransactionMode, begin_with_queries};
 use esker_events_api::{
     Change, Observer, Options, damage::Damage, indexes::IndexStates, keys::Secret, recent::Recent,
     sums::RunStart,

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_postgres::internal::patience;
+use esker_db_postgres::patience;
 use esker_events_api::{Error, EventStore, Options, Outcome, quarantine::Destination};
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_events_suite::world::{Log, Seen};

@@ -12,8 +12,7 @@
 
 use bytes::Bytes;
 use esker_db_sqlite::{
-    Error as DatabaseError, Savepoint,
-    internal::Priority,
+    Error as DatabaseError, Priority, Savepoint,
     rusqlite::{Connection, OptionalExtension as _},
 };
 use esker_events_api::{

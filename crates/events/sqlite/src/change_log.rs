@@ -11,7 +11,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_sqlite::{Error as DatabaseError, Savepoint, Snapshot, epoch, internal::jump};
+use esker_db_sqlite::{Error as DatabaseError, Savepoint, Snapshot, epoch, jump};
 use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};
 
 use crate::{SqliteStore, log, store::error, view::newest_offset};

@@ -9,7 +9,7 @@ use std::sync::{
     atomic::{AtomicI64, AtomicUsize, Ordering::SeqCst},
 };
 
-use esker_db_sqlite::{Error, Savepoint, Snapshot, internal::try_read};
+use esker_db_sqlite::{Error, Savepoint, Snapshot, try_read};
 use esker_events_api::admission::is_expired;
 use esker_nostr::Event;
 

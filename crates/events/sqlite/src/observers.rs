@@ -26,8 +26,8 @@ use std::{
 
 use bytes::Bytes;
 use esker_db_sqlite::{
-    Channel, Database, Error, RESERVED, Savepoint, Snapshot, WakeReceiver, WeakDatabase, block_on,
-    internal::{Watermark, is_writer_blocked},
+    Channel, Database, Error, RESERVED, Savepoint, Snapshot, WakeReceiver, Watermark, WeakDatabase, block_on,
+    is_writer_blocked,
     rusqlite::{Connection, OptionalExtension},
 };
 use esker_events_api::{

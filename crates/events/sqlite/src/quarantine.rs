@@ -13,8 +13,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use esker_db_sqlite::{
-    Error as DatabaseError, Savepoint, Snapshot,
-    internal::{Headroom, Priority},
+    Error as DatabaseError, Headroom, Priority, Savepoint, Snapshot,
     rusqlite::{Connection, Row, params},
 };
 use esker_events_api::{

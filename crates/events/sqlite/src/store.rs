@@ -25,8 +25,7 @@ use std::{
 
 use bytes::Bytes;
 use esker_db_sqlite::{
-    Database, Error as DatabaseError, Savepoint, Snapshot, block_on,
-    internal::{Priority, check_free_space},
+    Database, Error as DatabaseError, Priority, Savepoint, Snapshot, block_on, check_free_space,
 };
 use esker_events_api::{
     BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Guard, Indexes, Observer,

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use esker_db_sqlite::internal::Priority;
+use esker_db_sqlite::Priority;
 use esker_db_sqlite::{Error as DatabaseError, HeldTransaction, Savepoint};
 use esker_events_api::{
     BoxFuture, Error, Outcome, Reason,

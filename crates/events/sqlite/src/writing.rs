@@ -25,8 +25,7 @@ pub(crate) mod tally;
 use std::{borrow::Cow, sync::Arc};
 
 use esker_db_sqlite::{
-    Error, Savepoint,
-    internal::{Headroom, Priority},
+    Error, Headroom, Priority, Savepoint,
     rusqlite::{Connection, params},
 };
 use esker_events_api::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use esker_events_api::BoxFuture;
-use esker_external::internal::Connector;
+use esker_external::Connector;
 use esker_nostr::text::printable;
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
 use tokio::{

@@ -14,7 +14,7 @@
 use std::{mem, sync::Arc, time::Duration};
 
 use esker_events_api::{BoxFuture, Clock};
-use esker_external::internal::Connector;
+use esker_external::Connector;
 use esker_nostr::{EventFields as _, Filter, Keys, kind};
 use tokio::time::{Instant, timeout_at};
 

@@ -15,7 +15,7 @@ use std::{io, process::Stdio, sync::Arc, time::Duration};
 use esker_coord_runtime::{Attempt, JobError};
 use esker_events::{Turn, TurnError};
 use esker_events_api::Outcome;
-use esker_external::internal::{EXIT_FAIL, Exchange, Finished, Program, Scope, shell};
+use esker_external::{EXIT_FAIL, Exchange, Finished, Program, Scope, shell};
 use esker_nostr::{Event, EventFields, Filter, Keys, kind};
 use serde::Deserialize;
 use tokio::time::sleep;

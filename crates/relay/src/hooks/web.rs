@@ -10,7 +10,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use esker_coord_runtime::{Attempt, JobError};
-use esker_external::internal::{Connector, send};
+use esker_external::{Connector, send};
 use esker_nostr::{Canonical, EventFields};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use hyper::{HeaderMap, Request, StatusCode, Uri};

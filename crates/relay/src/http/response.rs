@@ -11,7 +11,7 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
-pub(crate) use esker_external::internal::retry_after;
+pub(crate) use esker_external::retry_after;
 use hyper::{
     Method, StatusCode, Uri,
     header::{

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::BytesMut;
-use esker_external::internal::Stream;
+use esker_external::Stream;
 use futures_util::FutureExt as _;
 use tokio::{
     io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf, ReadHalf, WriteHalf},

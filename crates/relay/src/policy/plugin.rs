@@ -20,7 +20,7 @@ use std::{
 use bytes::{Buf, BytesMut};
 use esker_db_api::BoxFuture;
 use esker_events_api::Clock;
-use esker_external::internal::{Program, Scope, script, shell};
+use esker_external::{Program, Scope, script, shell};
 use esker_nostr::{Event, EventFields, Filter, PublicKey};
 use serde::Deserialize;
 use serde_json::Value;

@@ -19,7 +19,7 @@ use axum::Router;
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_coord_runtime::Store;
 use esker_events_api::{EventStore, Indexes};
-use esker_external::internal::Connector;
+use esker_external::Connector;
 use esker_live::Budget;
 use esker_nostr::kind;
 use tokio::net::TcpListener;

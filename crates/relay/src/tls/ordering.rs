@@ -17,7 +17,7 @@ mod transport;
 use std::{sync::Arc, time::Duration};
 
 use esker_db_api::Backoff;
-use esker_external::internal::{HttpClient, RetryPolicy};
+use esker_external::{HttpClient, RetryPolicy};
 use instant_acme::CertificateIdentifier;
 use tokio::time::{Instant, sleep};
 

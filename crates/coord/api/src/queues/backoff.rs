@@ -1,6 +1,6 @@
 //! The delay before a failed job is tried again (CQ-04).
 
-use esker_db_api::internal::random;
+use esker_db_api::random;
 
 /// The longest delay, in seconds.
 const MAX_DELAY_S: i64 = 3600;

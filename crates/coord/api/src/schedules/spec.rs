@@ -5,7 +5,7 @@
 
 use std::{fmt, str::FromStr};
 
-use esker_db_api::internal::parse_duration;
+use esker_db_api::parse_duration;
 
 use super::cron::Cron;
 use crate::{Error, Result, queues::options::clamp_limit};

@@ -29,7 +29,7 @@ pub struct Connect {
 pub(crate) async fn run(context: Context, args: Connect) -> anyhow::Result<Exit> {
     let clock = args.manual_clock.then(|| Clock::manual(Clock::system().now()));
     let store = store::open(&context, Access::Create, clock.clone()).await?;
-    esker_protocol::internal::serve(&store, clock.as_ref()).await;
+    esker_protocol::serve(&store, clock.as_ref()).await;
     store.close().await;
     Ok(Exit::Done)
 }

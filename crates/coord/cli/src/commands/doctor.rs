@@ -19,7 +19,7 @@ use esker_coord_runtime::{
     LiveWorker, WorkerWait, inspect_without_streams, is_unserved, live_workers, slowest_consumers,
     worker_waits,
 };
-use esker_db_api::internal::versions::Need;
+use esker_db_api::versions::Need;
 
 pub use self::finding::{Check, Finding, Status, report};
 use super::migrate::versions;
@@ -91,7 +91,7 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
             TABLES.problem("they are missing or from an older release, so the queues were not checked");
         let remedy = match &context.location {
             #[cfg(feature = "postgres")]
-            Location::Postgres(_) => esker_db_postgres::internal::MIGRATE_ADVICE,
+            Location::Postgres(_) => esker_db_postgres::MIGRATE_ADVICE,
             _ => "run `esker migrate`",
         };
         return Ok(vec![outdated.remedy(remedy)]);

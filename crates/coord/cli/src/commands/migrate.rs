@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use esker_coord::Location;
-use esker_db_api::internal::versions::Versions;
+use esker_db_api::versions::Versions;
 use esker_db_sqlite::rusqlite::Connection;
 use serde_json::{Map, json};
 
@@ -72,7 +72,7 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
     // The roles are checked first, so that a mistyped one changes nothing.
     #[cfg(feature = "postgres")]
     if let Location::Postgres(url) = location
-        && let Some(role) = esker_db_postgres::internal::Migrator::open(url)
+        && let Some(role) = esker_db_postgres::Migrator::open(url)
             .await?
             .unknown_role(&args.grant)
             .await?
@@ -97,7 +97,7 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
     // Build the indexes that the upgrade has left for later, and grant the tables to the roles.
     #[cfg(feature = "postgres")]
     if let Location::Postgres(url) = location {
-        esker_db_postgres::internal::Migrator::open(url)
+        esker_db_postgres::Migrator::open(url)
             .await?
             .finish(&[esker_coord::postgres::SCHEMA], &args.grant)
             .await?;
@@ -140,12 +140,12 @@ pub async fn versions(context: &Context) -> anyhow::Result<Versions> {
     match &context.location {
         Location::Sqlite { path, options } if path.exists() => {
             let database = store::open_whole(path, options, context.sqlite.clone())?;
-            Ok(store::read_and_close(database, esker_db_sqlite::internal::read_versions).await?)
+            Ok(store::read_and_close(database, esker_db_sqlite::read_versions).await?)
         }
         #[cfg(feature = "postgres")]
         Location::Postgres(url) => {
             let cannot_open = |error| anyhow::Error::new(error).context(store::cannot_open_postgres(url));
-            let migrator = esker_db_postgres::internal::Migrator::open(url).await;
+            let migrator = esker_db_postgres::Migrator::open(url).await;
             migrator
                 .map_err(cannot_open)?
                 .versions()
@@ -165,7 +165,7 @@ async fn script(context: &Context, found: &Versions, args: &Migrate) -> anyhow::
     match &context.location {
         #[cfg(feature = "postgres")]
         Location::Postgres(url) => {
-            let migrator = esker_db_postgres::internal::Migrator::open(url).await?;
+            let migrator = esker_db_postgres::Migrator::open(url).await?;
             let mut statements = vec![migrator.script(found, &[esker_coord::postgres::SCHEMA])?];
             statements.extend(args.grant.iter().flat_map(|role| migrator.grants(role)));
             Ok(statements.join("\n"))

@@ -16,7 +16,7 @@ mod work;
 
 use esker_coord::{Phase, Queue, SettingsChange, Store};
 use esker_coord_runtime::{JobList, JobOptions, inspect_without_streams};
-use esker_db_api::internal::parse_seconds;
+use esker_db_api::parse_seconds;
 use esker_support::time::parse_time;
 use serde_json::json;
 

@@ -4,7 +4,7 @@
 
 use esker_coord::{SchedulerOptions, Store};
 use esker_coord_runtime::{engine, inspect_without_streams};
-use esker_db_api::internal::parse_seconds;
+use esker_db_api::parse_seconds;
 use serde_json::json;
 
 use crate::{

@@ -6,7 +6,7 @@
 use std::{ffi::OsString, net::SocketAddr};
 
 use esker_coord::WorkOptions;
-use esker_db_api::internal::parse_seconds;
+use esker_db_api::parse_seconds;
 
 use crate::{context::Context, exit::Exit};
 
@@ -60,7 +60,7 @@ pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> 
 
     use esker_coord::Store;
     use esker_dashboard::internal::Metrics;
-    use esker_protocol::internal::{Launch, QueueFilter, Supervisor};
+    use esker_protocol::{Launch, QueueFilter, Supervisor};
 
     use crate::{interrupt::stop_at_hangup, worker_service::WorkerService};
 

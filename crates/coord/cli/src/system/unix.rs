@@ -4,7 +4,7 @@
 
 use std::{fs, io, process::Command};
 
-use esker_external::internal::Signal;
+use esker_external::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
 
 /// Whether Linux-only features are available. Tests set `esker_portable` to run the code paths of macOS on Linux.

@@ -4,7 +4,7 @@
 
 use std::{future::pending, io, panic::resume_unwind, thread};
 
-use esker_external::internal::Signal;
+use esker_external::Signal;
 use tokio::signal::windows::{self, CtrlBreak, CtrlC, CtrlClose, CtrlShutdown};
 
 pub const IS_LINUX: bool = false;

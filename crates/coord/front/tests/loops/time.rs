@@ -10,10 +10,7 @@ use std::{
 };
 
 use esker_coord_runtime::SimulatedProcess;
-use esker_db_api::{
-    BoxFuture,
-    internal::{SimulatedTime, seed_random, simulate},
-};
+use esker_db_api::{BoxFuture, SimulatedTime, seed_random, simulate};
 use futures_util::FutureExt as _;
 use tokio::{runtime::Builder, task::LocalSet, time};
 

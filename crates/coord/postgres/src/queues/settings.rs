@@ -10,7 +10,7 @@ use esker_coord_api::{
     Controls, Gate, Name, Owners, QueueSettings, Rate, ScheduleOptions, SettingOwners, SettingsEdit,
     channels, settings_from_options, settings_to_options,
 };
-use esker_db_postgres::{Database, internal::begin_short_waiting};
+use esker_db_postgres::{Database, begin_short_waiting};
 use tokio_postgres::{Row, types::Type};
 
 use crate::Error;

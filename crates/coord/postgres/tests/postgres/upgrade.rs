@@ -2,7 +2,7 @@
 
 use esker_coord_postgres::{Options, PostgresEngine, SCHEMA};
 use esker_coord_runtime::{Clock, DeadPage, JobState, QueueOptions, Store};
-use esker_db_postgres::internal::Migrator;
+use esker_db_postgres::Migrator;
 use tokio_postgres::{Client, error::SqlState};
 
 use crate::support::Database;

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{Backoff, internal::Instant, sleep};
+use esker_db_api::{Backoff, Instant, sleep};
 use futures_util::{FutureExt as _, select_biased};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;

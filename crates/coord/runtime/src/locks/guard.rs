@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{Backoff, internal::random};
+use esker_db_api::{Backoff, random};
 use tokio::{runtime::Handle, sync::oneshot, task::AbortHandle};
 use tokio_util::sync::CancellationToken;
 

@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{Backoff, LONGEST_SLEEP, internal::Instant, sleep};
+use esker_db_api::{Backoff, Instant, LONGEST_SLEEP, sleep};
 use futures_util::{FutureExt as _, future::Shared, select_biased};
 
 use crate::{BoxFuture, Error, Outcome, Result, wakes::change_signal::ChangeReceiver};
@@ -291,7 +291,7 @@ async fn sleep_until(moment: Instant) {
 mod tests {
     use std::{cell::Cell, future::ready, time};
 
-    use esker_db_api::internal::{SimulatedTime, simulate};
+    use esker_db_api::{SimulatedTime, simulate};
     use futures_util::future::Either;
 
     use super::*;

@@ -8,10 +8,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{
-    LONGEST_SLEEP,
-    internal::{Instant, random},
-};
+use esker_db_api::{Instant, LONGEST_SLEEP, random};
 
 use super::lease::Lease;
 use crate::{Engine, Error, Name, Result, positive, renewable};

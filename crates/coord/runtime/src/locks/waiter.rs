@@ -17,10 +17,7 @@
 
 use std::{pin::pin, time::Duration};
 
-use esker_db_api::{
-    internal::{Instant, random},
-    sleep,
-};
+use esker_db_api::{Instant, random, sleep};
 use futures_util::{FutureExt as _, select_biased};
 use tokio::runtime::Handle;
 

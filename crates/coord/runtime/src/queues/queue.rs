@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_api::internal::{Instant, random};
+use esker_db_api::{Instant, random};
 use serde::de::DeserializeOwned;
 
 use crate::{

@@ -9,11 +9,7 @@
 
 use std::{convert::Infallible, pin::pin, process, time::Duration};
 
-use esker_db_api::{
-    Backoff,
-    internal::{Instant, random},
-    sleep,
-};
+use esker_db_api::{Backoff, Instant, random, sleep};
 use futures_util::{FutureExt as _, select_biased};
 use tokio_util::sync::CancellationToken;
 

@@ -31,7 +31,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{Backoff, Outcome, internal::Instant, sleep};
+use esker_db_api::{Backoff, Instant, Outcome, sleep};
 use futures_util::future::{Either, select};
 use serde::Serialize;
 use serde_json::value::RawValue;

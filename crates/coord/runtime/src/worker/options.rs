@@ -2,7 +2,7 @@
 
 use std::{process, time::Duration};
 
-use esker_db_api::internal::random;
+use esker_db_api::random;
 
 use crate::{Error, LocalName, Result};
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{RESERVED, internal::random, sleep};
+use esker_db_api::{RESERVED, random, sleep};
 use futures_util::{
     FutureExt as _,
     future::{Shared, pending, select},

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::internal::Instant;
+use esker_db_api::Instant;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{Claim, JobHandle, Name, Result};

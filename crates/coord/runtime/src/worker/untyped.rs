@@ -1,6 +1,6 @@
 //! The methods of `Store` and `Queue` that run jobs with one untyped handler (CQ-07, CQ-18).
 
-use esker_db_api::internal::Instant;
+use esker_db_api::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{

@@ -3,7 +3,7 @@
 use std::future::pending;
 
 use esker_coord_runtime::{Attempt, JobError, Task};
-use esker_db_api::internal::random;
+use esker_db_api::random;
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 

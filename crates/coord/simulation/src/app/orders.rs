@@ -3,7 +3,7 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use esker_coord_runtime::{JobContext, JobError, QueueOptions, Task, WorkflowContext, engine, sleep};
-use esker_db_api::internal::random;
+use esker_db_api::random;
 use serde::{Deserialize, Serialize};
 
 use super::{App, Chore, Release};

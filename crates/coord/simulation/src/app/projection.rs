@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_coord_runtime::{BatchContext, ConsumerOptions, JobError, Result, Trim, Worker, prepare_trim};
-use esker_db_api::internal::random;
+use esker_db_api::random;
 
 use super::{App, RecordOnDrop};
 use crate::history::Event;

@@ -1,7 +1,7 @@
 //! The client's part in a history with a consumer: it publishes, and in the end skips the events that always fail.
 
 use esker_coord_runtime::{Result, Store, slowest_consumers};
-use esker_db_api::internal::Instant;
+use esker_db_api::Instant;
 
 use super::Scenario;
 use crate::{

@@ -26,7 +26,7 @@ use esker_coord_api::{
     BoxFuture, Cell, LaggingCounter, Name, ObjectKind, PAGE_BYTES, PAGE_ROWS, Result, Row, Table, Tables,
     channels,
 };
-use esker_db_sqlite::internal::jump;
+use esker_db_sqlite::jump;
 use rusqlite::{
     Connection, OptionalExtension, Statement,
     types::{Null, ValueRef},

@@ -7,7 +7,7 @@ use std::{
 
 use esker_coord_runtime::{Clock, NewJob, Repeat, Start};
 use esker_coord_sqlite::{Error, Settings, rusqlite::Connection};
-use esker_db_sqlite::internal::write_alone;
+use esker_db_sqlite::write_alone;
 
 use crate::support::{Fixture, engine};
 

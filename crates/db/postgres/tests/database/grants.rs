@@ -1,6 +1,6 @@
 //! The rights that `esker migrate --grant` gives a role (DB-36, DB-37).
 
-use esker_db_postgres::{Database, Error, Options, internal::Migrator};
+use esker_db_postgres::{Database, Error, Migrator, Options};
 use esker_testing::postgres::Server;
 
 use crate::support::NOTES;

@@ -3,11 +3,10 @@
 use std::time::{Duration, Instant};
 
 use esker_db_postgres::{
-    Channel, Database, HeldTransaction, Options, Outcome, Parameter,
-    internal::{
-        TransactionMode, begin_short_waiting, begin_with_queries, hold_longer, patience, was_too_slow,
-    },
+    Channel, Database, HeldTransaction, Options, Outcome, Parameter, TransactionMode, begin_short_waiting,
+    begin_with_queries, hold_longer, patience,
     tokio_postgres::{Client, Row, types::Type},
+    was_too_slow,
 };
 use esker_testing::{
     poll_while,

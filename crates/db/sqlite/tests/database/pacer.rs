@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::internal::since_epoch;
+use esker_db_api::since_epoch;
 use esker_db_sqlite::{Database, Error, Options};
 use esker_testing::poll_while;
 

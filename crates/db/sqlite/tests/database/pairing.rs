@@ -9,8 +9,8 @@ use std::{
 
 use esker_db_sqlite::{
     Database, Error, Options,
-    internal::with_suffix,
     rusqlite::{Connection, MAIN_DB},
+    with_suffix,
 };
 use esker_testing::poll_while;
 

@@ -17,9 +17,9 @@ use std::{
 };
 
 use esker_db_sqlite::{
-    Database, Error, Options, Synchronous, block_on,
-    internal::{note_path, store_files},
+    Database, Error, Options, Synchronous, block_on, note_path,
     rusqlite::{self, Connection},
+    store_files,
 };
 use esker_testing::{histories::seeds, random::Random, thorough::sample};
 

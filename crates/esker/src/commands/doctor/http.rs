@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, bail};
-use esker_external::internal::{ConnectError, Connection, Connector, send};
+use esker_external::{ConnectError, Connection, Connector, send};
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper::{Request, StatusCode};
 use serde_json::Value;

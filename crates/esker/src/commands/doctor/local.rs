@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use esker_external::internal::Connector;
+use esker_external::Connector;
 use serde_json::Value;
 
 use super::{Check, Finding, Status, http::Server};

@@ -1,6 +1,6 @@
 //! Checks the proxy for outgoing connections (RELAY-91).
 
-use esker_external::internal::Connector;
+use esker_external::Connector;
 
 use super::{Check, Finding, http::in_time};
 use crate::{config::Config, outbound};

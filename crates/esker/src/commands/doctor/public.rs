@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use esker_external::internal::ConnectError;
+use esker_external::ConnectError;
 use serde_json::Value;
 
 use super::{

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use esker_db_postgres::{Error as DatabaseError, HeldTransaction, internal::hold_longer};
+use esker_db_postgres::{Error as DatabaseError, HeldTransaction, hold_longer};
 use esker_events_api::{
     BoxFuture, Error, Outcome, Progress, Reason,
     turn::{Begun, EngineTurn, Lent, lent},

@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-use esker_db_postgres::{Call, Database, Error, HeldTransaction, internal::TransactionMode};
+use esker_db_postgres::{Call, Database, Error, HeldTransaction, TransactionMode};
 use esker_events_api::{
     BatchFacts, Decision, Outcome, Refused,
     audience::{Assignment, PendingMoves},

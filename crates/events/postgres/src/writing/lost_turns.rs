@@ -16,7 +16,7 @@ use std::{
     time::Instant,
 };
 
-use esker_db_postgres::{Error, Outcome, internal::patience};
+use esker_db_postgres::{Error, Outcome, patience};
 use tokio::sync::MutexGuard;
 use tokio_postgres::types::Type;
 

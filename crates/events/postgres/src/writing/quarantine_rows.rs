@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use esker_db_postgres::{Error, internal::TransactionMode};
+use esker_db_postgres::{Error, TransactionMode};
 use esker_events_api::{
     Address, Outcome, Progress, Reason,
     quarantine::{self, Destination, Held, address_key},

@@ -7,10 +7,7 @@
 
 use std::time::Instant;
 
-use esker_db_postgres::{
-    Error,
-    internal::{TransactionMode, was_too_slow},
-};
+use esker_db_postgres::{Error, TransactionMode, was_too_slow};
 
 use super::Writer;
 

@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use esker_db_sqlite::{
-    Database, Error, Snapshot,
-    internal::{HISTORY, WAKES},
-    rusqlite::Connection,
-};
+use esker_db_sqlite::{Database, Error, HISTORY, Snapshot, WAKES, rusqlite::Connection};
 use esker_events_api::{CheckReport, Part, Reporter, check::found};
 
 use crate::SCHEMA;

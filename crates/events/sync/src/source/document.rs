@@ -4,7 +4,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use esker_events_api::BoxFuture;
-use esker_external::internal::{Connector, send};
+use esker_external::{Connector, send};
 use serde_json::Value;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::http::{Request, Uri, header::ACCEPT};

@@ -10,7 +10,7 @@ mod error;
 use std::{fmt, io, ops::Range, time::Duration};
 
 use bytes::Bytes;
-use esker_external::internal::{HttpClient, HttpError, RequestBody, ResponseBody, Retries};
+use esker_external::{HttpClient, HttpError, RequestBody, ResponseBody, Retries};
 use futures_util::{StreamExt as _, stream};
 use hyper::{
     Request, Response,

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use esker_external::internal::{Connector, HttpClient, RetryPolicy};
+use esker_external::{Connector, HttpClient, RetryPolicy};
 use esker_testing::{fault_proxy::Fault, mock_bucket::MockBucket};
 use futures_util::{TryStreamExt as _, future::join_all};
 use tempfile::TempDir;

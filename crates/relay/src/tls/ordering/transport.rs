@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use esker_db_api::{BoxFuture, Clock};
-use esker_external::internal::{ConnectError, HttpClient, HttpError, is_transient};
+use esker_external::{ConnectError, HttpClient, HttpError, is_transient};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, header::DATE};
 use instant_acme::{BodyWrapper, BytesResponse, Error, Problem};

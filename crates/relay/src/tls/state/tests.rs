@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use esker_events_api::Options;
 use esker_events_memory::MemoryStore;
-use esker_external::internal::Connector;
+use esker_external::Connector;
 use serde_json::json;
 use tokio::time::sleep;
 

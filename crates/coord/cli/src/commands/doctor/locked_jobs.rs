@@ -3,7 +3,7 @@
 //! A worker *claims* a job until its visibility timeout, after which another worker may take it. But if the handler has
 //! written the job's row in a transaction that is still open, the row stays locked, and no worker can claim it.
 
-use esker_db_postgres::{Database, Error, internal::is_behind_pooler, tokio_postgres::error::SqlState};
+use esker_db_postgres::{Database, Error, is_behind_pooler, tokio_postgres::error::SqlState};
 
 use super::{Check, Finding};
 

@@ -11,8 +11,7 @@ use std::{
 use esker_coord::{Store, postgres::PostgresEngine};
 use esker_coord_runtime::{HeldSnapshot, old_snapshot};
 use esker_db_postgres::{
-    Database, Error, Options, WakeMode,
-    internal::{MIGRATE_ADVICE, check_standbys, grant_advice},
+    Database, Error, MIGRATE_ADVICE, Options, WakeMode, check_standbys, grant_advice,
     tokio_postgres::{error::SqlState, types::Type},
 };
 use tokio::time::timeout;

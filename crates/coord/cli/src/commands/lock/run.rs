@@ -14,8 +14,8 @@ use std::{
 use anyhow::Context as _;
 use esker_coord::{Lock, LockGuard, Name, Store};
 use esker_coord_runtime::{GuardRequest, inspect_without_streams, with_sources};
-use esker_db_api::internal::parse_seconds;
-use esker_external::internal::{Program, Scope, Signal, exit_code};
+use esker_db_api::parse_seconds;
+use esker_external::{Program, Scope, Signal, exit_code};
 use tokio::{
     process::Command,
     time::{Instant, timeout_at},

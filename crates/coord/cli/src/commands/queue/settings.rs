@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use esker_coord::{QueueSettings, Rate, SettingsChange, Store};
 use esker_coord_runtime::override_warnings;
-use esker_db_api::internal::parse_duration;
+use esker_db_api::parse_duration;
 use serde_json::json;
 
 use super::ensure_queue_exists;

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use esker_db_api::internal::{Instant, since_epoch};
+use esker_db_api::{Instant, since_epoch};
 
 use crate::sleep;
 

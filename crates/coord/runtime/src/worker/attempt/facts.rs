@@ -2,7 +2,7 @@
 
 use std::{sync::OnceLock, time::Duration};
 
-use esker_db_api::internal::Instant;
+use esker_db_api::Instant;
 
 use super::Attempt;
 use crate::{Job, worker::error::JobFailure};

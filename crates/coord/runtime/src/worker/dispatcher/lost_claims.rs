@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{Backoff, internal::Instant, sleep};
+use esker_db_api::{Backoff, Instant, sleep};
 use futures_util::future::{Either, select, try_join_all};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;

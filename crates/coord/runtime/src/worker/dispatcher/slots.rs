@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{internal::Instant, sleep};
+use esker_db_api::{Instant, sleep};
 use tokio::sync::mpsc;
 
 use crate::{

@@ -31,11 +31,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{
-    RECONNECTED,
-    internal::{Instant, random},
-    sleep,
-};
+use esker_db_api::{Instant, RECONNECTED, random, sleep};
 use futures_util::{FutureExt as _, StreamExt as _, future::try_join_all};
 
 use super::alarms::Wakes;

@@ -22,7 +22,7 @@
 
 use std::time::Duration;
 
-use esker_db_api::internal::Instant;
+use esker_db_api::Instant;
 
 use super::{
     probes::{Departure, Probe},

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::internal::Instant;
+use esker_db_api::Instant;
 
 use super::unreached::MissedStep;
 use crate::Name;

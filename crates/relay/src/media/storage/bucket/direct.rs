@@ -6,7 +6,7 @@
 use std::{io, mem};
 
 use bytes::Bytes;
-use esker_external::internal::RequestBody;
+use esker_external::RequestBody;
 use futures_util::{StreamExt as _, stream};
 use hyper::header::CONTENT_LENGTH;
 use tokio::{sync::mpsc, task::JoinSet};

@@ -3,7 +3,7 @@
 use std::{io, ops::Range};
 
 use bytes::Bytes;
-use esker_external::internal::{ResponseBody, Retries};
+use esker_external::{ResponseBody, Retries};
 use futures_util::{StreamExt as _, stream};
 use hyper::StatusCode;
 

@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use esker_external::internal::{HttpError, ResponseBody, is_transient, requested_pause};
+use esker_external::{HttpError, ResponseBody, is_transient, requested_pause};
 use hyper::{Response, StatusCode};
 
 /// The most bytes that are read of an error's XML body.

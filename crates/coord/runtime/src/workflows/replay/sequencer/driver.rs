@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{internal::Instant, sleep};
+use esker_db_api::{Instant, sleep};
 use futures_util::{FutureExt as _, task::AtomicWaker};
 use tokio::sync::Semaphore;
 
