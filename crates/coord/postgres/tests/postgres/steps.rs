@@ -66,7 +66,7 @@ async fn cp_08_concurrent_runs_share_their_statements() {
     let steps: Vec<_> = loads
         .await
         .into_iter()
-        .map(|steps| steps.unwrap().len())
+        .map(|steps| steps.unwrap().map_or(0, |steps| steps.len()))
         .collect();
     assert_eq!(steps, [1, 1, 0, 0, 0, 0, 0]);
     assert!(stats(&store).batches - before <= 3);
