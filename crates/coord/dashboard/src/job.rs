@@ -177,7 +177,7 @@ pub(crate) fn job_button(details: &JobDetails) -> Markup {
     match details.list() {
         JobList::Done => html! {},
         JobList::In(Phase::Dead) => button("Retry", "retry_or_ask", queue, Some(id)),
-        _ => html! { a href=(link(queue, &[("job", &id), ("ask", &"cancel")])) { "Cancel…" } },
+        JobList::In(_) => html! { a href=(link(queue, &[("job", &id), ("ask", &"cancel")])) { "Cancel…" } },
     }
 }
 

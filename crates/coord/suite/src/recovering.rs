@@ -388,8 +388,10 @@ pub async fn ci_21_a_hundred_refused_jobs_of_each_queue_are_read(world: World) {
 }
 
 pub async fn cp_11_a_valid_claim_can_begin_to_count_attempts_per_step(world: World) {
-    let mut per_step = JobExtras::default();
-    per_step.attempts_per_step = true;
+    let per_step = JobExtras {
+        attempts_per_step: true,
+        ..JobExtras::default()
+    };
 
     let jobs = world.queue_with("q", options(10, 2));
     for (new, token, state) in [

@@ -30,7 +30,7 @@ impl LockEngine for MemoryEngine {
         self.write(|state, now, wakes| {
             state
                 .locks
-                .cancel_request(&name, waiter, holder.as_ref(), now, wakes)
+                .cancel_request(&name, waiter, holder.as_ref(), now, wakes);
         })
     }
 

@@ -112,22 +112,25 @@ impl Jobs {
     pub(crate) fn details(&self, queue: &Name, id: i64, now: i64) -> Option<JobDetails> {
         let row = self.stored(id).filter(|row| row.job.queue == *queue)?;
 
-        let mut facts = JobFacts::default();
-        facts.now = now;
-        facts.done_at = self.done.get(&id).map(|(_, done_at)| *done_at);
-        facts.unique_key = row
-            .unique
-            .clone()
-            .or(row.former_unique.clone())
-            .map(|(key, _)| key);
-        (facts.serial_key, facts.serial_limit) = row.serial.clone().unzip();
-        facts.options = Some(row.extras.clone());
-        // A journal is a stream that records the state changes of a queue's jobs.
-        facts.in_journal = row.in_journal && facts.done_at.is_none();
-        facts.sleeps_on.clone_from(&row.sleeps_on);
-        facts.progress.clone_from(&row.progress);
-        // `crash` is set if the job's previous run ended in a crash.
-        facts.crash = row.crash.filter(|_| row.job.state != JobState::Dead);
+        let done_at = self.done.get(&id).map(|(_, done_at)| *done_at);
+        let (serial_key, serial_limit) = row.serial.clone().unzip();
+        let mut facts = JobFacts {
+            now,
+            done_at,
+            unique_key: row
+                .unique
+                .clone()
+                .or(row.former_unique.clone())
+                .map(|(key, _)| key),
+            serial_key,
+            serial_limit,
+            options: Some(row.extras.clone()),
+            in_journal: row.in_journal && done_at.is_none(),
+            sleeps_on: row.sleeps_on.clone(),
+            progress: row.progress.clone(),
+            crash: row.crash.filter(|_| row.job.state != JobState::Dead),
+            ..JobFacts::default()
+        };
 
         // If the job lacks a slot, name up to ten jobs that have one. `behind_key` has the ids of the jobs that wait
         // for a slot of their serial key, and `behind_tenant` of those that wait for a slot of their tenant.
@@ -150,11 +153,11 @@ impl Jobs {
 
         // The parent is the job whose step has started this one.
         facts.parent = self.steps.parent(id).and_then(|(job, step)| {
-            let mut parent = Parent::default();
-            parent.queue = self.queue_of(*job)?.to_string();
-            parent.id = *job;
-            parent.step.clone_from(step);
-            Some(parent)
+            Some(Parent {
+                queue: self.queue_of(*job)?.to_string(),
+                id: *job,
+                step: step.clone(),
+            })
         });
         Some(JobDetails::new(row.job.clone(), facts))
     }
@@ -226,12 +229,14 @@ impl Jobs {
             .values()
             .rev()
             .chain(self.done.values().rev().map(|(row, _)| row));
-        let mut found = FoundJobs::default();
-        found.jobs = rows
+        let jobs = rows
             .filter(is_found)
             .take(MAX_FOUND)
             .map(|row| (row.job.queue.to_string(), row.job.id))
             .collect();
-        found
+        FoundJobs {
+            jobs,
+            ..FoundJobs::default()
+        }
     }
 }

@@ -97,8 +97,10 @@ pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
 
 /// Reads a row of [`GATES`].
 fn read(row: &Row) -> Gate {
-    let mut gate = Gate::default();
-    gate.settings = settings_from_options(row.get(10));
+    let mut gate = Gate {
+        settings: settings_from_options(row.get(10)),
+        ..Gate::default()
+    };
 
     let settings = &mut gate.settings;
     settings.paused = row.get(1);

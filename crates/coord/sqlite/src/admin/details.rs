@@ -167,7 +167,7 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
         }
         JobList::In(Phase::Running) => read(RUNNING, &[id])?,
         JobList::In(_) => read(ALL_DEAD, &[id])?,
-        _ => read(ALL_DONE, &[id])?,
+        JobList::Done => read(ALL_DONE, &[id])?,
     };
     Ok(JobScan::of(list, entries, now))
 }

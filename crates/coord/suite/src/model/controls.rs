@@ -201,8 +201,10 @@ async fn run(
             told(ending.await?)
         }
         Act::CountAttemptsPerStep => {
-            let mut options = JobExtras::default();
-            options.attempts_per_step = true;
+            let options = JobExtras {
+                attempts_per_step: true,
+                ..JobExtras::default()
+            };
             engine.add_options(queue.clone(), claim.clone(), options).await?;
             StepReply::Stored(None)
         }
