@@ -25,8 +25,8 @@
 //!
 //! # Code map
 //!
-//! Each subject, such as queues or streams, has a folder with the same name as in `esker-coord-api`. The top-level
-//! `engine.rs` implements the public trait `Engine`, and a folder's `engine.rs` the subject's internal methods.
+//! Each subject, such as queues or streams, has a folder with the same name as in `esker-coord-api`. Its
+//! `engine.rs` implements the subject's trait.
 //!
 //! A *claim* is a worker's temporary hold on a job. *Effects* are the jobs, events and notifications that commit with a
 //! transaction. Jobs with the same *serial key* run in order. A *journal* is a stream of a queue's state changes.

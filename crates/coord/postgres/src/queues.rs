@@ -324,8 +324,6 @@ pub(crate) async fn set_attempts(
     Ok(())
 }
 
-/// Merging in SQL keeps the options that only a newer version knows. Workers of 0.1.3 call a function in
-/// `workflows/steps.sql` instead, which must stay for them.
 const ADD_OPTIONS: &str = "UPDATE {schema}.jobs SET options = coalesce(options, '{}')::jsonb || $6::jsonb \
     WHERE queue = $2 AND id = $3 AND token = $4 AND worker = $5 AND claim_expires_at >= {schema}.clock($1) \
         AND (options IS NULL OR options::jsonb || $6::jsonb <> options::jsonb)";

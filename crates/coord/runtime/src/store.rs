@@ -80,7 +80,7 @@ impl Store {
     }
 
     /// Continues a transaction that another component, such as the event store, has begun on the same database handle.
-    /// Returns `None` if `held` belongs to another handle. See [`Engine::continue_held`].
+    /// Returns `None` if `held` belongs to another handle. See [`continue_held`](crate::TransactionEngine::continue_held).
     #[doc(hidden)]
     pub fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Transaction> {
         self.0.continue_held(held).map(Transaction::new)

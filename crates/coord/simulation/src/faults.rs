@@ -1,6 +1,6 @@
 //! A layer around an engine that delays its calls, fails them and loses their answers.
 //!
-//! It has all internal calls, so a worker on it runs the code that ships. `engine.rs` and `transaction.rs` pass each
+//! It has every call of an engine, so a worker on it runs the code that ships. `engine.rs` and `transaction.rs` pass each
 //! call through [`Layer::send`], and a source of [`Faults`] decides what happens to it.
 
 mod engine;

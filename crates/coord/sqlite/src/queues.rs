@@ -67,7 +67,6 @@ pub(crate) const MAKE_PENDING: &str = concat!(
      claim_expires_at = NULL, claimed_at = NULL, token = NULL, worker = NULL, crash = ?6 WHERE id = ?1"
 );
 const SET_ATTEMPTS: &str = "UPDATE esker_jobs SET attempts = ?2, state = ?3 WHERE id = ?1";
-/// Merging in SQL keeps the options that only a newer version knows.
 const ADD_OPTIONS: &str = "UPDATE esker_jobs SET options = json_patch(ifnull(options, '{}'), ?2) \
      WHERE id = ?1 AND json_patch(ifnull(options, '{}'), ?2) IS NOT json(options)";
 /// True if the job's handler has written a step. A signal (a value that was sent to the job) is stored as a step too,

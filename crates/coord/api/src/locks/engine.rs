@@ -1,6 +1,6 @@
-//! The internal calls of an engine for locks: the line in which waiters take turns (CL-05).
+//! The calls of an engine for locks: the line in which waiters take turns (CL-05).
 //!
-//! The line only decides who may try. The lock itself is taken as by [`try_lock`](crate::Engine::try_lock), so a wrong
+//! The line only decides who may try. The lock itself is taken as by [`try_lock`](crate::LockEngine::try_lock), so a wrong
 //! line can delay a waiter, but cannot give a lock two holders.
 //!
 //! Each waiter has a ticket, one higher than the highest in its line. It is *present* until its entry expires or it

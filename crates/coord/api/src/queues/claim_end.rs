@@ -8,19 +8,19 @@ use serde::Deserialize;
 /// The next state of a claimed job that is not done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClaimEnd {
-    /// The attempt has failed, and the job is retried if it has attempts left. See
-    /// [`Engine::retry`](crate::Engine::retry).
+    /// The attempt has failed, and the job is pending again. If no attempt is left, it is dead, with this error or
+    /// [`MAX_ATTEMPTS`](crate::last_error::MAX_ATTEMPTS) (CQ-03).
     Retry {
         /// The job's new last error.
         error: Option<String>,
         /// The seconds until the next attempt.
         delay: i64,
     },
-    /// The job becomes dead, with this error. See [`Engine::fail`](crate::Engine::fail).
+    /// The job becomes dead, with this error or [`FAILED`](crate::last_error::FAILED) (CQ-03).
     Fail(Option<String>),
-    /// The job is pending at once, and the attempt does not count. See [`Engine::release`](crate::Engine::release).
+    /// The job is pending at its old `run_at`, and the attempt does not count.
     Release,
-    /// Like `Release`, but after this many seconds. See [`Engine::snooze`](crate::Engine::snooze).
+    /// Like `Release`, but after this many seconds (CQ-15).
     Snooze(i64),
     /// A snooze with an error: the worker cannot run the job (WORK-27), or its shared process has died (CJ-47).
     Decline {
@@ -42,7 +42,7 @@ pub enum Crash {
 }
 
 impl Crash {
-    /// Reads the text that a database stores. Returns `None` for one that only a newer version knows.
+    /// Reads the text that a database stores. Returns `None` for any other.
     pub fn named(text: &str) -> Option<Self> {
         [Self::Process, Self::Worker]
             .into_iter()

@@ -37,7 +37,7 @@ pub enum QueuePoll {
 }
 
 impl QueuePoll {
-    /// Combines the result of [`Engine::next_work`](crate::Engine::next_work) with the highest priority of a ready job, if that is known.
+    /// Combines the time of the next claim or death with the highest priority of a ready job, if that is known.
     pub fn new(next_work: Option<NextTime>, priority: Option<i64>) -> Self {
         match next_work {
             Some(time) if time.wait.is_zero() => Self::Ready {
@@ -48,7 +48,7 @@ impl QueuePoll {
         }
     }
 
-    /// Returns the result of [`Engine::next_work`](crate::Engine::next_work).
+    /// Returns when the queue next has a job to claim or to mark as dead (CQ-07).
     pub fn next_work(self) -> Option<NextTime> {
         match self {
             Self::Ready { now, .. } => Some(NextTime::new(now, now)),

@@ -1,4 +1,4 @@
-//! Finding the job that has a key, with or without an enqueue (CJ-40, CJ-41).
+//! The keys that name one job of a queue (CJ-40, CJ-41).
 //!
 //! Both kinds of keys deduplicate jobs. Only one job of a queue holds a *unique key* at a time. An *idempotency key* is
 //! remembered even after its job is done. An enqueue that finds its key taken, and stores no job, is a *repeat*.

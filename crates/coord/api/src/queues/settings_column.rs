@@ -8,7 +8,7 @@ use crate::QueueSettings;
 const SEARCHED_SETTINGS: [&str; 5] = ["paused", "concurrency", "rate", "fair", "isolate"];
 
 /// Encodes a queue's column `options`: the settings that have no column of their own. `earlier` is the column's
-/// previous text, whose unknown entries are kept, because a newer version may have written them.
+/// previous text, whose other entries, such as the settings' owners, are kept.
 pub fn settings_to_options(settings: &QueueSettings, earlier: Option<&str>) -> Option<String> {
     let mut options: Map<String, Value> = earlier
         .and_then(|json| serde_json::from_str(json).ok())

@@ -110,7 +110,7 @@ pub enum SavedOffset {
 }
 
 impl SavedOffset {
-    /// Returns the range of lower offsets. Pass it to [`Engine::save_offset`] so that a saved offset never
+    /// Returns the range of lower offsets. Pass it to [`save_offset`](crate::StreamEngine::save_offset) so that a saved offset never
     /// decreases.
     pub fn below(offset: i64) -> RangeInclusive<i64> {
         0..=offset.saturating_sub(1)

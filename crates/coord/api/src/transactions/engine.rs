@@ -27,7 +27,7 @@ pub trait EngineEffects: Send {
     /// Stores jobs, which become visible with the commit, and returns their ids, in order.
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>>;
 
-    /// Like [`Engine::ack`]. No other worker gets the jobs unless the transaction is rolled back.
+    /// Like [`ack`](crate::QueueEngine::ack). No other worker gets the jobs unless the transaction is rolled back.
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>>;
 
     /// Appends events, in order, and returns their offsets. Other publishers to the stream block until the
@@ -41,7 +41,7 @@ pub trait EngineEffects: Send {
     /// Wakes the listeners of a channel after the commit (CW-01).
     fn notify(&mut self, channel: Name, payload: Payload) -> BoxFuture<'_, Result<()>>;
 
-    /// Like [`Engine::save_offset`]. The newest offset includes the transaction's own events.
+    /// Like [`save_offset`](crate::StreamEngine::save_offset). The newest offset includes the transaction's own events.
     fn save_offset(
         &mut self,
         stream: Name,
@@ -50,17 +50,17 @@ pub trait EngineEffects: Send {
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>>;
 
-    /// Like [`Engine::get_offset`], but sees the transaction's own writes.
+    /// Like [`get_offset`](crate::StreamEngine::get_offset), but sees the transaction's own writes.
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>>;
 
-    /// Like [`Engine::get_job`], but sees the transaction's own writes.
+    /// Like [`get_job`](crate::QueueEngine::get_job), but sees the transaction's own writes.
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>>;
 
-    /// Like [`Engine::read`], but sees the transaction's own writes.
+    /// Like [`read`](crate::StreamEngine::read), but sees the transaction's own writes.
     fn read(&mut self, stream: Name, from: ReadFrom, limit: usize)
     -> BoxFuture<'_, Result<Vec<StreamEvent>>>;
 
-    /// Like [`Engine::step`]. Other calls that write the step wait until the transaction ends.
+    /// Like [`step`](crate::WorkflowEngine::step). Other calls that write the step wait until the transaction ends.
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>>;
 }
 

@@ -1,4 +1,4 @@
-//! The internal calls of an engine for a worker's registration and maintenance.
+//! The calls of an engine for a worker's registration and maintenance.
 //!
 //! An *engine* implements the store on one kind of database. The *registry* lists the live workers for operators. An
 //! entry is *stale* if its worker has not renewed it in time.

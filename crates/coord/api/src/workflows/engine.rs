@@ -8,8 +8,7 @@ pub trait WorkflowEngine: Send + Sync {
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>>;
 
     /// Returns the steps whose names come after `after`, ordered by name, within a [`Budget`](crate::Budget).
-    /// Returns `None`
-    /// if the job is gone, so that a run does not mistake a cancelled job for one without steps (CP-01).
+    /// Returns `None` if the job is gone, so that a run does not mistake a cancelled job for one without steps (CP-01).
     fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Option<Vec<Step>>>>;
 
     /// Returns up to `limit` children of a step whose ids are above `after`, ordered by id (CP-12). The page may be

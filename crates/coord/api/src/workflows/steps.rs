@@ -257,7 +257,7 @@ impl Joined {
     }
 }
 
-/// An operation on a step, for [`Engine::step`](crate::Engine::step). One that carries an invalid claim is
+/// An operation on a step, for [`step`](crate::WorkflowEngine::step). One that carries an invalid claim is
 /// [`Refused`](StepReply::Refused).
 ///
 /// The replies below are variants of `StepReply`. A signal can be stored in two ways: `Signal` is for a name that gets

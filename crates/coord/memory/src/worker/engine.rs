@@ -1,4 +1,4 @@
-//! The engine's internal calls for a worker's registration and maintenance.
+//! The engine's calls for a worker's registration and maintenance.
 //!
 //! A queue's *activity* is its counts of runs per minute. To *prune* a queue is to delete what is past its retention,
 //! including old entries of its *journal*, the stream of its jobs' state changes.

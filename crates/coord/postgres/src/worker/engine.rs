@@ -1,4 +1,4 @@
-//! The engine's internal calls for a worker's registration and maintenance.
+//! The engine's calls for a worker's registration and maintenance.
 //!
 //! Each method forwards to `presence` (the registry of live workers) or to `maintenance` (retention and statistics).
 //! `PostgresEngine::run` lets the operation continue if its future is dropped.

@@ -19,7 +19,7 @@ use super::{jobs::find_or_add_queue, state::state};
 use crate::{Error, Savepoint};
 
 pub(crate) const FIND: &str = "SELECT gate FROM esker_queue_settings WHERE queue_id = ?1";
-/// Patches the stored JSON, so that settings which only a newer version knows are kept.
+/// Patches the stored JSON, so that the settings' owners are kept.
 const STORE: &str = "INSERT INTO esker_queue_settings VALUES (?1, json_patch('{}', ?2)) ON CONFLICT DO UPDATE SET gate = json_patch(gate, ?2)";
 const ALL: &str = "SELECT gate, name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
 const PAUSED_SCHEDULES: &str = "SELECT name FROM esker_schedules WHERE paused";

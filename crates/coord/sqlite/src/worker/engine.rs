@@ -1,4 +1,4 @@
-//! The engine's internal calls for a worker's registration and maintenance.
+//! The engine's calls for a worker's registration and maintenance.
 //!
 //! `read_at` and `write_at` run a closure in a snapshot or in the next commit, and pass it the current time.
 //! `WorkerEngine` documents each method.
