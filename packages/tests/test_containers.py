@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from conftest import MAX_WAIT, until
-from test_manual import blocks, install
+from test_manual import GUIDES, blocks, install
 
 NAMESPACE = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
 
@@ -45,7 +45,7 @@ await app.work({ grace: 1 });
 
 
 def setting(name):
-    return re.search(rf"\b{name}: (.*)", "".join(blocks("deploying", "yaml")))[1]
+    return re.search(rf"\b{name}: (.*)", "".join(blocks(GUIDES / "deploying.md", "yaml")))[1]
 
 
 def python_command(world, code=PYTHON_APP):
@@ -78,7 +78,7 @@ def test_cj_36_a_worker_logs_its_grace_period_once_and_the_guide_allows_for_it(o
     assert worker.wait() == 0
 
     [(line, grace)] = re.findall(r"(stopping; .* grace=(\d+)s)", "\n".join(on_sqlite.read("stderr")))
-    assert f"INFO {line}\n" in blocks("deploying", "text")
+    assert f"INFO {line}\n" in blocks(GUIDES / "deploying.md", "text")
     for name in ("stop_grace_period", "terminationGracePeriodSeconds"):
         assert int(setting(name).removesuffix("s")) >= int(grace) + CLEANUP
 

@@ -92,7 +92,7 @@ class Observer:
         return {name: count for name, count in self.metrics().items() if name in STATES}
 
     def logged_failures(self) -> list[tuple[int, str]]:
-        pattern = r"(WARN|ERROR).*failures: .* job=(\d+)" if self.is_rust else r"^(WARN|ERROR)\w* job (\d+) of"
+        pattern = r"(WARN|ERROR).*outcomes: .* job=(\d+)" if self.is_rust else r"^(WARN|ERROR)\w* job (\d+) of"
         found = re.findall(pattern, "\n".join(self.world.read("stderr")), re.MULTILINE)
         return sorted((int(job), "dead" if level == "ERROR" else "retried") for level, job in found)
 

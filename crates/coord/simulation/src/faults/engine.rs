@@ -316,8 +316,17 @@ impl TransactionEngine for FaultyEngine {
     }
 }
 
+macro_rules! bypass {
+    ($($call:ident($($argument:ident: $type:ty),*) -> $value:ty;)*) => {$(
+        fn $call(&self, $($argument: $type),*) -> BoxFuture<'_, Result<$value>> {
+            engine(&self.store).$call($($argument),*)
+        }
+    )*};
+}
+
+// Slices meet no faults, because the history needs the count of each trim.
 impl SliceEngine for FaultyEngine {
-    forward! {
+    bypass! {
         select_jobs(queue: Name, action: BulkAction) -> (Vec<i64>, i64);
         job_sizes(action: BulkAction, ids: Vec<i64>) -> Vec<ItemSize>;
         change_jobs(slice: JobSlice) -> SliceCounts;
