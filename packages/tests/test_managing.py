@@ -242,3 +242,16 @@ def test_work_42_a_payload_that_python_cannot_read_hides_no_failure(on_sqlite, p
         jobs.run_ready()
         assert (job.status().state, job.status().payload, task.jobs("dead")[0].payload) == ("dead", None, None)
     assert [(failure.dead, failure.payload) for failure in failures] == [(True, None)]
+
+
+def test_cj_62_a_start_overrides_the_other_start_of_its_task(world):
+    world.app.migrate()
+    delayed, timed = world.app.queue("delayed", delay=60), world.app.queue("timed", run_at=4_000_000_000)
+
+    delayed.using(run_at=5_000_000_000).enqueue()
+    delayed.using(priority=1).enqueue()
+    timed.using(delay=30).enqueue()
+
+    overridden, kept = delayed.jobs("scheduled")
+    assert (overridden.run_at, kept.run_at - kept.created_at) == (5_000_000_000, 60)
+    assert [job.run_at - job.created_at for job in timed.jobs("scheduled")] == [30]

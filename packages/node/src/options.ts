@@ -102,6 +102,16 @@ export function translate(options: TaskOptions, forQueue = false): { job: Fields
 }
 
 /** The options of a workflow's step, with Esker's names. */
+/** `delay` and `run_at` both set the start, so either overrides both. */
+export function merged(defaults: Fields, given: Fields): Fields {
+  const options = { ...defaults };
+  if ('delay' in given || 'run_at' in given) {
+    delete options.delay;
+    delete options.run_at;
+  }
+  return Object.assign(options, given);
+}
+
 export function translateForStep({ failOnCrash, ...options }: StepOptions): Fields {
   const unknown = Object.keys(options).find((name) => name !== 'maxAttempts' && name !== 'backoffBase');
   if (unknown !== undefined) throw new TypeError(`a step has no option ${unknown}`);

@@ -3,7 +3,7 @@ import type { Channel } from './channel.js';
 import { currentRun } from './context.js';
 import { EskerError, JobFailed } from './errors.js';
 import { decodePayload, withPayload } from './json.js';
-import { type Fields, type JobOptions, booleanOption, translate } from './options.js';
+import { type Fields, type JobOptions, booleanOption, merged, translate } from './options.js';
 import * as sql from './sql.js';
 import { delay } from './timers.js';
 import { currentTraceparent } from './tracing.js';
@@ -131,7 +131,7 @@ export class Task<P, R> {
 
   /** @internal */
   optionsWith(more: JobOptions): Fields {
-    const options = { ...this.options, ...translate(more).job };
+    const options = merged(this.options, translate(more).job);
     const traceparent = currentTraceparent();
     if (traceparent) options.trace_context = traceparent;
     return options;

@@ -96,3 +96,15 @@ test('a test runs all ready jobs and moves the clock', async () => {
   await assert.rejects(wrong.result(), (error) => error instanceof JobFailed && /cannot be nested/.test(error.message));
   await jobs.close();
 });
+
+test('a start overrides the other start of its task (CJ-62)', async () => {
+  const runAt = new Date(5e12);
+  const [delayed, timed] = [app.queue('delayed start', { delay: 60 }), app.queue('timed start', { runAt })];
+  await delayed.enqueue({}, { runAt });
+  await delayed.enqueue({}, { priority: 1 });
+  await timed.enqueue({}, { delay: 30 });
+
+  const [overridden, kept] = await delayed.jobs('scheduled');
+  assert.deepEqual([overridden.runAt, kept.runAt - kept.createdAt], [runAt, 60_000]);
+  assert.deepEqual((await timed.jobs('scheduled')).map((job) => job.runAt - job.createdAt), [30_000]);
+});

@@ -112,6 +112,13 @@ def checked(options: Mapping[str, Any], known: Any) -> dict[str, Any]:
     return given
 
 
+def merged(defaults: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """`delay` and `run_at` both set the start, so either overrides both."""
+    start = {"delay", "run_at"}
+    overridden = start if start & given.keys() else set()
+    return {name: value for name, value in defaults.items() if name not in overridden} | dict(given)
+
+
 def refuse_constant_key(options: Mapping[str, Any], advice: str) -> None:
     """Checks options that apply to all jobs of a task."""
     if options.get("idempotency_key") is not None:

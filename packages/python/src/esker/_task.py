@@ -15,7 +15,7 @@ from . import _sql
 from ._arguments import Arguments
 from ._channel import Body, payload_of
 from ._errors import Error, JobFailed
-from ._options import Duration, JobOptions, RetryOn, TaskOptions, checked, plain
+from ._options import Duration, JobOptions, RetryOn, TaskOptions, checked, merged, plain
 from ._run import current, refuse_if_interrupted
 from ._tracing import traced
 
@@ -68,7 +68,7 @@ class Task(Generic[P, R_co]):
     def using(self, connection: Any = None, **options: Unpack[JobOptions]) -> Self:
         """The same task with more options. With a connection, its jobs commit with that connection's transaction."""
         task = copy.copy(self)
-        task._options = self._options | checked(options, JobOptions)
+        task._options = merged(self._options, checked(options, JobOptions))
         task._connection = self._connection if connection is None else connection
         return task
 

@@ -19,7 +19,7 @@ from .._channel import Body, Channel
 from .._consumers import ConsumerOptions
 from .._errors import Error, Fail
 from .._middleware import JobInfo
-from .._options import JobOptions, TaskOptions, checked, refuse_constant_key, to_json
+from .._options import JobOptions, TaskOptions, checked, merged, refuse_constant_key, to_json
 from .._run import current
 from .._tracing import traced
 from ._database import store_url, unsupported
@@ -126,15 +126,12 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         return next(owners, PACKAGES[0])
 
     def _job_options(self, task: Any) -> dict[str, Any]:
-        merged = self._options | options_of(task)
-        options = {name: value for name, value in merged.items() if name in JobOptions.__optional_keys__}
+        declared = merged(self._options, options_of(task))
+        options = {name: value for name, value in declared.items() if name in JobOptions.__optional_keys__}
         options["priority"] = task.priority
-        if merged.get("workflow"):
+        if declared.get("workflow"):
             options.setdefault("attempts_per_step", True)
-        if task.run_after:
-            options.pop("delay", None)
-            options["run_at"] = task.run_after.timestamp()
-        return options
+        return merged(options, {"run_at": task.run_after.timestamp()}) if task.run_after else options
 
     def _schedule(self, name: str) -> tuple[str, Body]:
         """The queue of a periodic task, and its schedule as the protocol has it."""
