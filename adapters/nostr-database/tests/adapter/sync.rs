@@ -17,7 +17,10 @@ pub(crate) async fn a_client_and_a_relay_synchronise_in_both_directions(database
         listen: ([127, 0, 0, 1], 0).into(),
         ..Config::default()
     };
-    let server = Server::builder().config(config).build(events.store().clone()).unwrap();
+    let server = Server::builder()
+        .config(config)
+        .build(events.store().clone())
+        .unwrap();
     let url = format!("ws://{}", server.local_addr());
     let relay = EskerDatabase::from(&events);
     let serving = tokio::spawn(server.run(future::pending()));
