@@ -1,6 +1,6 @@
 //! Options that are added to a claimed job.
 
-use esker_coord_runtime::{Claim, Engine as _, JobExtras, LocalName, Name, QueueEngine as _, QueueOptions};
+use esker_coord_runtime::{Claim, JobExtras, LocalName, Name, QueueEngine as _, QueueOptions};
 use esker_coord_suite::Shortcuts as _;
 
 use crate::support::{Database, engine};

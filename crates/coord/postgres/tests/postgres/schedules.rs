@@ -16,7 +16,6 @@ const NOW: i64 = 1_700_000_000;
 
 /// Fires until nothing is due. Returns the number of jobs of each transaction.
 async fn fire_all(store: &Store, lock: &Lock) -> Vec<u64> {
-    use esker_coord_runtime::Engine as _;
     let mut fired = Vec::new();
     loop {
         let name = Name::new(lock.name()).unwrap();

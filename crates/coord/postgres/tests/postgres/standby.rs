@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use esker_coord_postgres::Options;
 use esker_coord_runtime::{
-    Attempt, CancellationToken, Channel, Engine as _, NewJob, Queue, QueueOptions, Start, Store,
-    WakeEngine as _, WorkOptions,
+    Attempt, CancellationToken, Channel, NewJob, Queue, QueueOptions, Start, Store, WakeEngine as _,
+    WorkOptions,
 };
 use esker_testing::{poll_while, polling::MAX_WAIT};
 use tokio::{
