@@ -184,6 +184,8 @@ impl Session {
             ClientMessage::Changes { id, query } => self.changes(&id, query).await,
             ClientMessage::Close(id) => self.close(&id),
             ClientMessage::Auth(raw) => {
+                // A client that hears `auth-required:` after this `OK` would wait for a sign-in that is over (RELAY-21).
+                self.all_answered().await;
                 self.auth(raw);
                 if self.client.has_key() {
                     self.add_private_parts().await;

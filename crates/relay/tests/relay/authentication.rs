@@ -10,7 +10,7 @@ fn keys(seed: u64) -> Keys {
 }
 
 /// A connection and its challenge.
-async fn connect(relay: &TestRelay) -> (Client, String) {
+pub(crate) async fn connect(relay: &TestRelay) -> (Client, String) {
     let mut client = relay.connect_at_once().await;
     let challenge = challenge(&client.hear().await);
     (client, challenge)
@@ -28,7 +28,7 @@ async fn answer(client: &mut Client, event: &Event) -> (bool, String) {
     (ok[2].as_bool().unwrap(), ok[3].as_str().unwrap().to_owned())
 }
 
-fn proof(seed: u64, challenge: &str) -> Event {
+pub(crate) fn proof(seed: u64, challenge: &str) -> Event {
     let tags = [vec!["relay", "ws://localhost:7447"], vec!["challenge", challenge]];
     sign(seed, 22242, &tags, "")
 }

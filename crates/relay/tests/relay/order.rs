@@ -5,8 +5,9 @@ use esker_relay::Limits;
 use serde_json::{Value, json};
 
 use crate::{
+    authentication::{connect, proof},
     gated::Gated,
-    support::{Client, NOW, TestRelay, id, note, text, until, value},
+    support::{Client, NOW, TestRelay, id, note, sign, text, until, value},
 };
 
 async fn offer(client: &mut Client, event: &Event) {
@@ -77,6 +78,32 @@ async fn relay_21_answers_come_in_the_order_of_the_events() {
         assert_eq!(client.hear().await[1], id(&refused));
         assert_eq!(client.hear().await[0], "NOTICE");
     }
+}
+
+#[tokio::test]
+async fn relay_21_an_auth_is_answered_after_the_earlier_events() {
+    let store = Gated::new();
+    let relay = TestRelay::with_store(Limits::default(), store.clone());
+    let (mut client, challenge) = connect(&relay).await;
+    let (slow, protected, proof) = (note(1, 1, "slow"), sign(1, 1, &[vec!["-"]], ""), proof(1, &challenge));
+    store.after_insert.close();
+    offer(&mut client, &slow).await;
+    store.after_insert.arrived().await;
+    offer(&mut client, &protected).await;
+    client.say(format!("[\"AUTH\",{}]", text(&proof))).await;
+    until(async || relay.counters.messages.get() == 3).await;
+    store.after_insert.open();
+
+    let mut answers = Vec::new();
+    while answers.len() < 3 {
+        let message = client.hear().await;
+        if message[0] == "OK" {
+            answers.push(json!([message[1], message[2]]));
+        }
+    }
+    let expected = [(&slow, true), (&protected, false), (&proof, true)];
+    assert_eq!(answers, expected.map(|(event, accepted)| json!([id(event), accepted])));
+    assert!(client.publish(&protected).await.0);
 }
 
 #[tokio::test]
