@@ -239,9 +239,6 @@ pub(crate) async fn open_at(
         service::step("verifying the search index");
         // A relay opens the index at once. Another command opens it with its first search.
         let serves = purpose == Purpose::Serving;
-        if let Some(folder) = &folder {
-            internal::warn_of_unused_indexes(folder);
-        }
         store.events = Some(internal::with_search(events, folder, budget, serves).await?);
     }
     Ok(store)

@@ -156,13 +156,6 @@ fn store_s07_each_store_on_postgres_has_its_own_index() {
     let [old, new] = ["old", "ne?w"]
         .map(|password| esker_events::internal::postgres_name(&format!("postgres://app:{password}@db")));
     assert_eq!(old.unwrap(), new.unwrap());
-
-    let unused = "esker-5e0c38a1f9b2d674-search";
-    let warnings = || folder.run(&["count", "{}", "--store", &one.url()]).stderr;
-    assert_eq!(warnings(), "");
-    std::fs::create_dir(folder.path(unused)).unwrap();
-    assert!(warnings().contains(&format!("{unused} is a search index of Esker 0.1")));
-    assert!(folder.path(unused).exists());
 }
 
 #[test]

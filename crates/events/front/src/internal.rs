@@ -8,7 +8,7 @@ use std::{
 
 use esker_events_api::{Error as StoreError, EventStore, Options};
 
-pub use crate::search_folder::{postgres_name, warn_of_unused_indexes};
+pub use crate::search_folder::postgres_name;
 #[cfg(feature = "coord")]
 pub use crate::write_turn::open_postgres as open_postgres_with_coordination;
 

@@ -9,7 +9,7 @@ use esker_events_api::{Error as StoreError, EventStore};
 
 use crate::{
     Error, Events, Preset,
-    internal::{build_indexes, open_postgres, postgres_name, warn_of_unused_indexes, with_search},
+    internal::{build_indexes, open_postgres, postgres_name, with_search},
     search_folder,
 };
 
@@ -71,9 +71,6 @@ impl Preset {
         build_indexes(Arc::clone(&events));
 
         if self.has_search {
-            if let Some(folder) = &folder {
-                warn_of_unused_indexes(folder);
-            }
             let budget = self.options.query_budget;
             events = if self.is_small {
                 with_client_search(events, folder, budget)?
