@@ -537,6 +537,17 @@ pub mod engine {
     pub use esker_coord_runtime::{BoxFuture, ForeignError, ForeignTransaction, with_sources};
 }
 
+/// An app cannot name a supertrait of `Engine`, and so cannot implement it (CX-01).
+///
+/// ```compile_fail,E0432
+/// use esker_coord::engine::QueueEngine;
+/// ```
+/// ```compile_fail,E0432
+/// use esker_coord::QueueEngine;
+/// ```
+#[cfg(doctest)]
+struct Sealed;
+
 /// The examples of the crate's page.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

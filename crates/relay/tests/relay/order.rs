@@ -85,7 +85,11 @@ async fn relay_21_an_auth_is_answered_after_the_earlier_events() {
     let store = Gated::new();
     let relay = TestRelay::with_store(Limits::default(), store.clone());
     let (mut client, challenge) = connect(&relay).await;
-    let (slow, protected, proof) = (note(1, 1, "slow"), sign(1, 1, &[vec!["-"]], ""), proof(1, &challenge));
+    let (slow, protected, proof) = (
+        note(1, 1, "slow"),
+        sign(1, 1, &[vec!["-"]], ""),
+        proof(1, &challenge),
+    );
     store.after_insert.close();
     offer(&mut client, &slow).await;
     store.after_insert.arrived().await;
@@ -102,7 +106,10 @@ async fn relay_21_an_auth_is_answered_after_the_earlier_events() {
         }
     }
     let expected = [(&slow, true), (&protected, false), (&proof, true)];
-    assert_eq!(answers, expected.map(|(event, accepted)| json!([id(event), accepted])));
+    assert_eq!(
+        answers,
+        expected.map(|(event, accepted)| json!([id(event), accepted]))
+    );
     assert!(client.publish(&protected).await.0);
 }
 
