@@ -27,6 +27,7 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("keepalives_idle", ""),
     ("keepalives_interval", ""),
     ("load_balance_hosts", "PGLOADBALANCEHOSTS"),
+    ("min_protocol_version", "PGMINPROTOCOLVERSION"),
     ("options", "PGOPTIONS"),
     ("passfile", "PGPASSFILE"),
     ("password", "PGPASSWORD"),
@@ -47,13 +48,20 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("user", "PGUSER"),
 ];
 
-/// Parameters that make no difference here: the driver always speaks UTF-8, and neither compresses nor knows Kerberos.
+/// Parameters that make no difference here: the driver always speaks UTF-8 and the oldest protocol, compresses nothing, logs no
+/// keys, and knows neither Kerberos nor OAuth.
 const IGNORED: &[&str] = &[
     "client_encoding",
     "gssdelegation",
     "gsslib",
     "krbsrvname",
+    "max_protocol_version",
+    "oauth_client_id",
+    "oauth_client_secret",
+    "oauth_issuer",
+    "oauth_scope",
     "sslcompression",
+    "sslkeylogfile",
 ];
 
 /// Parameters whose protection Esker cannot give, each with its variable and a remedy. Ignoring them would be unsafe.
@@ -176,6 +184,7 @@ impl Conninfo {
                 named(name)
             )));
         }
+        self.choice("min_protocol_version", &[("3.0", ())])?;
         match self.values.keys().find(|name| !is_known(name)) {
             Some(name) => Err(Error::Url(format!("has an unknown parameter: {name}"))),
             None => Ok(()),

@@ -410,6 +410,7 @@ mod tests {
             ("require_auth=scram-sha-256", "channel_binding=require"),
             ("sslpassword=x", "openssl pkey"),
             ("gssencmode=require", "disable, prefer"),
+            ("min_protocol_version=3.2", "3.0"),
             ("sslrootcert=system&sslmode=prefer", "verify-full"),
         ] {
             let reason = reason(&format!("postgres://db/app?{parameters}"));
@@ -418,6 +419,14 @@ mod tests {
         let variable = |name: &str| (name == "PGSSLMODE").then(|| "requier".to_owned());
         let error = Target::parse("postgres://db/app", &mut Options::default(), &variable).unwrap_err();
         assert!(error.to_string().contains("PGSSLMODE"), "{error}");
+    }
+
+    #[test]
+    fn db_11_the_keys_of_postgres_18_are_known() {
+        let url = "postgres://db/app?min_protocol_version=3.0&max_protocol_version=latest&sslkeylogfile=keys\
+            &oauth_issuer=a&oauth_client_id=b&oauth_client_secret=c&oauth_scope=d";
+        let target = Target::parse(url, &mut Options::default(), &|_| None).unwrap();
+        assert_eq!(target.server_names(), "db:5432");
     }
 
     #[test]

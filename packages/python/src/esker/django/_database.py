@@ -11,20 +11,13 @@ from .._errors import Error
 DRIVER_ARGUMENTS = {"autocommit", "connection_factory", "context", "cursor_factory", "prepare_threshold", "row_factory"}
 
 # The program refuses these. A site that has them still starts, and a system check warns of them.
-UNSUPPORTED = {
-    "max_protocol_version",
-    "min_protocol_version",
-    "oauth_client_id",
-    "oauth_client_secret",
-    "oauth_issuer",
-    "oauth_scope",
-    "require_auth",
-    "requirepeer",
-    "sslcrldir",
-    "sslkeylogfile",
-    "sslpassword",
-}
-UNSUPPORTED_VALUES = [("gssencmode", "require"), ("sslcertmode", "require")]
+UNSUPPORTED = {"require_auth", "requirepeer", "sslcrldir", "sslpassword"}
+UNSUPPORTED_VALUES = [
+    ("gssencmode", "require"),
+    ("min_protocol_version", "3.2"),
+    ("min_protocol_version", "latest"),
+    ("sslcertmode", "require"),
+]
 
 
 def unsupported(options: dict[str, Any]) -> set[str]:
