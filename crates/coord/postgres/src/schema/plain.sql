@@ -273,6 +273,7 @@ BEGIN
     IF {schema}.lacks_trigger('{schema}.late_events', 'late_events_append') THEN
         CREATE CONSTRAINT TRIGGER late_events_append AFTER INSERT ON {schema}.late_events
             DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {schema}.append_at_commit();
+        ALTER TABLE {schema}.late_events ENABLE ALWAYS TRIGGER late_events_append;
     END IF;
 END $$;
 

@@ -135,7 +135,7 @@ async fn db_33_lagging_counters_are_found_and_repaired() {
     let client = database.client().await;
     let rows = "SELECT esker.enqueue_jobs('q', ARRAY['x', 'y']), esker.publish_event('s', 'x'); \
         INSERT INTO esker.unsettled_keys (queue, serial_key, serial_limit) VALUES ('q', 'key', 1); \
-        SET session_replication_role = replica; SELECT esker.publish_event_at_commit('s', 'x')";
+        INSERT INTO esker.late_events (transaction_id, stream, created_at, payload) VALUES ('3', 's', 0, '')";
     run(&client, rows).await;
     assert!(check_counters(&store, false).await.unwrap().is_empty());
 
@@ -210,4 +210,17 @@ async fn db_33_a_repair_moves_each_lagging_stream_to_its_own_offset() {
     assert_eq!(check_counters(&store, true).await.unwrap().len(), 2);
     assert_eq!(number(&client, "SELECT esker.publish_event('a', 'x')").await, 2);
     assert_eq!(number(&client, "SELECT esker.publish_event('b', 'x')").await, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn ct_01_a_commit_publishes_its_events_in_the_role_of_a_replica() {
+    let database = Database::with_tables();
+    let client = database.client().await;
+    let publish = "SET session_replication_role = replica; SELECT esker.publish_event_at_commit('s', 'x')";
+    run(&client, publish).await;
+    assert_eq!(
+        number(&client, "SELECT count(*) FROM esker.stream_events").await,
+        1
+    );
 }
