@@ -86,14 +86,19 @@ pub(super) fn consumers_of<'s>(
 pub(super) struct AdvanceOffset {
     stream: String,
     consumer: String,
-    old_offset: i64,
+    /// `None` stands for any offset below the new one.
+    old_offset: Option<i64>,
     new_offset: i64,
 }
 
 impl AdvanceOffset {
     pub(super) async fn save(&self, store: &Store) -> esker_coord_runtime::Result<()> {
         let stream = store.stream(&self.stream)?;
-        advance_offset(&stream, &self.consumer, self.old_offset, self.new_offset).await
+        let old_offset = match self.old_offset {
+            Some(offset) => offset,
+            None => stream.get_offset(&self.consumer).await?,
+        };
+        advance_offset(&stream, &self.consumer, old_offset, self.new_offset).await
     }
 }
 

@@ -39,7 +39,7 @@ AS $$
 DECLARE
     saved bigint;
 BEGIN
-    IF (new_offset > old_offset) IS NOT TRUE THEN
+    IF new_offset IS NULL OR new_offset <= old_offset THEN
         RAISE EXCEPTION 'the new offset must be above the old one' USING ERRCODE = 'invalid_parameter_value';
     END IF;
 
@@ -47,6 +47,8 @@ BEGIN
 
     -- Reading the offset also locks the consumer. A plain `save_offset` does not wait for that lock, but for the row's.
     saved := {schema}.get_offset(stream, consumer);
+    -- Null stands for any offset below the new one.
+    old_offset := coalesce(old_offset, least(saved, greatest(new_offset, 0) - 1));
     IF saved = old_offset THEN
         saved := coalesce((SELECT c.saved_offset FROM {schema}.consumers c WHERE c.stream = advance_offset.stream
             AND c.consumer = {schema}.consumer_key(advance_offset.consumer) FOR UPDATE), 0);

@@ -29,14 +29,15 @@ CREATE VIEW esker_new_events (stream, consumer, event_offset, created_at, key, p
             AND e.stream_and_offset < s.id + 1 << 40
     ORDER BY e.stream_and_offset;
 
--- Moves a consumer forward, and fails unless it is at the old offset (CS-12).
+-- Moves a consumer forward, and fails unless it is at the old offset (CS-12). Null stands for any below the new one.
 CREATE VIEW esker_advance_offset (stream, consumer, old_offset, new_offset) AS SELECT NULL, NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_advance_offset_insert INSTEAD OF INSERT ON esker_advance_offset
 BEGIN
     SELECT RAISE(ABORT, 'the new offset must be above the old one')
-        WHERE (NEW.new_offset + 0 > NEW.old_offset + 0) IS NOT true;
+        WHERE NEW.new_offset + 0 <= NEW.old_offset + 0;
     SELECT RAISE(ABORT, 'the consumer has moved since its batch was read; roll the transaction back')
-        WHERE NEW.old_offset + 0 <> ifnull((SELECT saved_offset FROM esker_saved_offset
-            WHERE stream = NEW.stream AND consumer = NEW.consumer), 0);
+        FROM (SELECT ifnull((SELECT saved_offset FROM esker_saved_offset
+            WHERE stream = NEW.stream AND consumer = NEW.consumer), 0) AS saved)
+        WHERE saved <> NEW.old_offset + 0 OR saved >= NEW.new_offset + 0;
     INSERT INTO esker_save_offset (stream, consumer, new_offset) VALUES (NEW.stream, NEW.consumer, NEW.new_offset);
 END;
