@@ -393,7 +393,10 @@ async fn cj_49_queue_work_serves_the_metrics_of_its_jobs() {
     connect(&folder).execute_batch(expire_claim).unwrap();
     queue.enqueue("touch begun; exec sleep 600").await.unwrap();
 
-    let mut worker = start(&folder, &words("queue work q --metrics 127.0.0.1:0 --exec sh"));
+    let mut worker = start(
+        &folder,
+        &words("queue work q --drain 0 --metrics 127.0.0.1:0 --exec sh"),
+    );
     let mut errors = BufReader::new(worker.stderr.take().unwrap()).lines();
     let first_line = errors.next().unwrap().unwrap();
     let address = first_line.split('/').nth(2).unwrap();

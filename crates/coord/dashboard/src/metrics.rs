@@ -56,6 +56,14 @@ struct QueueRuns {
 }
 
 impl JobMetrics for Metrics {
+    fn start(&self, queue: &str, results: &[&'static str]) {
+        let mut runs = self.0.runs.lock().unwrap_or_else(PoisonError::into_inner);
+        let runs = runs.entry(queue.to_owned()).or_default();
+        for result in results {
+            runs.results.entry(result).or_default();
+        }
+    }
+
     fn record(&self, measurement: &Measurement<'_>) {
         let mut runs = self.0.runs.lock().unwrap_or_else(PoisonError::into_inner);
         let runs = runs.entry(measurement.queue.to_owned()).or_default();

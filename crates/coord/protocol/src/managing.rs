@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use anyhow::Context as _;
-use esker_coord_runtime::{JobOptions, JobPage, Phase, QueueOptions, Store, engine};
+use esker_coord_runtime::{JobOptions, JobPage, Phase, Store, engine};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -27,7 +27,7 @@ pub(super) struct Find {
 
 impl Find {
     pub(super) async fn job_id(&self, store: &Store) -> anyhow::Result<Option<i64>> {
-        let queue = store.queue(&self.queue, QueueOptions::default())?;
+        let queue = options::queue(store, &self.queue)?;
         Ok(match (&self.unique_key, &self.idempotency_key) {
             (Some(key), None) => queue.find_by_unique_key(key).await?,
             (None, Some(key)) => queue.find_by_idempotency_key(key).await?,
@@ -74,7 +74,7 @@ impl Listing {
         );
 
         let page = JobPage::default().phase(phase).after(*after).limit(*limit);
-        let jobs = store.queue(queue, QueueOptions::default())?.jobs(page).await?;
+        let jobs = options::queue(store, queue)?.jobs(page).await?;
         let listed = jobs.into_iter().map(|job| ListedJob {
             id: job.id,
             payload_json: text_of(&job.payload),

@@ -391,7 +391,11 @@ impl Session<'_> {
         loop {
             let runs_before = runs;
             for (spec, queue) in &queues {
-                let handler = async |job: &Attempt| forwarder.forward(spec, job, self.link).await;
+                let handler = async |job: &Attempt| {
+                    // A test may stand at a breakpoint.
+                    job.set_timeout(Duration::MAX);
+                    forwarder.forward(spec, job, self.link).await
+                };
                 runs += work_ready_observed(queue, &observers, handler).await?.claimed;
                 self.deliver_all(&mut reports).await;
             }

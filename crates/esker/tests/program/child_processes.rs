@@ -136,7 +136,7 @@ fn cj_23_a_cancelled_program_that_ignores_sigterm_is_killed() {
     let _worker = RunningProgram::start(
         &folder,
         &[
-            "queue", "work", "q", "--grace", "1s", "--exec", "sh", "-c", STUBBORN,
+            "queue", "work", "q", "--drain", "0", "--grace", "1s", "--exec", "sh", "-c", STUBBORN,
         ],
     );
     let child = Grandchild::of(&folder);

@@ -127,7 +127,7 @@ fn cj_23_a_stop_ends_the_program_and_its_children_and_gives_the_job_back() {
         "sleep 1000 & echo started >&2; wait",
         "trap '' TERM; sleep 1000 & echo started >&2; wait",
     ] {
-        let mut command = folder.esker(words("queue work q --grace 1 --exec sh -c"));
+        let mut command = folder.esker(words("queue work q --drain 0 --grace 1 --exec sh -c"));
         let mut child = command
             .arg(script)
             .stdout(Stdio::piped())
@@ -149,16 +149,16 @@ fn cj_23_a_stop_ends_the_program_and_its_children_and_gives_the_job_back() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn cj_23_with_drain_a_stop_lets_programs_finish_in_time() {
-    for (drain, end, left) in [
-        ("1000", "exit 0", json!([])),
-        ("1000", "exit 3", json!([1])),
-        ("1", "sleep 1000", json!([0])),
+fn cj_23_a_stop_lets_programs_finish_in_time() {
+    for (flags, end, left) in [
+        ("--grace 1", "exit 0", json!([])),
+        ("--drain 1000", "exit 3", json!([1])),
+        ("--drain 1", "sleep 1000", json!([0])),
     ] {
         let folder = Folder::new();
         folder.ok(&words("queue enqueue q x"));
         let script = format!("touch began; until test -e go; do sleep 0.01; done; {end}");
-        let (mut worker, mut errors) = work(&folder, &format!("--drain {drain}"), &script);
+        let (mut worker, mut errors) = work(&folder, flags, &script);
         poll_while!(!folder.path("began").exists(), std::thread::yield_now());
         signal(&worker.0, Signal::TERM);
         wait_for_line(&mut errors, "stopping");
@@ -201,6 +201,8 @@ fn ci_07_a_worker_serves_the_depth_and_age_of_queues_and_its_own_runs() {
         std::thread::yield_now()
     );
     assert!(has(r#"esker_jobs_total{queue="q",result="dead"} 1"#));
+    // No job has had this outcome (CJ-16).
+    assert!(has(r#"esker_jobs_total{queue="q",result="done"} 0"#));
     assert!(has(r#"esker_queue_paused{queue="a\"b\\"} 1"#) && has(r#"esker_queue_paused{queue="q"} 0"#));
 }
 
@@ -211,7 +213,7 @@ fn cj_23_a_closed_terminal_stops_the_worker_and_its_program() {
     // The tests may run under `nohup`.
     let mut child = std::process::Command::new("env")
         .args(["--default-signal=HUP", env!("CARGO_BIN_EXE_esker")])
-        .args(words("queue work q --store esker.db --exec sh -c"))
+        .args(words("queue work q --drain 0 --store esker.db --exec sh -c"))
         .arg("echo started >&2; exec sleep 1000")
         .current_dir(folder.path(""))
         .stderr(Stdio::piped())

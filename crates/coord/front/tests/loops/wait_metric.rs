@@ -16,6 +16,8 @@ use crate::world::{START, World, run};
 struct Waits(Mutex<Vec<Option<u64>>>);
 
 impl JobMetrics for Waits {
+    fn start(&self, _: &str, _: &[&'static str]) {}
+
     fn record(&self, measurement: &Measurement<'_>) {
         let seconds = measurement.wait.map(|wait| wait.as_secs());
         self.0.lock().unwrap().push(seconds);

@@ -14,7 +14,10 @@ use esker_coord::{
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::sleep};
 
-use crate::world::{World, job_gone, job_in, job_when, quick, run};
+use crate::{
+    time::run_within,
+    world::{World, job_gone, job_in, job_when, quick, run},
+};
 
 #[derive(Serialize, Deserialize)]
 struct Mail(String);
@@ -534,5 +537,30 @@ fn cj_30_only_a_worker_with_schedules_runs_those_of_the_store() {
         let fired = pictures.queue().claim_batch("w", 9).await.unwrap();
         let attempts: Vec<_> = fired.iter().map(|held| held.job().options.max_attempts).collect();
         assert_eq!(attempts, [7, 7]);
+    });
+}
+
+#[test]
+fn co_04_a_delivery_that_hangs_times_out_after_a_minute_or_its_own_time() {
+    run_within(Duration::from_mins(5), async {
+        let world = World::new();
+        let outbox = world.store.outbox("hooks").unwrap();
+        for (work_s, own_timeout_s, error) in [
+            (59, None, None),
+            (61, None, Some("timed out")),
+            (61, Some(62), None),
+        ] {
+            let id = outbox.enqueue("x").await.unwrap();
+            let deliver = async |job: &esker_coord::Attempt| {
+                if let Some(seconds) = own_timeout_s {
+                    job.set_timeout(Duration::from_secs(seconds));
+                }
+                sleep(Duration::from_secs(work_s)).await;
+                Ok(())
+            };
+            assert!(outbox.run_once("w", deliver).await.unwrap());
+            let job = outbox.queue().get_job(id).await.unwrap();
+            assert_eq!(job.and_then(|job| job.last_error).as_deref(), error, "{work_s}");
+        }
     });
 }

@@ -3,13 +3,13 @@
 //! A *delivery* is a job that sends something to an external system. Enqueued in the application's transaction, it
 //! exists only if that transaction commits. A worker then runs it, and retries it after a failure.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use esker_db_api::RESERVED;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Attempt, Effects, Engine, JobError, Name, NewJob, OUTBOX_PREFIX, Queue, QueueOptions, Result, Store,
+    Attempt, Effects, Engine, Job, JobError, Name, NewJob, OUTBOX_PREFIX, Queue, QueueOptions, Result, Store,
     WorkOptions, WorkReport, worker::outcomes::Observers,
 };
 
@@ -44,6 +44,13 @@ impl Outbox {
     /// The outbox whose queue has this name. The inverse of [`queue_name`](Self::queue_name).
     pub fn of_queue_name(queue: &str) -> Option<&str> {
         queue.strip_prefix(RESERVED)?.strip_prefix(OUTBOX_PREFIX)
+    }
+
+    /// Returns the timeout of a job if it is a delivery. One that hangs would block those behind its serial key (CO-04).
+    pub(crate) fn default_timeout(job: &Job) -> Option<Duration> {
+        Self::of_queue_name(job.queue.as_str())?;
+        let seconds = (job.options.visibility_timeout_s).max(QueueOptions::OUTBOX.visibility_timeout_s);
+        Some(Duration::from_secs(seconds.unsigned_abs()))
     }
 
     /// The outbox's name.

@@ -189,7 +189,7 @@ impl Attempt {
     }
 
     /// Ends the handler after this time from now, and retries the job with the error `timed out` (CJ-19). A later call replaces the
-    /// timeout. There is none by default.
+    /// timeout. By default, only the delivery of an outbox has one (CO-04).
     ///
     /// A handler that has asked for the [`cancellation`](Self::cancellation) gets the worker's
     /// [grace period](crate::WorkOptions::grace) to clean up.

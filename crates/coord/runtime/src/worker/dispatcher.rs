@@ -139,6 +139,9 @@ pub async fn dispatch(
     handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
     stop: CancellationToken,
 ) -> Result<WorkReport> {
+    for (queue, _) in &queues {
+        execution.observers.start(queue.name.as_str());
+    }
     let dispatcher = Dispatcher::new(queues, options, &execution, &stop)?;
     // If the handlers run in this process, it is the only executor. It stays registered until this function returns.
     let _this_process = matches!(execution.placement, Placement::Inline | Placement::Tasks)

@@ -20,6 +20,9 @@ use super::{
 
 /// Keeps the metrics of a worker that has no recorder of the crate `metrics`.
 pub trait JobMetrics: Send + Sync {
+    /// Is called for each queue before its first outcome, with all labels that an outcome can have.
+    fn start(&self, queue: &str, results: &[&'static str]);
+
     /// Is called once for each outcome.
     fn record(&self, measurement: &Measurement<'_>);
 }
@@ -46,7 +49,19 @@ pub struct Observers {
     pub metrics: Option<Arc<dyn JobMetrics>>,
 }
 
+/// The labels of `esker_jobs_total`.
+const RESULTS: [&str; 5] = ["done", "retried", "dead", "released", "lost"];
+
 impl Observers {
+    /// Starts a queue's counters at 0. Prometheus sees no increase in a counter that first appears at 1.
+    pub(super) fn start(&self, queue: &str) {
+        #[cfg(feature = "metrics")]
+        measured::start(queue, &RESULTS);
+        if let Some(metrics) = &self.metrics {
+            metrics.start(queue, &RESULTS);
+        }
+    }
+
     /// Reports an outcome, together with the facts that the job has collected.
     pub(super) fn report(&self, job: &Attempt, outcome: RunOutcome) {
         let measurement = Measurement {

@@ -32,7 +32,7 @@ use super::{
     report::RunOutcome,
     start::{Assignment, Placement, StartGate},
 };
-use crate::{Error, JobHandle, Result, locks::lease::Lease};
+use crate::{Error, JobHandle, Outbox, Result, locks::lease::Lease};
 
 /// The time that an aborted task gets to end, even after the grace period.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -217,6 +217,9 @@ async fn call_handler(
         None => None,
     };
     let _timer = HandlerTimer::start(job);
+    if let Some(timeout) = Outbox::default_timeout(job) {
+        job.set_timeout(timeout);
+    }
 
     let handler = pin!(async { handler(job).await }.instrument(span));
     match context.placement() {

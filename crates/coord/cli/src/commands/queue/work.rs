@@ -43,7 +43,7 @@ Its exit code decides about the job:
   other  retried, with the end of standard error as the job's error
 
 On a stop, a cancellation or a timeout, the program and its children get SIGTERM, and SIGKILL after the grace \
-period. A job that a stop interrupts is given back. With --drain, a stop first lets the programs finish.
+period. A stop first lets the programs finish for the time of --drain, and gives back the jobs that it interrupts.
 
 Examples:
   esker queue work mails --concurrency 4 --timeout 5m --exec ./send.py
@@ -61,8 +61,8 @@ pub(super) struct Work {
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>, default_value_t = WorkOptions::default().grace.as_secs())]
     grace: u64,
     /// At a stop, give running programs this long to finish before SIGTERM
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>)]
-    drain: Option<u64>,
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = parse_seconds::<u64>)]
+    drain: u64,
     /// Serve /metrics for Prometheus, /healthz and /readyz on this address and port
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
@@ -125,7 +125,7 @@ impl ExecWorker {
         // At a stop, the worker must wait for a handler through both `--drain` and the grace period after SIGTERM.
         let options = WorkOptions {
             concurrency: *concurrency,
-            grace: Duration::from_secs(grace.saturating_add(self.args.drain.unwrap_or(0))),
+            grace: Duration::from_secs(grace.saturating_add(self.args.drain)),
             ..WorkOptions::default()
         };
 
@@ -190,11 +190,13 @@ impl ExecWorker {
         // This handler times the program itself. With the worker's own timeout (`set_timeout`), the job's error would
         // lack the program's standard error.
         let limit = self.args.timeout.map_or(Duration::MAX, Duration::from_secs);
+        if self.args.timeout.is_some() {
+            // The flag replaces the timeout of an outbox's delivery.
+            job.set_timeout(Duration::MAX);
+        }
         let stop_and_drain = async {
             job.stopping().cancelled().await;
-            if let Some(seconds) = self.args.drain {
-                sleep(Duration::from_secs(seconds)).await;
-            }
+            sleep(Duration::from_secs(self.args.drain)).await;
         };
         // Resolves when the program must be stopped, and says whether the timeout is the reason.
         let has_timed_out = async {
@@ -223,10 +225,10 @@ impl ExecWorker {
             return Err(JobError::retry(format!("timed out{colon}{errors}")));
         }
 
-        // During a stop, a failure only releases the job, because the stop may have caused it. Under `--drain`, the
+        // During a stop, a failure only releases the job, because the stop may have caused it. While it drains, the
         // failure counts if the program was not stopped and has an exit code, which means that no signal killed it.
         let has_finished =
-            self.args.drain.is_some() && finished.stopped.is_none() && finished.status.code().is_some();
+            self.args.drain > 0 && finished.stopped.is_none() && finished.status.code().is_some();
         verdict(
             job,
             finished.status,

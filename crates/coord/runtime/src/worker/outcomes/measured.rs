@@ -4,6 +4,12 @@ use metrics::{counter, histogram};
 
 use super::Measurement;
 
+pub(super) fn start(queue: &str, results: &[&'static str]) {
+    for result in results {
+        counter!("esker_jobs_total", "queue" => queue.to_owned(), "result" => *result).increment(0);
+    }
+}
+
 /// Counts one outcome of a job, and records how long the job has waited and how long its handler has run.
 pub(super) fn record(measurement: &Measurement<'_>) {
     let queue = || measurement.queue.to_owned();
