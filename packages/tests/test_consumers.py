@@ -90,7 +90,7 @@ def test_work_60_a_consumer_runs_in_the_process_of_a_node_server(on_sqlite):
 def test_work_62_node_refuses_a_save_that_would_commit_by_itself(on_postgres):
     on_postgres.app.publish("events", "first")
     work(on_postgres, "node", "mistaken@events")
-    assert entries(on_postgres, "jobs", 1) == [["TypeError", "TypeError"]]
+    assert entries(on_postgres, "jobs", 1) == [["TypeError", "Fail"]]
     assert on_postgres.app.saved_offset("events", "mistaken") == 0
 
 
@@ -258,7 +258,7 @@ def test_work_62_an_asynchronous_save_commits_with_its_connection(on_sqlite):
                 await end()
                 offsets.append(await app.asaved_offset("events", "counter"))
 
-    with Jobs(app) as jobs:
+    with Jobs(app, on_sqlite.url) as jobs:
         app.publish_many("events", [1, 2])
         jobs.run_ready()
     assert offsets == [0, 2]

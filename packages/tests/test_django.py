@@ -4,6 +4,7 @@ import json
 import sys
 from pathlib import Path
 
+import pytest
 from conftest import until
 
 MANAGE = [sys.executable, Path(__file__).parent / "site/manage.py"]
@@ -42,25 +43,28 @@ def test_work_09_migrate_and_a_worker_are_all_that_a_task_needs(world):
     assert worker.wait() == 0
 
 
-def test_work_09_the_tests_of_a_site_pass(world):
-    done = world.run(*MANAGE, "test", "shop")
-    assert (done.returncode, "Ran 4 tests" in done.stderr) == (0, True), done.stderr
+@pytest.mark.parametrize(
+    "flags", [[], *(pytest.param([flag], marks=pytest.mark.full_matrix) for flag in ("--parallel=2", "--reverse"))]
+)
+def test_work_09_the_tests_of_a_site_pass(world, flags):
+    done = world.run(*MANAGE, "test", "shop", *flags)
+    assert (done.returncode, "Ran 6 tests" in done.stderr) == (0, True), done.stderr
 
 
 def test_work_26_a_task_derives_its_idempotency_key_from_its_arguments(on_sqlite):
     on_sqlite.app.migrate()
-    ids = shell(on_sqlite, "[int(receipt.enqueue(order).id) for order in (7, 8, 7, None, None)]")
+    ids = shell(on_sqlite, "[job_id(receipt.enqueue(order)) for order in (7, 8, 7, None, None)]")
     assert ids == [1, 2, 1, 3, 4]
 
 
 def test_work_26_the_key_function_gets_default_arguments(on_sqlite):
     on_sqlite.app.migrate()
     calls = [([], {}), ([7, "en"], {}), ([7], {"language": "de"}), ([7, "de"], {}), ([], {"copy": True})]
-    ids = shell(on_sqlite, f"[int(invoice.enqueue(*args, **kwargs).id) for args, kwargs in {calls}]")
+    ids = shell(on_sqlite, f"[job_id(invoice.enqueue(*args, **kwargs)) for args, kwargs in {calls}]")
     assert ids == [1, 1, 2, 2, 3]
 
     # This task has no context, and takes any number of arguments.
-    ids = shell(on_sqlite, "[int(label.enqueue(*args).id) for args in ([], [7], [7, 'a', 'b', 'c'], [8])]")
+    ids = shell(on_sqlite, "[job_id(label.enqueue(*args)) for args in ([], [7], [7, 'a', 'b', 'c'], [8])]")
     assert ids == [4, 4, 4, 5]
 
 
@@ -72,10 +76,40 @@ def test_work_26_django_refuses_a_constant_key(on_sqlite):
         assert "first job would run; use `@options" in on_sqlite.run(*MANAGE, "shell", "--command", code).stderr
 
 
-def test_work_09_a_check_asks_for_immediate_transactions(on_sqlite):
-    assert "esker.W001" not in on_sqlite.run(*MANAGE, "check", check=True).stderr
-    on_sqlite.environment["DEFERRED"] = "1"
-    assert "esker.W001" in on_sqlite.run(*MANAGE, "check", check=True).stderr
+@pytest.mark.parametrize(("mode", "is_locked"), [("", True), ("DEFERRED", False)])
+def test_work_68_a_transaction_of_django_takes_the_write_lock_unless_its_settings_say_otherwise(
+    on_sqlite, mode, is_locked
+):
+    on_sqlite.environment["TRANSACTION_MODE"] = mode
+    on_sqlite.app.migrate()
+    code = """
+import sqlite3
+from django.db import connection, transaction
+with transaction.atomic():
+    sqlite3.connect(connection.settings_dict["NAME"], timeout=0).execute("BEGIN IMMEDIATE")
+"""
+    done = on_sqlite.run(*MANAGE, "shell", "--command", code)
+    assert (done.returncode, "database is locked" in done.stderr) == (int(is_locked), is_locked), done.stderr
+
+
+def test_work_69_the_id_of_one_result_does_not_give_that_of_another(on_sqlite):
+    on_sqlite.app.migrate()
+    others, own = shell(on_sqlite, "[found.enqueue(user).id for user in ('ada', 'bob')]")
+    assert shell(on_sqlite, f"found.get_result({others!r}).args") == ["ada"]
+    assert shell(on_sqlite, "found.get_backend().result_id(2)") == own
+    assert len(own) + 15 < 64
+    for guess in ("1", f"1{own[1:]}"):
+        code = f"from shop.tasks import *; found.get_result({guess!r})"
+        assert "TaskResultDoesNotExist" in on_sqlite.run(*MANAGE, "shell", "--command", code).stderr
+
+
+def test_work_06_outside_of_django_s_tests_the_store_must_be_named(on_sqlite):
+    code = "from esker.testing import Jobs; from shop.tasks import *; Jobs(found.get_backend().app())"
+    assert "name the store" in on_sqlite.run(*MANAGE, "shell", "--command", code).stderr
+
+    # Django makes no test database for these tests alone.
+    done = on_sqlite.run(*MANAGE, "test", "shop.tests.WithoutDatabase")
+    assert (done.returncode, "Ran 1 test" in done.stderr) == (0, True), done.stderr
 
 
 def test_cd_06_django_removes_a_limit_that_its_settings_no_longer_have(on_sqlite):

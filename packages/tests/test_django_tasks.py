@@ -55,7 +55,7 @@ def test_work_22_task_finished_comes_once_and_says_what_is_stored(world):
 RUN_FOR_TWO_HOURS = """
 from django_tasks import default_task_backend
 from esker.testing import Jobs
-with Jobs(default_task_backend.app()) as jobs:
+with Jobs(default_task_backend.app(), default_task_backend.url()) as jobs:
     for _ in range(3):
         jobs.run_ready()
         jobs.advance(3600)
@@ -83,7 +83,7 @@ def run_version(world, version, hours_later):
     code = f"""
 from django_tasks import default_task_backend
 from esker.testing import Jobs
-with Jobs(default_task_backend.app()) as jobs:
+with Jobs(default_task_backend.app(), default_task_backend.url()) as jobs:
     jobs.advance({hours_later * 3600})
     jobs.run_ready()
 """
@@ -141,7 +141,7 @@ def test_work_26_flush_deletes_the_keys_of_each_queue_of_the_backend(on_sqlite):
     queues = [on_sqlite.app.queue(name, idempotency_key="key") for name in ("default", "mails", "foreign")]
     for queue in queues:
         on_sqlite.app.task(name=queue.name)(lambda: None)
-    with Jobs(on_sqlite.app) as jobs:
+    with Jobs(on_sqlite.app, on_sqlite.url) as jobs:
         for queue in queues:
             queue.enqueue()
         assert jobs.run_ready() == 3

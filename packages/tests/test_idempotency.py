@@ -22,7 +22,7 @@ def test_work_26_a_repeat_returns_the_first_job_and_its_result(world):
         return amount
 
     once = charge.using(idempotency_key=KEY)
-    with Jobs(world.app) as jobs, world.connect() as connection:
+    with Jobs(world.app, world.url) as jobs, world.connect() as connection:
         once.using(connection).enqueue(0)
         connection.rollback()
         first = once.using(connection).enqueue(1)
@@ -33,7 +33,9 @@ def test_work_26_a_repeat_returns_the_first_job_and_its_result(world):
 
         jobs.advance(599)
         assert once.enqueue(2).result() == 1
-        assert once.using(connection).enqueue_many([{"amount": 3}] * 2) == [first.id] * 2
+        assert once.using(connection).enqueue_many([{"amount": 3}]) == [first.id]
+        repeats = world.app.queue(once.name).using(connection)
+        assert repeats.enqueue_many([{"amount": 3}] * 2, options=[{"idempotency_key": KEY}] * 2) == [first.id] * 2
         connection.commit()
 
         jobs.advance(1)
@@ -92,7 +94,7 @@ def test_cj_32_a_child_cannot_have_an_idempotency_key(on_sqlite):
     def parent():
         esker.job().spawn("children", on_sqlite.app.queue("child", idempotency_key=KEY), [{}])
 
-    with Jobs(on_sqlite.app) as jobs:
+    with Jobs(on_sqlite.app, on_sqlite.url) as jobs:
         job = parent.enqueue()
         jobs.run_ready()
         assert "must not have an idempotency key" in job.status().last_error

@@ -73,7 +73,7 @@ def test_work_40_jobs_are_listed_by_state_in_pages_and_redriven(world):
         running.extend(job.payload for job in fail.jobs("running"))
         raise esker.Fail("no")
 
-    with Jobs(world.app) as jobs:
+    with Jobs(world.app, world.url) as jobs:
         ids = fail.enqueue_many([{"number": number} for number in range(3)])
         later = fail.using(delay=60).enqueue(3)
         pages = [fail.jobs("ready", after=after, limit=2) for after in (0, ids[1], ids[2])]
@@ -104,7 +104,7 @@ def test_work_40_a_page_has_1_to_1000_jobs(on_sqlite):
 
 def test_work_40_all_dead_jobs_are_redriven_even_if_they_need_several_slices(on_sqlite):
     task = on_sqlite.app.task(name="q", expires_after=60)(lambda: None)
-    with Jobs(on_sqlite.app) as jobs:
+    with Jobs(on_sqlite.app, on_sqlite.url) as jobs:
         task.enqueue_many([{}] * 251)
         jobs.advance(61)
         jobs.run_ready()
@@ -147,7 +147,7 @@ def test_work_40_each_call_has_an_asynchronous_form(on_sqlite):
         jobs.advance(120)
         assert (await jobs.arun_ready(), await on_sqlite.app.aunschedule("each minute")) == (1, True)
 
-    with Jobs(on_sqlite.app) as jobs:
+    with Jobs(on_sqlite.app, on_sqlite.url) as jobs:
         asyncio.run(manage(jobs))
 
 
@@ -184,8 +184,9 @@ def test_cd_08_a_schedule_from_run_time_outlives_the_declarations_of_its_app(wor
 
 def test_cd_08_adding_a_schedule_warns_unless_a_process_runs_schedules(on_sqlite):
     script = """import esker
-queue = esker.App("app.db").queue("add")
-for name in "ab": queue.schedule(name, "@every 1s", {"a": 1, "b": 2})"""
+app = esker.App("app.db")
+for name in "ab": app.queue("add").schedule(name, "@every 1s", {"a": 1, "b": 2})
+app.close()"""
 
     def warnings():
         return on_sqlite.run(sys.executable, "-c", script, check=True).stderr.count("--run-schedules")
@@ -205,7 +206,7 @@ def test_work_42_hooks_and_status_have_the_payload(world, caplog):
         if fails:
             raise esker.Fail("no")
 
-    with Jobs(world.app) as jobs:
+    with Jobs(world.app, world.url) as jobs:
         payloads = [{"card": "SECRET", "fails": fails} for fails in (True, False)]
         handles = [pay.enqueue(**payload) for payload in payloads]
         assert [job.status().payload for job in handles] == payloads
@@ -222,7 +223,7 @@ def test_work_42_a_hook_gets_the_payload_of_a_job_that_has_died_without_a_run(on
     failures = []
     on_sqlite.app.on_error(failures.append)
     task = on_sqlite.app.task(name="q", expires_after=60)(lambda user: None)
-    with Jobs(on_sqlite.app) as jobs:
+    with Jobs(on_sqlite.app, on_sqlite.url) as jobs:
         task.enqueue("ada")
         jobs.advance(61)
         assert jobs.run_ready() == 0
@@ -236,7 +237,7 @@ def test_work_42_a_payload_that_python_cannot_read_hides_no_failure(on_sqlite, p
     failures = []
     on_sqlite.app.on_error(failures.append)
     task = on_sqlite.app.task(name="q")(lambda: None)
-    with Jobs(on_sqlite.app) as jobs:
+    with Jobs(on_sqlite.app, on_sqlite.url) as jobs:
         job = task.job(int(on_sqlite.esker("queue", "enqueue", "q", payload)))
         jobs.advance(3600)
         jobs.run_ready()

@@ -14,12 +14,12 @@ RELEASED = ROOT / "crates/compatibility/examples"
 # The app that a guide's examples share, what runs their jobs after each example, and the end of the script.
 SCAFFOLDS = {
     "python": (
-        "import esker.testing\napp = esker.App('app.db')\njobs = esker.testing.Jobs(app).__enter__()\n",
+        "import esker.testing\napp = esker.App('app.db')\njobs = esker.testing.Jobs(app, 'app.db').__enter__()\n",
         "jobs.run_ready()\njobs.advance(2 * 86_400)\njobs.run_ready()\n",
         "jobs.__exit__()\n",
     ),
     "js": (
-        "import { App } from 'esker';\nconst app = new App('app.db');\nconst jobs = await app.test();\n",
+        "import { App } from 'esker';\nconst app = new App('app.db');\nconst jobs = await app.test('app.db');\n",
         "await jobs.runReady();\nawait jobs.advance(2 * 86_400);\nawait jobs.runReady();\n",
         "await jobs.close();\n",
     ),
@@ -135,7 +135,7 @@ def write_django_guide(world, page=GUIDES / "django.md"):
     settings, tasks, workflow, backend = blocks(page, "python")
     settings = settings.replace("esker.django.backend.Backend", "shop.backend.ShopBackend")
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": world.url}
-    base = f"INSTALLED_APPS = ['django_tasks']\nDATABASES = {{'default': {database}}}\n"
+    base = f"SECRET_KEY = 'for tests'\nINSTALLED_APPS = ['django_tasks']\nDATABASES = {{'default': {database}}}\n"
     (world.folder / "settings.py").write_text(base + settings)
     (world.folder / "shop").mkdir()
     (world.folder / "shop/tasks.py").write_text(tasks.replace("django.tasks", "django_tasks") + workflow)
@@ -150,7 +150,7 @@ from django_tasks import default_task_backend
 from esker.testing import Jobs
 from shop.tasks import approve, checkout
 
-with Jobs(default_task_backend.app()) as jobs:
+with Jobs(default_task_backend.app(), default_task_backend.url()) as jobs:
     jobs.run_ready()
     jobs.advance(86_400)
     jobs.run_ready()
@@ -172,7 +172,7 @@ from django_tasks import default_task_backend
 from esker.testing import Jobs
 
 app = default_task_backend.app()
-with Jobs(app) as jobs:
+with Jobs(app, default_task_backend.url()) as jobs:
     app.publish("orders", "tea", connection=connection)
     app.publish("orders", "cake", connection=connection)
     jobs.run_ready()

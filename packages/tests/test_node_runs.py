@@ -32,6 +32,10 @@ def test_work_13_workflows_and_races(world):
     run_node(world, SCRIPTS / "workflows.test.mjs")
 
 
+def test_work_65_to_68_the_obvious_code_in_node_is_right(world):
+    run_node(world, SCRIPTS / "defaults.test.mjs")
+
+
 def test_work_15_a_job_is_suspended_only_if_its_handler_waits(on_sqlite):
     run_node(on_sqlite, SCRIPTS / "awake.test.mjs")
 

@@ -27,7 +27,7 @@ def alchemy_url(world, sqlite="sqlite", postgres="psycopg"):
     )
 
 
-def effects(world, connection):
+def effects(world, connection, is_in_transaction=True):
     job = (
         world.app.queue("q", tenant="a", tenant_limit=2, attempts_per_step=True)
         .using(connection, delay=0.5)
@@ -35,9 +35,8 @@ def effects(world, connection):
     )
     assert job.signal("go", connection=connection) and not job.signal("go", connection=connection)
     assert job.send("more", [1], connection=connection)
-    world.app.save_offset(
-        "s", "c", world.app.publish("s", {"n": 1}, key="k", connection=connection), connection=connection
-    )
+    offset = world.app.publish("s", {"n": 1}, key="k", connection=connection)
+    world.app.save_offset("s", "c", offset, connection=connection if is_in_transaction else None)
     world.app.notify("news", connection=connection)
     return job
 
@@ -82,7 +81,7 @@ def test_work_07_effects_commit_at_once_under_autocommit(world):
         if world.is_postgres
         else sqlite3.connect(world.url, isolation_level=None)
     )
-    check_only(world, effects(world, connection))
+    check_only(world, effects(world, connection, is_in_transaction=False))
     connection.close()
 
 

@@ -44,7 +44,7 @@ def script(world, text):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_work_16_middleware_surrounds_a_clean_context_and_cannot_falsify_the_outcome(app, jobs, caplog, is_async):
+def test_work_16_middleware_surrounds_a_clean_context_and_hides_no_error(app, jobs, caplog, is_async):
     trail = contextvars.ContextVar("trail", default="")
 
     @app.middleware
@@ -55,7 +55,10 @@ def test_work_16_middleware_surrounds_a_clean_context_and_cannot_falsify_the_out
             yield
         except KeyError as error:
             raise esker.Fail("translated") from error
-        raise RuntimeError("a broken observer")
+        except IndexError as error:
+            raise RuntimeError("the rollback has failed") from error
+        if job.payload["case"] == "uncommitted":
+            raise RuntimeError("the commit has failed")
 
     app.middleware(lambda job: suppress(ValueError))
 
@@ -65,7 +68,7 @@ def test_work_16_middleware_surrounds_a_clean_context_and_cannot_falsify_the_out
         yield
 
     def handler(case):
-        if error := {"suppressed": ValueError, "translated": KeyError}.get(case):
+        if error := {"suppressed": ValueError, "translated": KeyError, "masked": IndexError}.get(case):
             raise error
         trail.set(trail.get() + "task")
         return trail.get()
@@ -74,11 +77,15 @@ def test_work_16_middleware_surrounds_a_clean_context_and_cannot_falsify_the_out
         return handler(case)
 
     task = app.task(keep_done=60)(async_handler if is_async else handler)
-    handles = [task.enqueue(case) for case in ("fine", "fine", "refused", "suppressed", "translated")]
-    assert jobs.run_ready() == 5
-    assert [job.status().state for job in handles] == ["done", "done", "pending", "pending", "dead"]
+    cases = ("fine", "fine", "refused", "suppressed", "translated", "masked", "uncommitted")
+    handles = [task.enqueue(case) for case in cases]
+    assert jobs.run_ready() == 7
+    states = ["done", "done", "pending", "pending", "dead", "pending", "pending"]
+    assert [job.status().state for job in handles] == states
+    assert handles[5].status().last_error.startswith("builtins.IndexError")
+    assert "the commit has failed" in handles[6].status().last_error
     assert {job.result() for job in handles[:2]} == {"outer async task" if is_async else "outer task"}
-    assert caplog.text.count("a middleware has failed") == 2
+    assert caplog.text.count("a middleware has failed") == 1
 
 
 def test_work_16_and_18_failures_reach_the_logger_and_all_hooks_without_their_fields(app, jobs, caplog):
@@ -121,7 +128,7 @@ def test_work_18_an_error_with_a_lone_surrogate_is_stored(app, jobs, monkeypatch
 
 
 def test_work_16_an_unsendable_result_is_fatal_only_if_it_is_kept(app, jobs):
-    results = [object(), "\udc80", "é" * (8 << 20)]
+    results = [object(), float("nan"), "é" * (8 << 20)]
     unread = app.task(name="unread")(lambda index: results[index])
     kept = app.task(name="kept", keep_done=60)(lambda index: results[index])
     handles = [task.enqueue(index) for task in (unread, kept) for index in range(3)]
@@ -155,7 +162,7 @@ def test_work_16_the_trace_travels_with_each_way_to_enqueue(world):
             esker.job().sleep("rest", 60)
 
         app.on_error(lambda failure: spans.update(hook=trace.get_current_span()))
-        with Jobs(app) as jobs:
+        with Jobs(app, os.environ["DATABASE_URL"]) as jobs:
             note.enqueue("untraced")
             driver = __import__("psycopg") if url.startswith("postgres") else sqlite3
             with trace.get_tracer("web").start_as_current_span("request") as request, driver.connect(url) as connection:

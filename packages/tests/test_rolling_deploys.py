@@ -65,7 +65,7 @@ def test_work_27_an_old_django_worker_leaves_new_jobs_to_a_new_one(on_sqlite):
     (world.folder / "release.py").write_text(NEW_TASKS)
     world.start(*MANAGE, "esker_worker", "--processes=1", SETTINGS)
     until(lambda: all(job.status().state == "done" for job in jobs))
-    shell(world, f"assert echo.get_backend().get_result('{jobs[0].id}').errors == []")
+    shell(world, f"assert echo.get_backend().get_result(echo.get_backend().result_id({jobs[0].id})).errors == []")
 
 
 @pytest.fixture

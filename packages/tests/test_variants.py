@@ -30,7 +30,7 @@ def test_work_10_the_small_program_answers_the_calls_of_node(world, small_progra
 
 
 def test_work_10_the_small_program_migrates_the_test_database_of_django(world, small_program):
-    test_django.test_work_09_the_tests_of_a_site_pass(world)
+    test_django.test_work_09_the_tests_of_a_site_pass(world, [])
 
 
 def test_work_10_the_python_variants_differ_only_in_their_program():

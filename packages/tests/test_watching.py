@@ -52,6 +52,9 @@ def test_work_43_an_event_in_sentry_has_the_context_of_its_job_alone(on_sqlite, 
             expected += [{"user": user and {"id": user}, "tags": tags}] * (3 if user else 2)
         events = entries(on_sqlite, "events", len(expected))
     assert sorted(events, key=lambda event: event["tags"]["esker.job_id"]) == expected
+    # No two jobs share a trace.
+    traces = {tuple(entry) for entry in entries(on_sqlite, "traces", len(expected))}
+    assert len({trace for _, trace in traces}) == len(traces)
 
 
 def test_work_42_the_hook_of_another_process_gets_the_payload_after_a_crash(on_sqlite, language):

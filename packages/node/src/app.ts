@@ -1,5 +1,8 @@
 // An app: its store, its tasks, and its streams, notifications and locks.
 import { execFile } from 'node:child_process';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { type Channel, Helper } from './channel.js';
 import { type Batch, type ConsumerOptions, defineConsumer } from './consumer.js';
@@ -10,14 +13,14 @@ import type { Job } from './job.js';
 import type { Jsonified, WithJsonPayload } from './json.js';
 import { withLock } from './lock.js';
 import { type Failure, type Logger, type Middleware, Observers } from './observers.js';
-import { type Fields, type JobOptions, type TaskOptions, booleanOption, translate } from './options.js';
+import { type Fields, type JobOptions, type TaskOptions, booleanOption, finite, only, translate } from './options.js';
 import { environment } from './program.js';
 import { IS_NEXT, IS_NEXT_DEV, TaskNames, replaceWorker, sharedHelper } from './reloading.js';
 import { type AppParts, type Definition, Runner } from './runner.js';
-import { type SentrySdk, checkSentry } from './sentry.js';
+import { type SentrySdk, checkSentry, initialisedSentry } from './sentry.js';
 import { IS_WORKER, connectToWorker } from './serve.js';
 import * as sql from './sql.js';
-import { type BatchOptions, type Listener, batchOf, listen, offsetsOf, read } from './streams.js';
+import { type BatchOptions, type Listener, advancing, batchOf, keyOf, listen, offsetsOf, read } from './streams.js';
 import { type SubscribeOptions, type Subscription, subscribe } from './subscription.js';
 import { type Store, Task } from './task.js';
 import { forever } from './timers.js';
@@ -56,6 +59,7 @@ export type StartOptions = Omit<WorkOptions, 'processes'>;
 
 const PROTOCOL = 1;
 const DEFAULT_CAPACITY = 100;
+const WORKER_OPTIONS = ['grace', 'metrics', 'queues', 'excludeQueues', 'runSchedules'] as const;
 const OUTBOX_PREFIX = '__alkstore_outbox:';
 
 /** Methods that end in `In` run SQL in a connection's transaction. The others use a process of the program `esker`. */
@@ -81,17 +85,17 @@ export class App {
    * `logger` gets a warning for each failed attempt, and an error for each dead job. Default: `console`.
    * `hotReload` is for a development server that evaluates edited modules again. Tasks and workers then
    * replace their earlier versions, and the apps of one store share a process. Default: true in `next dev`.
-   * `sentry` is the module `@sentry/node`. Each run then gets its own isolation scope, which the error hooks get too.
+   * `sentry` is the SDK in which each run gets its own scope and trace. Default: the one that the app has initialised, if any.
    */
   constructor(url: string, options: { name?: string; logger?: Logger; hotReload?: boolean; sentry?: SentrySdk } = {}) {
-    const { name, logger = console, hotReload, sentry } = options;
+    const { name, logger = console, hotReload, sentry } = only(options, ['name', 'logger', 'hotReload', 'sentry'], '`App`');
     checkSentry(sentry);
     this.#name = name;
     this.#hotReload = booleanOption('hotReload', hotReload ?? IS_NEXT_DEV);
     this.#taskNames = new TaskNames(hotReload ?? IS_NEXT);
     const declaresSchedule = (task: string): boolean => this.#tasks.get(task)?.spec.schedule !== undefined;
     this.#store = { ...locate(url), now: null, channel: () => this.#channel(), declaresSchedule };
-    this.#parts = { store: this.#store, tasks: this.#tasks, observers: new Observers(logger), sentry };
+    this.#parts = { store: this.#store, tasks: this.#tasks, observers: new Observers(logger), sentry: () => sentry ?? initialisedSentry() };
     this.#testRunner = new Runner(this.#parts);
   }
 
@@ -128,8 +132,8 @@ export class App {
   }
 
   /**
-   * Adds a middleware around each run. The first one is the outermost. An error before `next` fails the run. After `next`, the task's
-   * outcome counts and errors are only logged, except that `Fail`, `Retry` or `Snooze` replace the task's error.
+   * Adds a middleware around each run. The first one is the outermost. Its error fails the run, also after `next`, as when a commit
+   * fails. If the task has thrown one too, that counts, unless the middleware throws `Fail`, `Retry` or `Snooze`.
    */
   use(middleware: Middleware): void {
     if (typeof middleware !== 'function') throw new TypeError('the middleware is not a function');
@@ -149,6 +153,7 @@ export class App {
 
   /** Runs the tasks in other processes until SIGTERM or Ctrl-C. There, it serves jobs and does not return. */
   async work({ capacity, exitOnUnhandledRejection, ...options }: WorkOptions = {}): Promise<void> {
+    only(options, ['processes', ...WORKER_OPTIONS], '`work`');
     const hello = this.#hello('work', capacity, options.queues);
     const exitsOnRejection = booleanOption('exitOnUnhandledRejection', exitOnUnhandledRejection ?? true);
     if (this.#helper?.takesRequests) {
@@ -170,6 +175,7 @@ export class App {
     if (exitOnUnhandledRejection !== undefined) {
       throw new TypeError('only `work` has exitOnUnhandledRejection; listen to `unhandledRejection` instead');
     }
+    only(options, [...WORKER_OPTIONS], '`start`');
     const hello = this.#hello('start', capacity, options.queues);
     const start = (): Promise<Worker> => startInProcess(this.#parts, hello, options);
     if (!this.#hotReload) return start();
@@ -204,33 +210,38 @@ export class App {
     await Promise.all(helpers.map((helper) => helper.close()));
   }
 
-  /** For a test: the app uses the store at `url` and a clock that stands still, and its tasks run in this process. */
+  /** For a test: the app uses a new SQLite file, or the store at `url`, and a clock that stands still, and its tasks run in this process. */
   async test(url?: string): Promise<TestJobs> {
     await this.close();
     const before = { ...this.#store };
-    Object.assign(this.#store, url === undefined ? {} : locate(url));
+    const folder = mkdtempSync(join(tmpdir(), 'esker-test-'));
+    Object.assign(this.#store, locate(url ?? join(folder, 'esker.db')));
     this.#flags = ['--manual-clock'];
     const jobs = new TestJobs(this.#store, this.#testRunner, () => this.#declaration(), async () => {
       await this.close();
       Object.assign(this.#store, before);
       this.#flags = [];
+      rmSync(folder, { recursive: true, force: true });
     });
-    await jobs.advance(0);
+    await jobs.advance(0).catch(async (error: unknown) => {
+      await jobs.close();
+      throw error;
+    });
     return jobs;
   }
 
   /** Appends an event to a stream, and returns its offset. */
-  async publish(stream: string, payload: unknown, { key }: { key?: string } = {}): Promise<number> {
-    return this.#store.channel().ask('publish', { stream, payload: payload ?? null, key });
+  async publish(stream: string, payload: unknown, options: { key?: string } = {}): Promise<number> {
+    return this.#store.channel().ask('publish', { stream, payload: payload ?? null, key: keyOf(options) });
   }
 
-  publishIn<C extends sql.Connection>(connection: C, stream: string, payload: unknown, { key }: { key?: string } = {}): sql.In<C, number> {
-    return sql.run(connection, sql.publish(stream, payload, key ?? null), this.#store.schema, Number);
+  publishIn<C extends sql.Connection>(connection: C, stream: string, payload: unknown, options: { key?: string } = {}): sql.In<C, number> {
+    return sql.run(connection, sql.publish(stream, payload, keyOf(options)), this.#store.schema, Number);
   }
 
   /** Appends an event when the connection's transaction commits. Until then, it blocks no other publisher. */
-  publishAtCommitIn<C extends sql.Connection>(connection: C, stream: string, payload: unknown, { key }: { key?: string } = {}): sql.In<C, void> {
-    return sql.run(connection, sql.publishAtCommit(stream, payload, key ?? null), this.#store.schema, (): void => undefined);
+  publishAtCommitIn<C extends sql.Connection>(connection: C, stream: string, payload: unknown, options: { key?: string } = {}): sql.In<C, void> {
+    return sql.run(connection, sql.publishAtCommit(stream, payload, keyOf(options)), this.#store.schema, (): void => undefined);
   }
 
   /** Appends events, all or none, and returns their offsets in order. */
@@ -258,12 +269,13 @@ export class App {
     return read(this.#store.channel(), stream, options);
   }
 
+  /** Moves a consumer forward. It throws if the consumer is there already, because another reader had the events. */
   async saveOffset(stream: string, consumer: string, offset: number): Promise<void> {
-    await this.#store.channel().ask('save_offset', { stream, consumer, offset });
+    await this.#store.channel().ask('advance_offset', advancing(stream, consumer, offset));
   }
 
   saveOffsetIn<C extends sql.Connection>(connection: C, stream: string, consumer: string, offset: number): sql.In<C, void> {
-    return sql.run(connection, sql.saveOffset(stream, consumer, offset), this.#store.schema, (): void => undefined);
+    return sql.run(connection, sql.advanceOffset(advancing(stream, consumer, offset)), this.#store.schema, (): void => undefined);
   }
 
   /** The offset of the newest event that was ever published, or 0. */
@@ -281,7 +293,7 @@ export class App {
    * It throws for a consumer without a saved offset, unless that is `new`.
    */
   async seek(stream: string, consumer: string, offset: number, options: { new?: boolean } = {}): Promise<number> {
-    return this.#store.channel().ask('seek', { stream, consumer, offset: checkedOffset(offset), new: options.new ?? false });
+    return this.#store.channel().ask('seek', { stream, consumer, offset: checkedOffset(offset), new: only(options, ['new'], '`seek`').new ?? false });
   }
 
   /** Lets a consumer handle all events again, and returns its previous offset. It throws if any were deleted. */
@@ -328,9 +340,21 @@ export class App {
     return listen(this.#store, name, onWake);
   }
 
-  /** Runs `work` under a lock across all processes, which Esker renews. Throws if the lock stays taken for `timeout` seconds, or is lost. */
-  async withLock<T>(name: string, work: (lock: Lock) => T | Promise<T>, { ttl = 30, timeout }: { ttl?: number; timeout?: number } = {}): Promise<T> {
-    return withLock(this.#store.channel(), { name, ttl, seconds: timeout }, work);
+  /**
+   * Runs `work` under a lock across all processes, which Esker renews. Throws if the lock stays taken for `timeout` seconds, or is lost.
+   * The wait also ends if `signal` is aborted, or if the calling job is cancelled or times out.
+   */
+  async withLock<T>(name: string, work: (lock: Lock) => T | Promise<T>, options: { ttl?: number; timeout?: number; signal?: AbortSignal } = {}): Promise<T> {
+    const { ttl = 30, timeout, signal } = only(options, ['ttl', 'timeout', 'signal'], '`withLock`');
+    return withLock(this.#store.channel(), { name, ttl, seconds: timeout === undefined ? undefined : finite(timeout) }, work, signal);
+  }
+
+  /**
+   * Call this first in a transaction that reads before it writes, if your library cannot begin an immediate one. On SQLite, it waits for
+   * the write lock, so that no worker's commit can make the transaction fail as "locked". On PostgreSQL, it does nothing.
+   */
+  takeWriteLockIn<C extends sql.Connection>(connection: C): sql.In<C, void> {
+    return sql.takeWriteLock(connection, this.#store.schema);
   }
 
   #channel(): Channel {
@@ -357,7 +381,6 @@ export class App {
     if (settings.strict_replay && !kind.workflow) throw new TypeError(`the task ${name} has strictReplay, which needs \`app.workflow\``);
     const schedule = spec === undefined ? undefined : { spec, payload: {}, options: job, latest_only };
     this.#taskNames.take(name);
-    this.#parts.keepsResults ||= 'keep_done' in settings;
     this.#tasks.set(name, { spec: { ...settings, ...kind, name, schedule }, handler });
     return new Task(this.#store, name, job);
   }

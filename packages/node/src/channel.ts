@@ -4,7 +4,7 @@ import type { Socket } from 'node:net';
 import type { Readable, Writable } from 'node:stream';
 import { EskerError } from './errors.js';
 import { findProgram } from './find-program.js';
-import type { Fields } from './options.js';
+import { type Fields, toJson } from './options.js';
 import { environment, stopSignal } from './program.js';
 import { endOfTurn } from './timers.js';
 
@@ -29,7 +29,7 @@ const LOG_TAIL_LENGTH = 8000;
 const SIGNAL_SPREAD_MILLISECONDS = 1000;
 
 export function lineOf(tag: string, kind: string, body: Body): string {
-  return `${tag} {"${kind}":${typeof body === 'string' ? body : JSON.stringify(body)}}\n`;
+  return `${tag} {"${kind}":${typeof body === 'string' ? body : toJson(body)}}\n`;
 }
 
 /** Passes each line to the receiver of its tag. */

@@ -67,7 +67,7 @@ export interface Driver {
   execute(sql: string, parameters: unknown[]): Promise<unknown>;
 }
 
-/** A transaction of a database library. A call on a client or a pool outside a transaction commits by itself. */
+/** A transaction of a database library. On a client or a pool outside a transaction, an enqueue or a publish commits by itself, and an acknowledgement or a save throws. */
 export type Connection =
   | SqliteDatabase
   | NodeSqliteDatabase

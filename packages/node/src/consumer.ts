@@ -1,7 +1,7 @@
 // Consumers that a worker runs. Their batches arrive as jobs, and Esker retries them (WORK-60).
 import { type EncodedEvent, type Event, decodeEvent } from './events.js';
 import type { Job } from './job.js';
-import { type Fields, translate } from './options.js';
+import { type Fields, only, translate } from './options.js';
 import type { Definition } from './runner.js';
 import * as sql from './sql.js';
 import type { Store } from './task.js';
@@ -56,8 +56,6 @@ export class Batch<T = unknown> implements Iterable<Event<T>> {
    * It throws if another worker or a seek has moved the consumer meanwhile. Let that roll your transaction back.
    */
   saveIn<C extends sql.Connection>(connection: C): sql.In<C, void> {
-    // The save would commit by itself, and a rollback of the handler's writes would lose the events.
-    if ('totalCount' in connection) throw new TypeError('`saveIn` needs the client of your transaction, not the pool');
     return sql.run(connection, sql.advanceOffset(this.#advance), this.#store.schema, (): void => undefined);
   }
 
@@ -71,9 +69,7 @@ export class Batch<T = unknown> implements Iterable<Event<T>> {
 /** Returns what a worker needs to run a consumer like a task with the name `NAME@STREAM`. */
 export function defineConsumer<T>(store: Store, stream: string, name: string, handle: (batch: Batch<T>) => unknown, options: ConsumerOptions): Definition {
   if (typeof handle !== 'function') throw new TypeError(`the consumer ${name} needs a function after its stream and its name; options come last`);
-  const { batchSize, ttl, timeout, blocking, ...others } = options;
-  const [unknown] = Object.keys(others);
-  if (unknown !== undefined) throw new TypeError(`a consumer has no option ${unknown}`);
+  const { batchSize, ttl, timeout, blocking } = only(options, ['batchSize', 'ttl', 'timeout', 'blocking'], 'a consumer');
   if (!Number.isInteger(batchSize ?? 0)) throw new TypeError('the option batchSize is not an integer');
   if (!Number.isFinite(ttl ?? 0)) throw new TypeError('the option ttl is not a number');
 

@@ -2,10 +2,10 @@
 import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 import type { Run } from './run.js';
 
-/** Set in the handler of a workflow and in the work of a step. Other code does without, because it slows all promises down. */
+/** Set in the handler of a workflow and in the work of a step. */
 export const scope = new AsyncLocalStorage<{ run: Run; step?: string }>();
 
-/** Set in each handler, but only if the app keeps results, for which a task could wait (WORK-44). */
+/** Set in each handler, so that its waits for locks and results know their job (WORK-44, WORK-47). */
 export const currentRun = new AsyncLocalStorage<Run>();
 
 const root = new AsyncResource('Esker');

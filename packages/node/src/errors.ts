@@ -1,5 +1,5 @@
 import { type ErrorRecord, restoreError } from './error-record.js';
-import { finite } from './options.js';
+import { finite, only } from './options.js';
 
 /** Esker has refused a call, or could not be reached. */
 export class EskerError extends Error {
@@ -27,9 +27,10 @@ export class Retry extends Error {
   override name = 'Retry';
   readonly delay?: number;
 
-  constructor(message: string, options: { delay?: number } = {}) {
-    super(message);
-    this.delay = options.delay === undefined ? undefined : finite(options.delay);
+  constructor(message: string, options: { delay?: number; cause?: unknown } = {}) {
+    super(message, options);
+    const { delay } = only(options, ['delay', 'cause'], '`Retry`');
+    this.delay = delay === undefined ? undefined : finite(delay);
   }
 }
 

@@ -112,7 +112,7 @@ export class Job {
   join(name: string): Promise<Joined>;
   join(name: string, seconds: number): Promise<Joined | undefined>;
   join(name: string, seconds?: number): Promise<Joined | undefined> {
-    return this.#ask('join', { name, seconds });
+    return this.#ask('join', { name, seconds: seconds === undefined ? undefined : finite(seconds) });
   }
 
   /** The children as they are now, with what their tasks have returned. */

@@ -1,13 +1,26 @@
 // Holding a lock while a function runs.
+import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Lock } from './app.js';
 import type { Channel } from './channel.js';
-import { scope } from './context.js';
+import { currentRun, scope } from './context.js';
 import { EskerError, Interrupted } from './errors.js';
 import type { Fields } from './options.js';
 import { forever } from './timers.js';
 
+/** The locks in whose functions the caller has started. Some may be released by now. */
+const enclosing = new AsyncLocalStorage<LockRequest[]>();
+
 /** If the run of a calling workflow ends first, the lock is released and the promise stays pending (WORK-14). */
-export async function withLock<T>(channel: Channel, request: Fields & { name: string }, work: (lock: Lock) => T | Promise<T>): Promise<T> {
+export async function withLock<T>(channel: Channel, request: Fields & { name: string }, work: (lock: Lock) => T | Promise<T>, giveUp?: AbortSignal): Promise<T> {
+  const held = enclosing.getStore()?.filter(({ isReleased }) => !isReleased) ?? [];
+  if (request.seconds === undefined && !giveUp && held.some((outer) => outer.name === request.name && outer.channel === channel)) {
+    throw new EskerError(`the caller holds the lock ${request.name} already, and would wait for itself; locks cannot be nested`);
+  }
+  giveUp?.throwIfAborted();
+  // A run that is interrupted already may still take a lock to clean up.
+  const current = currentRun.getStore();
+  const run = current?.isOver ? undefined : current;
+
   const lock = new LockRequest(channel, request);
   const caller = scope.getStore();
   const locks = caller?.step === undefined ? caller?.run.workflow?.locks : undefined;
@@ -20,9 +33,12 @@ export async function withLock<T>(channel: Channel, request: Fields & { name: st
   const { signal } = lock.lost;
   let result: T;
   try {
+    await lock.wait([giveUp, run?.job.signal]);
+    if (run?.interruption) await run.unwind();
+    giveUp?.throwIfAborted();
     const fence = await lock.fence;
     signal.throwIfAborted();
-    result = await work({ fence, signal });
+    result = await enclosing.run([...held, lock], work, { fence, signal });
   } finally {
     const isAbandoned = locks?.delete(abandon) === false;
     await (isAbandoned ? forever() : lock.release());
@@ -33,11 +49,14 @@ export async function withLock<T>(channel: Channel, request: Fields & { name: st
 
 class LockRequest {
   readonly lost = new AbortController();
+  readonly name: string;
+  isReleased = false;
   readonly fence: Promise<number>;
   readonly #ended: Promise<void>;
   readonly #tag: string;
 
-  constructor(private readonly channel: Channel, request: Fields & { name: string }) {
+  constructor(readonly channel: Channel, request: Fields & { name: string }) {
+    this.name = request.name;
     const waiters: ((answer: Fields) => void)[] = [];
     const first = new Promise<Fields>((resolve) => waiters.push(resolve));
     const second = new Promise<Fields>((resolve) => waiters.push(resolve));
@@ -52,8 +71,17 @@ class LockRequest {
     this.#ended = this.fence.then(watch, () => undefined);
   }
 
+  /** Resolves once the request has its answer. If one of the signals is aborted first, it leaves the line (WORK-47). */
+  async wait(stops: (AbortSignal | undefined)[]): Promise<void> {
+    const leave = (): void => this.channel.send(this.#tag, 'close');
+    for (const stop of stops) stop?.addEventListener('abort', leave);
+    await Promise.allSettled([this.fence]);
+    for (const stop of stops) stop?.removeEventListener('abort', leave);
+  }
+
   /** Releases the lock, or stops waiting for it. */
   async release(): Promise<void> {
+    this.isReleased = true;
     this.channel.send(this.#tag, 'close');
     await this.#ended;
     this.channel.forget(this.#tag);

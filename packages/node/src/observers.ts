@@ -1,4 +1,4 @@
-// The app's logger, error hooks and middleware. None of them can undo a successful job (WORK-16).
+// The app's logger, error hooks and middleware. Only a middleware can fail a job whose task has succeeded (WORK-16).
 import { formatError, printableRecord, recordError, restoreError } from './error-record.js';
 import { EskerError, Fail, Retry, Snooze } from './errors.js';
 import type { Job } from './job.js';
@@ -86,7 +86,7 @@ export class Observers {
     return middleware ? this.#apply(middleware, job, () => this.#through(index + 1, job, handler)) : handler();
   }
 
-  /** Once `inner` is called, its outcome counts. The middleware can only replace an error by `Fail`, `Retry` or `Snooze`. */
+  /** The middleware cannot hide an error of `inner`, and can only replace it by `Fail`, `Retry` or `Snooze`. */
   async #apply(middleware: Middleware, job: Job, inner: () => Promise<unknown>): Promise<unknown> {
     let running: Promise<unknown> | undefined;
     const next = (): Promise<unknown> => {
@@ -100,7 +100,7 @@ export class Observers {
       if (!running) throw error;
       const [outcome] = await Promise.allSettled([running]);
       const isDecision = error instanceof Fail || error instanceof Retry || error instanceof Snooze;
-      if (outcome.status === 'rejected' && (isDecision || outcome.reason === error)) throw error;
+      if (outcome.status === 'fulfilled' || isDecision || outcome.reason === error) throw error;
       this.log('error', `a middleware has failed after job ${job.id} of ${job.queue}`, error);
     }
     running ??= Promise.reject(new EskerError('a middleware has returned without calling `next`; throw `Snooze` or `Fail` to skip a job'));

@@ -1,3 +1,4 @@
+import { isDate } from 'node:util/types';
 import type { StepOptions } from './workflow.js';
 
 /** Durations are in seconds. docs/reference/sql.md explains each option. */
@@ -90,7 +91,7 @@ const TYPES: Record<string, string> = {
 export function translate(options: TaskOptions, forQueue = false): { job: Fields; queue: Fields } {
   const [job, queue]: [Fields, Fields] = [{}, {}];
   for (const [name, given] of Object.entries(options) as [string, unknown][]) {
-    const value = given instanceof Date ? given.getTime() / 1000 : given;
+    const value = name === 'runAt' ? unixSeconds(given) : given === Infinity ? finite(given) : given;
     if (value === undefined || value === null) continue;
     if (Object.hasOwn(OF_JOB, name)) job[OF_JOB[name as keyof typeof OF_JOB]] = value;
     else if (forQueue && Object.hasOwn(OF_QUEUE, name)) queue[OF_QUEUE[name as keyof typeof OF_QUEUE]] = value;
@@ -101,7 +102,22 @@ export function translate(options: TaskOptions, forQueue = false): { job: Fields
   return { job, queue };
 }
 
-/** The options of a workflow's step, with Esker's names. */
+/** As seconds, this is in the year 5138. As milliseconds, it is in 1973. */
+const LATEST_UNIX_TIME = 1e11;
+
+function unixSeconds(time: unknown): unknown {
+  if (typeof time === 'number' && time >= LATEST_UNIX_TIME) throw new TypeError('the option runAt takes a `Date`, not milliseconds');
+  return isDate(time) ? time.getTime() / 1000 : time;
+}
+
+/** Returns the options of a call, unless it does not have one of them (WORK-66). */
+export function only<T extends object>(options: T, names: (keyof T & string)[], call: string): T {
+  if (typeof options !== 'object') throw new TypeError(`${call} takes its options as an object, such as \`{ ${names.join(', ')} }\``);
+  const unknown = Object.entries(options).find(([name, value]) => value !== undefined && !(names as string[]).includes(name));
+  if (unknown) throw new TypeError(`${call} has no option ${unknown[0]}`);
+  return options;
+}
+
 /** `delay` and `run_at` both set the start, so either overrides both. */
 export function merged(defaults: Fields, given: Fields): Fields {
   const options = { ...defaults };
@@ -112,9 +128,9 @@ export function merged(defaults: Fields, given: Fields): Fields {
   return Object.assign(options, given);
 }
 
-export function translateForStep({ failOnCrash, ...options }: StepOptions): Fields {
-  const unknown = Object.keys(options).find((name) => name !== 'maxAttempts' && name !== 'backoffBase');
-  if (unknown !== undefined) throw new TypeError(`a step has no option ${unknown}`);
+/** The options of a workflow's step, with Esker's names. */
+export function translateForStep(given: StepOptions): Fields {
+  const { failOnCrash, ...options } = only(given, ['maxAttempts', 'backoffBase', 'failOnCrash'], 'a step');
   if (typeof (failOnCrash ?? false) !== 'boolean') {
     throw new TypeError('the option failOnCrash is not a boolean');
   }
@@ -132,6 +148,20 @@ export function finite(seconds: number): number {
   return Math.min(seconds, Number.MAX_VALUE);
 }
 
+/** Encodes the app's arguments, and throws if JSON would lose one (WORK-66). */
 export function toJson(value: unknown): string {
-  return JSON.stringify(value ?? null);
+  return JSON.stringify(value ?? null, refuseLoss);
+}
+
+/** The classes whose content is not in their fields. The tag also fits those of another realm, such as Jest's. */
+const OPAQUE = /^\[object (Map|Set|WeakMap|WeakSet|RegExp|Error|Promise|ArrayBuffer|DataView|Blob|File|FormData|Headers|URLSearchParams|Generator|\w+ Iterator)]$/;
+
+function refuseLoss(this: Fields, key: string, value: unknown): unknown {
+  let lost: string | undefined;
+  if (typeof value === 'number') lost = Number.isFinite(value) ? undefined : String(value);
+  else if (typeof value === 'function' || typeof value === 'symbol') lost = `a ${typeof value}`;
+  else if (value === null) lost = isDate(this[key]) ? 'an invalid Date' : undefined;
+  else if (typeof value === 'object' && Object.getPrototypeOf(value) !== Object.prototype) lost = OPAQUE.exec(Object.prototype.toString.call(value))?.[1]?.replace(/^/, 'the ');
+  if (lost !== undefined) throw new TypeError(`JSON would lose ${lost}${key && ` in "${key}"`}; pass an array, a plain object, a text or a finite number`);
+  return value;
 }

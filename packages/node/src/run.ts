@@ -10,7 +10,7 @@ import type { Observers } from './observers.js';
 import { type Fields, finite } from './options.js';
 import type { Definition, Runner } from './runner.js';
 import type { SentryScope } from './sentry.js';
-import { delay, endOfTurn } from './timers.js';
+import { delay, endOfTurn, forever } from './timers.js';
 import type { Watchdog } from './watchdog.js';
 import { WorkflowRun } from './workflow.js';
 
@@ -58,7 +58,7 @@ export class Run {
   /** Runs the task, and tells Esker how that has ended. */
   async execute(): Promise<void> {
     const { timeout } = this.definition.spec;
-    this.#sentryScope = this.runner.app.sentry?.getIsolationScope();
+    this.#sentryScope = this.runner.app.sentry()?.getIsolationScope();
     this.#watchdog?.beginRun();
     if (typeof timeout === 'number') this.#watchdog?.start(this.tag, timeout);
     let end: [string, Body?];
@@ -92,6 +92,15 @@ export class Run {
     this.channel.send(this.tag, kind);
   }
 
+  /** Ends a wait of an interrupted run. The handler of a workflow gets no error, and stays at that wait (WORK-14). */
+  unwind(): Promise<never> {
+    const error = this.interruption ?? new Interrupted('the run has ended');
+    const caller = scope.getStore();
+    if (!this.workflow || caller?.run !== this || caller.step !== undefined) return Promise.reject(error);
+    this.workflow.fail(error);
+    return forever();
+  }
+
   /** Reports a call that the handler makes after its job was suspended. Middleware and the work of dropped steps do not count. */
   noteActivity(activity: string): void {
     if (!this.interruption) return;
@@ -108,13 +117,12 @@ export class Run {
 
   async #callHandler(): Promise<unknown> {
     const { handler } = this.definition;
-    const { sentry, keepsResults } = this.runner.app;
     const payload = this.job.payload as never;
     // The app's middleware may have opened another scope.
-    this.#sentryScope = sentry?.getIsolationScope();
+    this.#sentryScope = this.runner.app.sentry()?.getIsolationScope();
     this.#isInHandler = true;
     try {
-      const result = await (keepsResults ? currentRun.run(this, handler, payload, this.job) : handler(payload, this.job));
+      const result = await currentRun.run(this, handler, payload, this.job);
       if (!this.interruption) return result;
       this.#reportIfSuspended('returned');
     } catch (error) {

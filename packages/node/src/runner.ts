@@ -23,9 +23,7 @@ export interface AppParts {
   store: Store;
   tasks: Map<string, Definition>;
   observers: Observers;
-  sentry?: SentrySdk;
-  /** True if a task has `keepDone`. */
-  keepsResults?: boolean;
+  sentry: () => SentrySdk | undefined;
 }
 
 /** The message `failed`. */
@@ -66,7 +64,7 @@ export class Runner implements Acceptor {
 
   acceptJob(channel: Channel, tag: string, fields: Fields): void {
     const run = new Run(this, this.app.tasks.get(fields.queue as string) ?? UNKNOWN_TASK, channel, tag, fields);
-    const running = inCleanContext(() => inJobScope(this.app.sentry, run.job, undefined, () => run.execute()));
+    const running = inCleanContext(() => inJobScope(this.app.sentry(), run.job, undefined, () => run.execute()));
     if (run.isWorkflow) this.track(running);
   }
 
@@ -93,7 +91,7 @@ export class Runner implements Acceptor {
 
   report(level: keyof Logger, what: string, failure: Failure, traceparent: string | null, scope?: SentryScope): Promise<void> {
     const report = (): Promise<void> => inTrace(traceparent, () => this.app.observers.report(level, what, failure));
-    return inCleanContext(() => inJobScope(this.app.sentry, { queue: failure.queue, id: failure.jobId }, scope, report));
+    return inCleanContext(() => inJobScope(this.app.sentry(), { queue: failure.queue, id: failure.jobId }, scope, report));
   }
 
   /** Keeps an error for the hooks, until Esker has stored the failure. */

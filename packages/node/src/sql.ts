@@ -1,6 +1,6 @@
 // The statements of docs/reference/sql.md, and running them on the app's own connection.
 import { type Adapter, type Connection, type Driver, type In, type SyncDatabase, adapt } from './connections.js';
-import { EskerError } from './errors.js';
+import { EskerError, Fail } from './errors.js';
 import { type Fields, toJson } from './options.js';
 import { DEFAULT_SCHEMA, type Schema } from './url.js';
 
@@ -13,6 +13,8 @@ export interface Operation {
   call: string;
   parameters: unknown[];
   query?: [string, ...unknown[]];
+  /** The operation records that the app's writes have happened, so it must not commit by itself (WORK-65). */
+  needsTransaction?: true;
 }
 
 type Now = number | null;
@@ -46,12 +48,12 @@ export function signal(view: string, id: number, name: string, value: unknown, n
 export function saveStep(id: number, token: bigint, name: string, value: unknown, now: Now): Operation {
   const row = { id, token, name, value: toJson(value) };
   const call = 'save_step($1::bigint, $2::bigint, $3::text, $4::text, $5::bigint)';
-  return { view: 'save_step', row, call, parameters: [...Object.values(row), now] };
+  return { view: 'save_step', row, call, parameters: [...Object.values(row), now], needsTransaction: true };
 }
 
 export function ack(id: number, token: bigint, now: Now): Operation {
   const row = { id, token, acked_at: now };
-  return { view: 'ack_job', row, call: 'ack_job($1::bigint, $2::bigint, $3::bigint)', parameters: Object.values(row) };
+  return { view: 'ack_job', row, call: 'ack_job($1::bigint, $2::bigint, $3::bigint)', parameters: Object.values(row), needsTransaction: true };
 }
 
 export function publish(stream: string, payload: unknown, key: string | null): Operation {
@@ -84,14 +86,9 @@ function withEvents(name: string, { stream, payloads, keys }: Batch): Operation 
   return { view: 'publish_events', row, call, parameters: Object.values(row) };
 }
 
-export function saveOffset(stream: string, consumer: string, offset: number): Operation {
-  const row = { stream, consumer, new_offset: offset };
-  return { view: 'save_offset', row, call: 'save_offset($1::text, $2::text, $3::bigint)', parameters: Object.values(row) };
-}
-
 /** `row` has the stream, the consumer, and the old and new offset, in that order. */
 export function advanceOffset(row: Fields): Operation {
-  return { view: 'advance_offset', row, call: 'advance_offset($1::text, $2::text, $3::bigint, $4::bigint)', parameters: Object.values(row) };
+  return { view: 'advance_offset', row, call: 'advance_offset($1::text, $2::text, $3::bigint, $4::bigint)', parameters: Object.values(row), needsTransaction: true };
 }
 
 export function notify(channel: string): Operation {
@@ -113,6 +110,26 @@ export function run<C extends Connection, T>(connection: C, operation: Operation
   return value.then(convert, recover) as In<C, T>;
 }
 
+/** A write of no rows takes SQLite's write lock. PostgreSQL has no such lock. */
+export function takeWriteLock<C extends Connection>(connection: C, schema: Schema): In<C, void> {
+  const statement = 'UPDATE esker_job_ids SET last_id = last_id WHERE false';
+  const adapter = adapt(connection, schema === null ? 'sqlite' : 'postgres');
+  if (!('prepare' in adapter)) {
+    const taken = adapter.engine === 'sqlite' ? adapter.execute(statement, []).catch(explain) : Promise.resolve();
+    return taken.then((): void => undefined) as In<C, void>;
+  }
+  try {
+    adapter.prepare(statement).run();
+  } catch (error) {
+    explain(error);
+  }
+  return undefined as In<C, void>;
+}
+
+function noTransaction(): Fail {
+  return new Fail('the connection has no open transaction, so this call would commit without your writes; pass your transaction, not the pool or the client');
+}
+
 function firstColumn(row: unknown): unknown {
   return Object.values(row as Fields)[0];
 }
@@ -125,8 +142,19 @@ const FIND_SCHEMA = `SELECT max(nspname::text) AS value FROM pg_class c JOIN pg_
 async function call(driver: Driver, operation: Operation, schema: NonNullable<Schema>): Promise<unknown> {
   const name = typeof schema === 'string' ? schema : (schema.found ??= firstColumn(await driver.execute(FIND_SCHEMA, [])) as string | null);
   // Every library reads text, whereas Prisma cannot read `void`.
-  const value = firstColumn(await driver.execute(`SELECT "${name ?? DEFAULT_SCHEMA}".${operation.call}::text AS value`, operation.parameters));
+  const expression = `"${name ?? DEFAULT_SCHEMA}".${operation.call}::text`;
+  if (operation.needsTransaction) return callInTransaction(driver, expression, operation.parameters);
+  const value = firstColumn(await driver.execute(`SELECT ${expression} AS value`, operation.parameters));
   return value === 'false' ? false : value;
+}
+
+/** A transaction that has written has an id. One that has not is known by a setting that outlives its statement. */
+async function callInTransaction(driver: Driver, expression: string, parameters: unknown[]): Promise<void> {
+  const seesTransaction = "pg_current_xact_id_if_assigned() IS NOT NULL OR current_setting('esker.in_transaction', true) = 'on'";
+  const attempt = async (): Promise<boolean> => firstColumn(await driver.execute(`SELECT CASE WHEN ${seesTransaction} THEN ${expression} END AS value`, parameters)) !== null;
+  if (await attempt()) return;
+  await driver.execute("SELECT set_config('esker.in_transaction', 'on', true) AS value", []);
+  if (!(await attempt())) throw noTransaction();
 }
 
 /** SQLite's drivers bind numbers as reals and take no booleans, and some take no bigints. So integers travel as text. */
@@ -158,6 +186,7 @@ function serialize(connection: Connection, work: () => Promise<unknown>): Promis
 }
 
 async function insert(adapter: Adapter, operation: Operation): Promise<unknown> {
+  if (operation.needsTransaction && !(await isInTransaction(adapter))) throw noTransaction();
   if (adapter.transact) return adapter.transact((transaction) => insert(adapt(transaction, 'sqlite') as Adapter, operation));
   // A pool may give each transaction another connection.
   if (adapter.isBuiltIn && hasUnsafeCheckpoints(await adapter.execute(SQLITE_VERSION, []))) await adapter.execute(DISABLE_CHECKPOINTS, []);
@@ -167,9 +196,26 @@ async function insert(adapter: Adapter, operation: Operation): Promise<unknown> 
   return firstColumn(await adapter.execute(query, parameters));
 }
 
+/** The app's own `Driver` does not say, but SQLite refuses to begin a second transaction. */
+async function isInTransaction(adapter: Adapter): Promise<boolean> {
+  if (adapter.isBuiltIn) return !adapter.transact;
+  try {
+    await adapter.execute('BEGIN', []);
+  } catch {
+    return true;
+  }
+  await adapter.execute('ROLLBACK', []);
+  return false;
+}
+
+function isOpen(database: SyncDatabase): boolean {
+  return 'inTransaction' in database ? database.inTransaction : database.isTransaction;
+}
+
 const prepared = new WeakSet<SyncDatabase>();
 
 function insertSync(database: SyncDatabase, operation: Operation): unknown {
+  if (operation.needsTransaction && !isOpen(database)) throw noTransaction();
   if (!prepared.has(database)) {
     if (hasUnsafeCheckpoints(database.prepare(SQLITE_VERSION).get())) database.prepare(DISABLE_CHECKPOINTS).get();
     prepared.add(database);
@@ -185,15 +231,14 @@ function insertSync(database: SyncDatabase, operation: Operation): unknown {
 
 /** Under autocommit, another program could write between an insert and the query for its result. */
 function inOneTransaction(database: SyncDatabase, work: () => unknown): unknown {
-  const isOpen = (): boolean => ('inTransaction' in database ? database.inTransaction : database.isTransaction);
-  if (isOpen()) return work();
+  if (isOpen(database)) return work();
   database.prepare('BEGIN IMMEDIATE').run();
   try {
     const result = work();
     database.prepare('COMMIT').run();
     return result;
   } finally {
-    if (isOpen()) database.prepare('ROLLBACK').run();
+    if (isOpen(database)) database.prepare('ROLLBACK').run();
   }
 }
 

@@ -1,8 +1,8 @@
 // Publishing to streams and reading them, and listening to notifications.
 import type { Channel } from './channel.js';
 import { EskerError } from './errors.js';
-import { type EncodedEvent, type Event, decodeEvent } from './events.js';
-import { finite } from './options.js';
+import { type EncodedEvent, type Event, checkedOffset, decodeEvent } from './events.js';
+import { type Fields, finite, only } from './options.js';
 import type { Batch } from './sql.js';
 import type { Store } from './task.js';
 
@@ -15,7 +15,17 @@ export interface BatchOptions {
   keys?: Iterable<string | null | undefined>;
 }
 
-export function batchOf(stream: string, payloads: Iterable<unknown>, { keys }: BatchOptions): Batch {
+export function keyOf(options: { key?: string }): string | null {
+  return only(options, ['key'], 'a publish').key ?? null;
+}
+
+/** The fields of `advance_offset`, for a save that does not know the old offset. */
+export function advancing(stream: string, consumer: string, offset: number): Fields {
+  return { stream, consumer, old_offset: null, new_offset: checkedOffset(offset) };
+}
+
+export function batchOf(stream: string, payloads: Iterable<unknown>, options: BatchOptions): Batch {
+  const { keys } = only(options, ['keys'], 'a publish of many events');
   if (typeof payloads === 'string' || typeof keys === 'string') throw new TypeError('payloads and keys must be lists, with one entry for each event');
   const batch = { stream, payloads: [...payloads], keys: keys ? [...keys].map((key) => key ?? null) : null };
   if (batch.keys?.some((key) => key !== null && typeof key !== 'string')) throw new TypeError('the key of an event must be a string or null');
@@ -29,7 +39,7 @@ export function offsetsOf({ payloads }: Batch, answer: unknown): number[] {
 }
 
 export async function read<T>(channel: Channel, stream: string, options: { consumer?: string; after?: number; limit?: number; wait?: number }): Promise<Event<T>[]> {
-  const { consumer, after, limit = 100, wait = 0 } = options;
+  const { consumer, after, limit = 100, wait = 0 } = only(options, ['consumer', 'after', 'limit', 'wait'], '`read`');
   const events = await channel.ask<EncodedEvent[]>('read', { stream, consumer, after, limit, seconds: finite(wait), text: true });
   return events.map((event) => decodeEvent(event));
 }

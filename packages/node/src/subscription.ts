@@ -2,7 +2,7 @@
 import type { Channel } from './channel.js';
 import { EskerError } from './errors.js';
 import { type EncodedEvent, type Event, checkedOffset, decodeEvent } from './events.js';
-import type { Fields } from './options.js';
+import { type Fields, only } from './options.js';
 
 export interface SubscribeOptions {
   /** Starts after this consumer's saved offset, which is read once, when you begin to iterate. */
@@ -21,9 +21,7 @@ export interface Subscription<T = unknown> extends AsyncIterable<Event<T>> {
 
 export function subscribe<T>(channel: () => Channel, stream: string, options: SubscribeOptions): Subscription<T> {
   if (typeof options !== 'object') throw new TypeError('pass the offset as an option: `{ after }`');
-  const { consumer, after = 0, signal, ...others } = options;
-  const [unknown] = Object.keys(others);
-  if (unknown !== undefined) throw new TypeError(`a subscription has no option ${unknown}`);
+  const { consumer, after = 0, signal } = only(options, ['consumer', 'after', 'signal'], 'a subscription');
 
   const requests = new Set<SubscribeRequest>();
   let start: Fields = { consumer, after: checkedOffset(after) };

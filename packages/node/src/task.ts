@@ -3,7 +3,8 @@ import type { Channel } from './channel.js';
 import { currentRun } from './context.js';
 import { EskerError, JobFailed } from './errors.js';
 import { decodePayload, withPayload } from './json.js';
-import { type Fields, type JobOptions, booleanOption, merged, translate } from './options.js';
+import { type Fields, type JobOptions, booleanOption, merged, only, translate } from './options.js';
+import type { Run } from './run.js';
 import * as sql from './sql.js';
 import { delay } from './timers.js';
 import { currentTraceparent } from './tracing.js';
@@ -94,7 +95,7 @@ export class Task<P, R> {
 
   /** A page of at most 1,000 jobs, ordered by id. Pass the last id as `after` until a page is empty. The default limit is 100. */
   async jobs(state: 'ready' | 'scheduled' | 'running' | 'dead', options: { after?: number; limit?: number } = {}): Promise<ListedJob[]> {
-    const jobs = await this.ask<StoredJob[]>('jobs', { ...options, state, limit: options.limit ?? 100 });
+    const jobs = await this.ask<StoredJob[]>('jobs', { ...only(options, ['after', 'limit'], '`jobs`'), state, limit: options.limit ?? 100 });
     return jobs.map(({ id, payload_json, attempts, last_error, created_at, run_at }) => ({
       id,
       payload: decodePayload(payload_json),
@@ -139,10 +140,10 @@ export class Task<P, R> {
 
   private batch(payloads: Iterable<P>, options: JobOptions | JobOptions[]): { payloads: unknown[]; options: Fields | Fields[] } {
     if (typeof payloads === 'string') throw new TypeError('give an array of payloads; a string would become one job for each character');
-    return {
-      payloads: [...payloads].map((payload) => payload ?? {}),
-      options: Array.isArray(options) ? options.map((own) => this.optionsWith(own)) : this.optionsWith(options),
-    };
+    const all = [...payloads].map((payload) => payload ?? {});
+    const shared = this.optionsWith(Array.isArray(options) ? {} : options);
+    if (all.length > 1 && hasKey(shared)) throw new TypeError('with one key for all jobs, only one would remain; give a list of options, with a key for each job');
+    return { payloads: all, options: Array.isArray(options) ? options.map((own) => this.optionsWith(own)) : shared };
   }
 
   private async ask<T>(kind: string, body: Fields = {}): Promise<T> {
@@ -184,12 +185,13 @@ export class JobHandle<R> {
 
   /** Waits for the job, and returns its result. The task needs `keepDone`. Throws `JobFailed` if the job is dead. */
   async result(options: { signal?: AbortSignal } = {}): Promise<R> {
+    only(options, ['signal'], '`result`');
     // The worker of a task that waits warns of a deadlock (WORK-44).
     const run = currentRun.getStore();
     const job = { queue: this.queue, id: this.id };
     run?.post('result_wait_began', job);
     try {
-      return await this.#poll(options);
+      return await this.#poll(options.signal, run);
     } finally {
       run?.post('result_wait_ended', job);
     }
@@ -201,8 +203,8 @@ export class JobHandle<R> {
   }
 
   /** Deletes the job, and aborts its signal if it runs. Returns `false` if it has ended. */
-  cancel(options: { children?: boolean } = {}): Promise<boolean> {
-    return this.#ask('cancel', options);
+  async cancel(options: { children?: boolean } = {}): Promise<boolean> {
+    return this.#ask('cancel', only(options, ['children'], '`cancel`'));
   }
 
   /** Answers the job's `wait`, now or later. Returns `false` if that is too late. */
@@ -223,13 +225,15 @@ export class JobHandle<R> {
     return sql.run(connection, sql.signal('send_to_job', this.id, name, value, this.#store.now), this.#store.schema, Boolean);
   }
 
-  async #poll(options: { signal?: AbortSignal }): Promise<R> {
+  async #poll(signal: AbortSignal | undefined, run: Run | undefined): Promise<R> {
+    const wasInterrupted = run?.interruption !== undefined;
     for (let pause = 5; ; pause = Math.min(pause * 1.5, 500)) {
       const status = await this.#ask<StoredStatus<R> | null>('status', {});
       if (!status) throw new EskerError(`job ${this.id} is not stored: it is not committed, was cancelled, or its task needs \`keepDone\` to keep results`);
       if (status.state === 'dead') throw new JobFailed(status.last_error ?? '');
       if (status.state === 'done') return status.result as R;
-      await delay(pause, options);
+      await delay(pause, { signal });
+      if (run?.interruption && !wasInterrupted) await run.unwind();
     }
   }
 

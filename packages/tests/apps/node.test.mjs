@@ -85,7 +85,7 @@ test('a test runs all ready jobs and moves the clock', async () => {
     return 'rested';
   }, { keepDone: 1e6 });
   const nested = app.task('nested', (_, job) => job.step('outer', () => job.sleep('inner', 1)));
-  const jobs = await app.test();
+  const jobs = await app.test(url);
   const [job, wrong] = [await slow.enqueue(), await nested.enqueue()];
   for (const [seconds, expected] of [[0, 2], [59, 0], [1, 1], [86_400, 1]]) {
     await jobs.advance(seconds);

@@ -13,7 +13,11 @@ Sentry?.init({
   dsn: 'https://key@sentry.invalid/1',
   transport: () => ({
     async send([, items]) {
-      for (const [{ type }, { user = null, tags }] of items) if (type === 'event') log('events', { user, tags });
+      for (const [{ type }, { user = null, tags, contexts }] of items) {
+        if (type !== 'event') continue;
+        log('traces', [tags['esker.job_id'], contexts.trace.trace_id]);
+        log('events', { user, tags });
+      }
       return {};
     },
     flush: async () => true,
@@ -23,7 +27,7 @@ if (process.env.SENTRY === 'tagged') Sentry.setTag('app', 'shop');
 
 // A dead job makes one event in the logger, and one in a hook.
 const logger = { warn: console.warn, error: (message, error) => [console.error(message, error), Sentry?.captureMessage(message)] };
-const app = new App(process.env.DATABASE_URL, { sentry: Sentry, logger });
+const app = new App(process.env.DATABASE_URL, { sentry: process.env.SENTRY === 'tagged' ? Sentry : undefined, logger });
 const ONCE = { maxAttempts: 1, keepDone: 60 };
 app.onError(({ dead, error }) => dead && Sentry?.captureException(error));
 app.onError(({ cause, payload }) => {

@@ -27,6 +27,7 @@ if "SENTRY" in os.environ:
     class ToFile(Transport):
         def capture_envelope(self, envelope):
             if event := envelope.get_event():
+                log("traces", [event["tags"]["esker.job_id"], event["contexts"]["trace"]["trace_id"]])
                 log("events", {"user": event.get("user"), "tags": event.get("tags")})
 
     integrations = [LoggingIntegration(event_level=logging.ERROR)]

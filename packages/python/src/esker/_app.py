@@ -134,9 +134,8 @@ class App(_StreamCalls):
         """A decorator for a function that surrounds each run. The first one registered is the outermost.
 
         The function gets a `JobInfo`, and either yields once or returns a context manager. An asynchronous one
-        surrounds only asynchronous tasks. An exception before the `yield` fails the attempt. After it, the middleware
-        can replace the task's exception with `Fail`, `Retry` or `Snooze`. It cannot suppress that exception, and its
-        other errors are only logged.
+        surrounds only asynchronous tasks. Its exception fails the attempt, also after the `yield`, as when a commit
+        fails. If the task has raised one too, that counts, unless the middleware raises `Fail`, `Retry` or `Snooze`.
         """
         self._middleware.append(as_middleware(function))
         return function
@@ -229,6 +228,10 @@ class App(_StreamCalls):
     def _use(self, url: str | os.PathLike[str]) -> None:
         self._url, self._schema = _url.locate(url)
         self._write_lock = WriteLock(self._url)
+
+    def _test_url(self) -> str | None:
+        """The store of a test that names none, or `None` for a new one."""
+        return None
 
     def _opening(self) -> threading.Lock:
         """gevent may replace `threading.Lock` after the app is created, and an earlier lock would block all greenlets."""

@@ -326,6 +326,7 @@ class Connection(Channel):
             self._process.stdin.close()
         self._process.wait()
         self.has_ended.wait()
+        self._log_has_ended.wait(LOG_TIMEOUT)
         self._process.stdout.close()
 
     def disown(self) -> list[Receiver]:

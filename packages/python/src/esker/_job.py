@@ -181,9 +181,7 @@ class _Base:
         try:
             if error is None:
                 self._run.before_write()
-                body = f'{{"call":{call},"value":{to_json(value)}}}'
-                body.encode()
-                return ("save", body), None
+                return ("save", f'{{"call":{call},"value":{to_json(value)}}}'), None
         except (TypeError, ValueError, RecursionError) as cause:
             error = Fail(f"the result of the step {name!r} is not JSON: {cause}")
         except Fail as cause:

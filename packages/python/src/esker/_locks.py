@@ -3,10 +3,13 @@
 import asyncio
 import contextlib
 import queue
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextvars import ContextVar
+from typing import Any
 
 from ._channel import Channel, Message, Request
-from ._errors import Error
+from ._errors import Error, Interrupted
 from ._options import Duration, plain
 from ._run import current
 from ._write_lock import WriteLock
@@ -15,9 +18,10 @@ from ._write_lock import WriteLock
 class Lock:
     """A lock that Esker renews. Pass `fence` to what the lock guards, so that it can refuse an earlier holder."""
 
-    def __init__(self, request: Request, fence: int) -> None:
-        self._request, self.fence = request, fence
+    def __init__(self, name: str, request: Request, fence: int) -> None:
+        self._name, self._request, self.fence = name, request, fence
         self._is_released = False
+        self._holder = _caller()
 
     @property
     def is_held(self) -> bool:
@@ -31,6 +35,18 @@ class Lock:
         needs_answer = not (self.is_held and write_lock.is_held_here())
         self._request.close()
         return needs_answer
+
+
+_enclosing: ContextVar[tuple[Lock, ...]] = ContextVar("esker.locks", default=())
+"""The locks in whose blocks the caller has started. Some may be released by now."""
+
+
+def _caller() -> object:
+    """The task or the thread. One that a lock's block has started may wait for that lock, unlike the block itself."""
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        return threading.get_ident()
 
 
 @contextlib.contextmanager
@@ -66,6 +82,9 @@ async def ahold(
 def _requesting(
     channel: Channel, name: str, ttl: Duration, timeout: Duration | None, wake: Callable[[], None] = lambda: None
 ) -> Iterator[Request]:
+    enclosing = (lock for lock in _enclosing.get() if lock._name == name and lock._request.channel is channel)
+    if timeout is None and any(lock.is_held and lock._holder == _caller() for lock in enclosing):
+        raise Error(f"the caller holds the lock {name!r} already, and would wait for itself; locks cannot be nested")
     answers: queue.SimpleQueue[Message] = queue.SimpleQueue()
 
     def receive(answer: Message) -> None:
@@ -91,13 +110,29 @@ def _requesting(
 
 @contextlib.contextmanager
 def _holding(name: str, request: Request) -> Iterator[Lock]:
-    if (fence := request.next()) is None:
+    if (fence := _fence(request)) is None:
         raise TimeoutError(f"the lock {name!r} is taken")
-    lock = Lock(request, fence)
+    lock = Lock(name, request, fence)
+    _enclosing.set((*(outer for outer in _enclosing.get() if outer.is_held), lock))
     try:
         yield lock
     finally:
         lock._is_released = True
+
+
+def _fence(request: Request) -> Any:
+    """Waits for the lock. No exception can interrupt a task in a thread, so its run closes the request (WORK-47)."""
+    run = current.get(None)
+    if not run or run.has_ended or not run.task._is_threaded:
+        return request.next()
+    run.lock_waits.add(request)
+    try:
+        fence = None if run.interruption else request.next()
+    finally:
+        run.lock_waits.discard(request)
+    if run.interruption:
+        raise Interrupted
+    return fence
 
 
 def _require_held(name: str, request: Request) -> None:

@@ -68,18 +68,16 @@ async def acall(layers: Sequence[Middleware], job: JobInfo, handler: Callable[[]
 
 
 class _Outcome:
-    """Keeps one middleware from turning a success into a failure, or a failure into a success."""
+    """Keeps one middleware from hiding the error of a run."""
 
     def __init__(self, job: JobInfo) -> None:
         self.result: Any = None
         self._job = job
-        self._has_run = False
         self._error: BaseException | None = None
 
     @contextlib.contextmanager
     def record(self) -> Iterator[None]:
         """Goes inside the middleware."""
-        self._has_run = True
         try:
             yield
         except BaseException as error:
@@ -93,7 +91,7 @@ class _Outcome:
             yield
         except Exception as error:
             is_decision = isinstance(self._error, Exception) and isinstance(error, Fail | Retry | Snooze)
-            if not self._has_run or error is self._error or is_decision:
+            if self._error is None or error is self._error or is_decision:
                 raise
             log.exception("a middleware has failed after job %s of %s", self._job.id, self._job.queue)
         if self._error is not None:

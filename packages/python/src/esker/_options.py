@@ -1,6 +1,7 @@
 """The options of jobs and tasks. Those of jobs have the names that they have in SQL."""
 
 import json
+import math
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any, Literal, TypedDict
@@ -75,6 +76,11 @@ TEXTS = {
     "trace_context",
     "pool",
 }
+FLAGS = {"attempts_per_step", "convert", "fail_on_crash", "fair", "latest_only", "strict_replay", "workflow"}
+COUNTS = {"batch_size", "concurrency", "max_attempts", "prefetch", "priority", "serial_limit", "tenant_limit"}
+
+# As seconds, this is in the year 5138. As milliseconds, it is in 1973.
+LATEST_UNIX_TIME = 1e11
 
 
 def seconds(duration: Duration) -> float:
@@ -98,18 +104,33 @@ def checked(options: Mapping[str, Any], known: Any) -> dict[str, Any]:
     """The options that are set. `known` is one of the classes above."""
     if unknown := options.keys() - known.__optional_keys__:
         raise TypeError(f"there is no option {min(unknown)!r}")
-    given = {name: plain(value) for name, value in options.items() if value is not None}
-    for name, value in given.items():
-        if name == "retry_on":
-            given[name] = _exception_types(value)
-        elif name == "pool" and value not in ("processes", "threads"):
-            raise ValueError(f"the option pool must be 'processes' or 'threads', not {value!r}")
-        elif name in ("fail_on_crash", "strict_replay", "workflow") and not isinstance(value, bool):
-            raise TypeError(f"the option {name} must be True or False, not {options[name]!r}")
-        elif not isinstance(value, str if name in TEXTS else list if name == "rate" else int | float):
-            expected = "a text" if name in TEXTS else "(starts, seconds)" if name == "rate" else "a number"
-            raise TypeError(f"the option {name} must be {expected}, not {options[name]!r}")
-    return given
+    return {name: _checked(name, value) for name, value in options.items() if value is not None}
+
+
+def _checked(name: str, value: Any) -> Any:
+    if name == "retry_on":
+        return _exception_types(value)
+
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    if name in TEXTS:
+        is_valid, expected = isinstance(value, str), "a text"
+    elif name in FLAGS:
+        is_valid, expected = isinstance(value, bool), "True or False"
+    elif name in COUNTS:
+        is_valid, expected = is_number and value % 1 == 0, "a number without a fraction"
+    elif name == "rate":
+        is_valid, expected = isinstance(value, tuple | list), "(starts, seconds)"
+    elif name == "run_at":
+        is_valid = isinstance(value, datetime) or is_number and value < LATEST_UNIX_TIME
+        expected = "a number of Unix seconds or a datetime"
+    else:
+        is_valid = isinstance(value, timedelta) or is_number and not math.isnan(value)
+        expected = "a number of seconds or a timedelta"
+    if not is_valid:
+        raise TypeError(f"the option {name} must be {expected}, not {value!r}")
+    if name == "pool" and value not in ("processes", "threads"):
+        raise ValueError(f"the option pool must be 'processes' or 'threads', not {value!r}")
+    return plain(value)
 
 
 def merged(defaults: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -126,10 +147,16 @@ def refuse_constant_key(options: Mapping[str, Any], advice: str) -> None:
 
 
 def _exception_types(value: Any) -> RetryOn:
-    types = tuple(value) if isinstance(value, list) else (value,)
+    types = tuple(value) if isinstance(value, list | tuple) else (value,)
     if not all(isinstance(each, type) and issubclass(each, BaseException) for each in types):
         raise TypeError(f"the option retry_on must be an exception class or a tuple of them, not {value!r}")
     return types
 
 
-to_json = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode
+_encode = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode
+
+
+def to_json(value: Any) -> str:
+    """UTF-8 cannot hold half of a surrogate pair, as JavaScript's `slice` makes it, so that stays an escape."""
+    text = _encode(value)
+    return text if text.isascii() else text.encode(errors="backslashreplace").decode()

@@ -71,6 +71,7 @@ class Run:
         self.calls: dict[int, Receiver] = {}
         self.numbers = itertools.count(1)
         self.locks: set[Request] = set()
+        self.lock_waits: set[Request] = set()
         self._events: dict[str, threading.Event] = {}
         channel.receivers[tag] = self._receive
 
@@ -118,6 +119,8 @@ class Run:
             return
         self.interruption = reason
         self.event("cancelled").set()
+        for request in self.lock_waits.copy():
+            request.close()
         self.runner.interrupt(self)
         self._dispatch(CANCEL)
 

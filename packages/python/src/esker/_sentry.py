@@ -47,6 +47,9 @@ def job_scope(queue: str, job_id: int, of_run: Scopes | None = None) -> Iterator
 
     isolation, current = of_run or (sentry_sdk.get_isolation_scope(), sentry_sdk.get_current_scope())
     with use_isolation_scope(isolation.fork()) as scope, use_scope(current.fork()):
+        if not of_run:
+            # Sentry decides once for each trace whether to sample it.
+            scope.set_new_propagation_context()
         scope.set_tag("esker.queue", queue)
         scope.set_tag("esker.job_id", str(job_id))
         yield

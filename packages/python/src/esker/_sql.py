@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ._errors import Error
+from ._errors import Error, Fail
 from ._options import to_json
 
 Row = Sequence[Any] | None
@@ -24,6 +24,17 @@ SAFE_SQLITE = (3, 51, 3)
 FIND_SCHEMA = """SELECT CASE WHEN EXISTS (
     SELECT FROM pg_proc WHERE proname = 'enqueue_job_with' AND pronamespace = to_regnamespace('public')
 ) THEN 'public' ELSE 'esker' END"""
+
+# A transaction that has written has an id. One that has not is known by a setting that outlives its statement.
+IS_IN_TRANSACTION = (
+    "pg_current_xact_id_if_assigned() IS NOT NULL OR current_setting('esker.in_transaction', true) = 'on'"
+)
+MARK_TRANSACTION = "SELECT set_config('esker.in_transaction', 'on', true)"
+
+NO_TRANSACTION = (
+    "the connection has no open transaction, so this call would commit without your writes; "
+    "begin one around both, as with `connection.transaction()` or Django's `atomic`"
+)
 
 
 class PublicOrDefault(str):
@@ -42,6 +53,8 @@ class Operation:
     parameters: tuple[Any, ...]
     query: str = "SELECT 1"
     query_parameters: tuple[Any, ...] = ()
+    needs_transaction: bool = False
+    """The operation records that the app's writes have happened, so it must not commit by itself (WORK-65)."""
 
 
 TEXT, NUMBER = "CAST(? AS text)", "CAST(? AS bigint)"
@@ -77,12 +90,13 @@ def signal(function: str, job: int, name: str, value: Any, now: int | None) -> O
 
 def save_step(job: int, token: int, name: str, value: Any, now: int | None) -> Operation:
     row = {"id": job, "token": token, "name": name, "value": to_json(value)}
-    return Operation("save_step", row, f"save_step({NUMBER}, {NUMBER}, {TEXT}, {TEXT}, {NUMBER})", (*row.values(), now))
+    call = f"save_step({NUMBER}, {NUMBER}, {TEXT}, {TEXT}, {NUMBER})"
+    return Operation("save_step", row, call, (*row.values(), now), needs_transaction=True)
 
 
 def ack(job: int, token: int, now: int | None) -> Operation:
     row = {"id": job, "token": token, "acked_at": now}
-    return Operation("ack_job", row, f"ack_job({NUMBER}, {NUMBER}, {NUMBER})", (*row.values(),))
+    return Operation("ack_job", row, f"ack_job({NUMBER}, {NUMBER}, {NUMBER})", (*row.values(),), needs_transaction=True)
 
 
 def publish(stream: str, payload: Any, key: str | None) -> Operation:
@@ -117,14 +131,10 @@ def _with_events(function: str, stream: str, payloads: list[Any], keys: list[str
     return Operation("publish_events", row, call, (*row.values(),))
 
 
-def save_offset(stream: str, consumer: str, offset: int) -> Operation:
-    row = {"stream": stream, "consumer": consumer, "new_offset": offset}
-    return Operation("save_offset", row, f"save_offset({TEXT}, {TEXT}, {NUMBER})", (*row.values(),))
-
-
 def advance_offset(row: dict[str, Any]) -> Operation:
     """`row` has the stream, the consumer, and the old and new offset, in that order."""
-    return Operation("advance_offset", row, f"advance_offset({TEXT}, {TEXT}, {NUMBER}, {NUMBER})", (*row.values(),))
+    call = f"advance_offset({TEXT}, {TEXT}, {NUMBER}, {NUMBER})"
+    return Operation("advance_offset", row, call, (*row.values(),), needs_transaction=True)
 
 
 def notify(channel: str) -> Operation:
@@ -142,7 +152,9 @@ def run(connection: Any, operation: Operation, schema: str) -> Any:
     execute, sqlite = _adapt(connection)
     with explained():
         if sqlite is None:
-            return _first(execute(_select(operation, _resolve(schema, execute)), operation.parameters))
+            return _call(execute, operation, _resolve(schema, execute))
+        if operation.needs_transaction and _commits_each_statement(sqlite):
+            raise Fail(NO_TRANSACTION)
         if sqlite3.sqlite_version_info < SAFE_SQLITE:
             execute("PRAGMA wal_autocheckpoint = 0", ())
         insert = f"INSERT INTO esker_{operation.view} ({', '.join(operation.row)}) VALUES ({', '.join('?' * len(operation.row))})"
@@ -169,15 +181,32 @@ async def arun(connection: Any, operation: Operation, schema: str) -> Any:
         schema.found = schema.found or str(await _fetch_value(connection, FIND_SCHEMA, ()))
         schema = schema.found
     with explained():
-        return await _fetch_value(connection, _select(operation, schema), operation.parameters)
+        call = (_select(operation, schema), operation.parameters)
+        value = await _fetch_value(connection, *call)
+        if operation.needs_transaction and value is None:
+            await _fetch_value(connection, MARK_TRANSACTION, ())
+            if await _fetch_value(connection, *call) is None:
+                raise Fail(NO_TRANSACTION)
+        return value
+
+
+def _call(execute: Execute, operation: Operation, schema: str) -> Any:
+    call = (_select(operation, schema), operation.parameters)
+    value = _first(execute(*call))
+    if operation.needs_transaction and value is None:
+        execute(MARK_TRANSACTION, ())
+        if _first(execute(*call)) is None:
+            raise Fail(NO_TRANSACTION)
+    return value
 
 
 async def _fetch_value(connection: Any, sql: str, parameters: Sequence[Any]) -> Any:
     if hasattr(connection, "fetchval"):
         return await connection.fetchval(_numbered(sql, "$"), *parameters)
     if _is_async_psycopg(connection):
-        cursor = await connection.execute(sql.replace("?", "%s"), parameters)
-        return _first(await cursor.fetchone())
+        async with _cursor(connection) as cursor:
+            await cursor.execute(sql.replace("?", "%s"), parameters)
+            return _first(await cursor.fetchone())
     raise TypeError(
         f"{type(connection).__name__} is no asynchronous connection of asyncpg, psycopg, aiosqlite or SQLAlchemy"
     )
@@ -191,7 +220,20 @@ def _resolve(schema: str, execute: Execute) -> str:
 
 
 def _select(operation: Operation, schema: str) -> str:
-    return f'SELECT "{schema}".{operation.call}'
+    """An operation that needs a transaction gives null, and does nothing, unless it sees one."""
+    call = f'"{schema}".{operation.call}'
+    if operation.needs_transaction:
+        return f"SELECT CASE WHEN {IS_IN_TRANSACTION} THEN CAST({call} AS text) END"
+    return f"SELECT {call}"
+
+
+def _cursor(connection: Any) -> Any:
+    """The app may have told psycopg to return rows as something else, such as their first value."""
+    if not hasattr(connection, "pgconn"):
+        return connection.cursor()
+    from psycopg.rows import tuple_row
+
+    return connection.cursor(row_factory=tuple_row)
 
 
 def _first(row: Any) -> Any:
@@ -239,9 +281,9 @@ def _adapt(connection: Any) -> tuple[Execute, Any]:
     is_plain_sqlite = isinstance(connection, sqlite3.Connection)
 
     def with_cursor(sql: str, parameters: Sequence[Any]) -> Row:
-        with contextlib.closing(connection.cursor()) as cursor:
+        with contextlib.closing(_cursor(connection)) as cursor:
             cursor.execute(sql if is_plain_sqlite else sql.replace("?", "%s"), parameters)
-            row: Row = cursor.fetchone() if cursor.description else None
+            row: Row = cursor.fetchone()
             return row
 
     if getattr(connection, "vendor", None) == "sqlite":
@@ -250,12 +292,16 @@ def _adapt(connection: Any) -> tuple[Execute, Any]:
     return with_cursor, connection if is_plain_sqlite else None
 
 
+def _commits_each_statement(sqlite: Any) -> bool:
+    # From Python 3.12 on, `autocommit` comes before `isolation_level` unless it is -1.
+    autocommit = getattr(sqlite, "autocommit", -1)
+    return not sqlite.in_transaction and bool(sqlite.isolation_level is None if autocommit == -1 else autocommit)
+
+
 @contextlib.contextmanager
 def _one_transaction(sqlite: Any, execute: Execute) -> Iterator[None]:
     """Under autocommit, another program could write between an insert and the query for its result."""
-    # From Python 3.12 on, `autocommit` comes before `isolation_level` unless it is -1.
-    autocommit = getattr(sqlite, "autocommit", -1)
-    if sqlite.in_transaction or not (sqlite.isolation_level is None if autocommit == -1 else autocommit):
+    if not _commits_each_statement(sqlite):
         yield
         return
     execute("BEGIN IMMEDIATE", ())

@@ -144,12 +144,13 @@ class _StreamCalls:
         return AsyncSubscription(self._channel, {"stream": stream, "consumer": consumer, "after": _offset(after)})
 
     def save_offset(self, stream: str, consumer: str, offset: int, *, connection: Any = None) -> None:
-        body = {"stream": stream, "consumer": consumer, "offset": offset}
-        self._do(connection, "save_offset", body, _sql.save_offset(stream, consumer, offset))
+        """Moves a consumer forward. It raises if the consumer is there already, because another reader had the events."""
+        body = _advancing(stream, consumer, offset)
+        self._do(connection, "advance_offset", body, _sql.advance_offset(body))
 
     async def asave_offset(self, stream: str, consumer: str, offset: int, *, connection: Any = None) -> None:
-        body = {"stream": stream, "consumer": consumer, "offset": offset}
-        await self._ado(connection, "save_offset", body, _sql.save_offset(stream, consumer, offset))
+        body = _advancing(stream, consumer, offset)
+        await self._ado(connection, "advance_offset", body, _sql.advance_offset(body))
 
     def newest_offset(self, stream: str) -> int:
         """The offset of the newest event that was ever published, or 0."""
@@ -267,6 +268,10 @@ def _offset(value: int) -> int:
     if not isinstance(value, int):
         raise TypeError(f"an offset must be an integer, not {value!r}")
     return value
+
+
+def _advancing(stream: str, consumer: str, offset: int) -> Body:
+    return {"stream": stream, "consumer": consumer, "old_offset": None, "new_offset": _offset(offset)}
 
 
 def _reading(stream: str, consumer: str | None, after: int, limit: int, wait: Duration) -> Body:

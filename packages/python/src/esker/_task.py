@@ -27,6 +27,9 @@ R_co = TypeVar("R_co", covariant=True)
 
 ListedState = Literal["ready", "scheduled", "running", "dead"]
 
+KEYS = {"unique_key", "idempotency_key"}
+"""The options with which one job can stand for several."""
+
 
 class Task(Generic[P, R_co]):
     """A function with a queue of the same name. A job's payload is a JSON object with its arguments by name."""
@@ -174,7 +177,7 @@ class Task(Generic[P, R_co]):
         payload = self._payload(args, kwargs)
         options = traced(self._options)
         body = {"queue": self.name, "payload": payload, "options": options}
-        has_key = "unique_key" in options or "idempotency_key" in options
+        has_key = not KEYS.isdisjoint(options)
         kind, statement = ("enqueue_or_find", _sql.enqueue_or_find) if has_key else ("enqueue", _sql.enqueue)
         # Building the statement encodes the payload, which a call without a connection would do twice.
         operation = None if self._connection is None else statement(self.name, payload, options, self._app._now)
@@ -208,9 +211,13 @@ class Task(Generic[P, R_co]):
                 self._payload((), dict.fromkeys(names))
         if isinstance(options, Mapping):
             raise TypeError("`options` has one entry for each job; pass options for all jobs to `using`")
+        if len(payloads) > 1 and (keys := KEYS & self._options.keys()):
+            raise ValueError(
+                f"with one {min(keys)} for all jobs, only one would remain; give each its own in `options`"
+            )
         shared = traced(self._options)
-        merged = shared if options is None else [shared | checked(own, JobOptions) for own in options]
-        return {"queue": self.name, "payloads": payloads, "options": merged}
+        of_jobs = shared if options is None else [merged(shared, checked(own, JobOptions)) for own in options]
+        return {"queue": self.name, "payloads": payloads, "options": of_jobs}
 
     def _payload(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         return self._arguments.encode(args, kwargs)

@@ -7,6 +7,7 @@ from typing import Any
 
 from ._errors import Snooze
 from ._middleware import JobInfo
+from ._run import log
 
 MODULE = "opentelemetry.trace"
 
@@ -42,7 +43,20 @@ def attach(trace_context: str | None) -> None:
 
 @contextlib.contextmanager
 def run_span(job: JobInfo) -> Iterator[None]:
-    """The outermost middleware of a traced run."""
+    """The outermost middleware of a traced run. An error of the tracer does not repeat a job that has succeeded."""
+    has_succeeded = False
+    try:
+        with _span(job):
+            yield
+            has_succeeded = True
+    except Exception:
+        if not has_succeeded:
+            raise
+        log.exception("the tracer has failed for job %s of %s", job.id, job.queue)
+
+
+@contextlib.contextmanager
+def _span(job: JobInfo) -> Iterator[None]:
     from opentelemetry import trace
 
     attach(job.trace_context)

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Self
@@ -14,16 +15,20 @@ from ._runner import Runner
 
 
 class Jobs:
-    """While it is open, the app uses the store at `url` and a clock that stands still. Its tasks run in this process."""
+    """While it is open, the app uses a new SQLite file and a clock that stands still. Its tasks run in this process.
+
+    `url` names another store. The app of Django's backend uses Django's test database.
+    """
 
     def __init__(self, app: App, url: str | os.PathLike[str] | None = None) -> None:
-        self._app, self._url, self._runner = app, url or app._url, Runner(app)
+        self._app, self._url, self._runner = app, url or app._test_url(), Runner(app)
 
     def __enter__(self) -> Self:
         app = self._app
         app.close()
         self._before = (app._url, app._schema, app._write_lock)
-        app._use(self._url)
+        self._folder = tempfile.TemporaryDirectory(prefix="esker-test-")
+        app._use(self._url or Path(self._folder.name, "esker.db"))
         app._of_test = (self._runner.accept, "--manual-clock")
         self.advance(0)
         return self
@@ -34,6 +39,7 @@ class Jobs:
         self._runner.close()
         app._url, app._schema, app._write_lock = self._before
         app._of_test, app._now = (None,), None
+        self._folder.cleanup()
 
     def run_ready(self) -> int:
         """Fires the schedules that are due, and runs jobs until none is ready. Returns the number of runs.

@@ -14,7 +14,7 @@ afterEach(async () => {
 afterAll(() => prisma.$disconnect());
 
 async function testJobs(ofApp) {
-  const jobs = await ofApp.test();
+  const jobs = await ofApp.test(url);
   cleanups.push(jobs.close);
   return jobs;
 }

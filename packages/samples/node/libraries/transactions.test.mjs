@@ -43,7 +43,7 @@ function check(library, storeUrl) {
   });
 
   describe('with tables', () => {
-    before(async () => (jobs = await app.test()));
+    before(async () => (jobs = await app.test(storeUrl)));
 
     test('enqueueIn', async () => {
       const call = (tx) => echo.enqueueIn(tx, PAYLOAD, { priority: -3, delay: 0.5, attemptsPerStep: true });
@@ -108,6 +108,17 @@ function check(library, storeUrl) {
         assert.equal((await job.status()).state, state);
       }
       assert.deepEqual(saved, [undefined, PAYLOAD]);
+    });
+
+    test('WORK-65 a save outside of a transaction is refused', async () => {
+      const offset = await app.publish('refused', 1);
+      const save = async () => library.autocommit((client) => app.saveOffsetIn(client, 'refused', 'billing', offset));
+      await assert.rejects(save, /no open transaction/);
+      assert.equal(await app.savedOffset('refused', 'billing'), 0);
+    });
+
+    test('WORK-68 takeWriteLockIn', async () => {
+      assert.equal(await commit((tx) => app.takeWriteLockIn(tx)), undefined);
     });
 
     test('publishIn and saveOffsetIn', async () => {

@@ -44,7 +44,7 @@ describe('WORK-15 a job is suspended only if its handler waits', { concurrency: 
         const handler = async (_, job) => [await begin(() => job.wait('signal', 1), job), await gate()];
         const input = new PassThrough();
         const output = new PassThrough();
-        new Channel(input, output, new Runner({ tasks: new Map([['queue', { spec: { workflow }, handler }]]), observers: new Observers(console) }));
+        new Channel(input, output, new Runner({ tasks: new Map([['queue', { spec: { workflow }, handler }]]), observers: new Observers(console), sentry: () => undefined }));
         input.write('j1 {"job":{"queue":"queue"}}\n');
         await once(output, 'data');
         let sent = '';

@@ -94,7 +94,7 @@ test('WORK-42: hooks and `status` have the payload, and the log does not', async
   app.onError((failure) => failures.push(failure));
   const pay = app.task('pay', () => Promise.reject(new Fail('no')), KEPT);
 
-  const jobs = await app.test();
+  const jobs = await app.test(url);
   const job = await pay.enqueue({ card: 'SECRET' });
   await jobs.runReady();
   assert.deepEqual([...failures, await job.status()].map(({ payload }) => payload), Array(2).fill({ card: 'SECRET' }));

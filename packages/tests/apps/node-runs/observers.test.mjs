@@ -22,12 +22,13 @@ test('WORK-16 a run starts with a clean context, and its steps inherit that of t
   assert.deepEqual(seen, [undefined, 'clean 1 inner', undefined, 'clean 2 inner']);
 });
 
-test('WORK-16 middleware neither repeats a success nor hides a failure', async (context) => {
+test('WORK-16 middleware fails a run with its own error, and hides none of the task', async (context) => {
   const { app, jobs, logged } = await testApp(context);
   // The middleware, whether the task succeeds, the job's outcome, and how often the task runs.
   const cases = [
-    [(next) => next().then(assert.fail), true, 'result', 1],
-    [(next) => next().then(() => Promise.reject(new Fail('late'))), true, 'result', 1],
+    [(next) => next().then(() => Promise.reject(new Error('the commit has failed'))), true, 'pending', 1],
+    [(next) => next().then(() => Promise.reject(new Fail('late'))), true, 'dead', 1],
+    [(next) => next().catch(() => Promise.reject(new Error('the rollback has failed'))), false, 'pending', 1],
     [(next) => next().then(next), true, 'result', 1],
     [(next) => void next(), true, 'result', 1],
     [(next) => next().catch(String), false, 'pending', 1],
@@ -48,7 +49,7 @@ test('WORK-16 middleware neither repeats a success nor hides a failure', async (
     await jobs.runReady();
     assert.deepEqual([await outcome(handle), runs], expected, String(middleware));
   }
-  assert.equal(logged.filter(({ message }) => message.startsWith('a middleware has failed')).length, 2);
+  assert.equal(logged.filter(({ message }) => message.startsWith('a middleware has failed')).length, 1);
   assert.match(logged.at(-1).error.message, /without calling `next`/);
 });
 
@@ -99,7 +100,7 @@ test('WORK-16 pino gets its fields first, and a failing logger or hook stops no 
   const hook = context.mock.fn();
   app.onError(() => Promise.reject(new Error('a broken hook')));
   app.onError(hook);
-  const jobs = await app.test();
+  const jobs = await app.test(url);
   await app.task('pino', () => assert.fail('no')).enqueue();
   await jobs.runReady();
   await jobs.close();

@@ -45,7 +45,7 @@ describe('workers side by side', { concurrency: true }, () => {
   test('WORK-19 the error of a failed connection has the reason', async () => {
     const app = new App('missing/app.db');
     const task = app.task('any', String);
-    for (const call of [() => task.enqueue(), () => task.enqueue(), () => app.start(), () => app.work(), () => app.migrate(), () => app.test()]) {
+    for (const call of [() => task.enqueue(), () => task.enqueue(), () => app.start(), () => app.work(), () => app.migrate(), () => app.test('missing/app.db')]) {
       await assert.rejects(call, /missing does not exist/);
     }
   });

@@ -33,7 +33,7 @@ export function observedApp(context) {
 /** The same with a manual clock. `runDays` runs all jobs on each of so many days. */
 export async function testApp(context) {
   const observed = observedApp(context);
-  const jobs = await observed.app.test();
+  const jobs = await observed.app.test(url);
   const runDays = async (days) => {
     for (let day = 0; day < days; day++) {
       await jobs.runReady();
@@ -49,6 +49,14 @@ export async function connect(context) {
   context.after(() => client.end());
   await client.connect();
   return client;
+}
+
+/** Runs `work` in a transaction of a connection from `connect`. */
+export async function committed(database, work) {
+  const run = (sql) => (database.exec ? database.exec(sql) : database.query(sql));
+  await run('BEGIN');
+  await work();
+  await run('COMMIT');
 }
 
 /** The result of a job that is done, and otherwise its state. */

@@ -7,7 +7,7 @@ import { inspect } from 'node:util';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { Fail, Retry, Snooze, StepError } from '../../../node/dist/index.js';
-import { DAY, KEPT, connect, errorWithSecrets, gate, outcome, testApp, url } from './support.mjs';
+import { DAY, KEPT, committed, connect, errorWithSecrets, gate, outcome, testApp, url } from './support.mjs';
 
 test('WORK-13 a step has its own attempts, and each replay gets its last error', async (context) => {
   const { app, runDays, logged, failures } = await testApp(context);
@@ -147,7 +147,7 @@ test('WORK-13 a later attempt can save its step in a transaction', async (contex
   const database = await connect(context);
   const handle = await app.workflow('books', (_, job) => job.step('book', async ({ attempt }) => {
     assert.equal(attempt, 2);
-    await job.saveIn(database, 'book', 'booked');
+    await committed(database, () => job.saveIn(database, 'book', 'booked'));
     return 'booked';
   }), KEPT).enqueue();
   await runDays(2);
@@ -233,7 +233,7 @@ for (const kind of ['task', 'workflow']) {
     const handle = await app[kind](`again ${kind}`, async (_, job) => {
       const loser = job.wait('loser', DAY);
       await Promise.race([loser, job.wait('winner', DAY)]);
-      if (!(await job.saved('book'))) await sleep(20).then(() => job.saveIn(database, 'book'));
+      if (!(await job.saved('book'))) await sleep(20).then(() => committed(database, () => job.saveIn(database, 'book')));
       return await loser;
     }, KEPT).enqueue();
     await handle.signal('winner');

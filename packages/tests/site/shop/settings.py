@@ -6,7 +6,7 @@ if url.scheme:
     server = {"HOST": url.hostname, "PORT": url.port, "USER": url.username}
     DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": url.path[1:], **server}}
 else:
-    options = {} if os.environ.get("DEFERRED") else {"transaction_mode": "IMMEDIATE"}
+    options = {"transaction_mode": mode} if (mode := os.environ.get("TRANSACTION_MODE")) else {}
     DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": url.path, "OPTIONS": options}}
 
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "django_tasks", "esker.django", "shop"]

@@ -42,3 +42,7 @@ async def count():
 @task
 def divide():
     return 1 / 0
+
+
+def job_id(result):
+    return result.task.get_backend().job_id(result.id)

@@ -2,7 +2,7 @@ from datetime import timedelta
 
 import esker
 from django.db import connection, transaction
-from django.test import TestCase, TransactionTestCase
+from django.test import SimpleTestCase, TestCase, TransactionTestCase
 from django.utils import timezone
 from django_tasks import default_task_backend
 from django_tasks.exceptions import TaskResultDoesNotExist
@@ -39,3 +39,14 @@ class Flushed(TransactionTestCase):
             jobs.advance(-3600)
             count.enqueue()
             self.assertEqual(jobs.run_ready(), 1)
+
+    def test_a_lock_does_not_keep_the_test_database_from_being_dropped(self):
+        if connection.vendor == "postgresql":
+            with default_task_backend.app().lock("report") as lock:
+                self.assertTrue(lock.is_held)
+
+
+class WithoutDatabase(SimpleTestCase):
+    def test_no_job_of_the_real_database_runs(self):
+        with self.assertRaisesRegex((AssertionError, esker.Error), "not allowed|in memory"):
+            Jobs(default_task_backend.app())

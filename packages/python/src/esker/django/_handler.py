@@ -59,7 +59,7 @@ class Handler:
                 self._send("task_started", result)
             else:
                 # The task does not start. The call below raises Python's own error.
-                result = _running_result(run, found, args, kwargs)
+                result = self._running_result(run, found, args, kwargs)
             if "timeout" in options:
                 job().set_timeout(options["timeout"])
             run.retry_on = options.get("retry_on", retry_on)
@@ -76,7 +76,7 @@ class Handler:
             if not (stored := self._read(failure.job_id)):
                 return
             try:
-                result = stored.to_result(self._backend.alias)
+                result = stored.to_result(self._backend)
             except (ImportError, Fail):
                 # The job names no task, which the log has said already.
                 return
@@ -92,9 +92,9 @@ class Handler:
         if self._keeps_results:
             run.app.queue(run.job["queue"]).job(id).signal(START_SIGNAL.format(attempt))
         if (task.takes_context or _has_receivers(task)) and (stored := self._read(id)):
-            result = stored.to_result(self._backend.alias)
+            result = stored.to_result(self._backend)
         else:
-            result = _running_result(run, task, args, kwargs)
+            result = self._running_result(run, task, args, kwargs)
         now = result.last_attempted_at or timezone.now()
         return changed(result, started_at=result.started_at or now, last_attempted_at=now)
 
@@ -114,16 +114,17 @@ class Handler:
 
     def _wait_for_end(self, result: Any) -> StoredJob | None:
         """Esker may still refuse the result, or find that the claim has ended."""
+        id = self._backend.job_id(result.id)
         for interval in END_POLL_INTERVALS:
             time.sleep(interval)
             try:
-                stored = self._read(int(result.id))
+                stored = self._read(id)
             except OperationalError:
                 _close_old_connections()
                 continue
             if not stored or stored.state != "running" or stored.attempts > result.attempts:
                 return stored
-        raise Error(f"task_finished is not sent for job {result.id}, because its end was not stored in time")
+        raise Error(f"task_finished is not sent for job {id}, because its end was not stored in time")
 
     def _read(self, id: int) -> StoredJob | None:
         return read_job(connections[self._backend.database], id)
@@ -131,10 +132,9 @@ class Handler:
     def _send(self, signal: str, result: Any) -> None:
         getattr(part_for(result.task, "signals"), signal).send_robust(type(self._backend), task_result=result)
 
-
-def _running_result(run: Run, task: Any, args: list[Any], kwargs: dict[str, Any]) -> Any:
-    result = new_result(task, "running", args, kwargs, run.job["attempt"], to_time(run.job["created_at"]))
-    return changed(result, id=str(run.job["id"]))
+    def _running_result(self, run: Run, task: Any, args: list[Any], kwargs: dict[str, Any]) -> Any:
+        result = new_result(task, "running", args, kwargs, run.job["attempt"], to_time(run.job["created_at"]))
+        return changed(result, id=self._backend.result_id(run.job["id"]))
 
 
 def _call(run: Run, task: Any, args: list[Any], kwargs: dict[str, Any]) -> Any:

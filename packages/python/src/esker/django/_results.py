@@ -3,12 +3,15 @@
 import json
 import re
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.conf import settings
 
 from .. import _sql
 from ._tasks import import_task, part_for
+
+if TYPE_CHECKING:
+    from .backend import Backend
 
 STATUSES = {"pending": "READY", "running": "RUNNING", "done": "SUCCESSFUL", "dead": "FAILED"}
 
@@ -48,21 +51,21 @@ class StoredJob(NamedTuple):
     first_start: int | None
     last_start: int | None
 
-    def to_result(self, backend: str) -> Any:
+    def to_result(self, backend: "Backend") -> Any:
         call = json.loads(bytes(self.payload))
         # Retries and sleeps move `run_at`.
         is_deferred = not self.attempts and self.first_start is None and self.run_at > self.created_at
         error = None if (self.last_error or "").startswith(WAIT_NOTE) else self.last_error
         task = changed(
             import_task(call["task"]),
-            backend=backend,
+            backend=backend.alias,
             queue_name=self.queue,
             priority=self.priority,
             run_after=to_time(self.run_at) if is_deferred else None,
         )
         return changed(
             new_result(task, self.state, call["args"], call["kwargs"], self.attempts, to_time(self.created_at)),
-            id=str(self.id),
+            id=backend.result_id(self.id),
             started_at=to_time(self.first_start),
             last_attempted_at=to_time(self.last_start),
             finished_at=to_time(self.ended_at),

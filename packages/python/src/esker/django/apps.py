@@ -6,6 +6,7 @@ from typing import Any
 
 from django.apps import AppConfig
 from django.db import connections
+from django.db.backends.base.base import NO_DB_ALIAS
 from django.db.backends.signals import connection_created
 from django.db.models.signals import post_migrate
 
@@ -21,10 +22,16 @@ class Config(AppConfig):
 
 
 def _prepare(connection: Any, **_: Any) -> None:
-    from .backend import backends
+    from .backend import backends, close_shared_processes
 
-    if connection.vendor == "sqlite" and any(backend.database == connection.alias for backend in backends()):
+    if connection.alias == NO_DB_ALIAS:
+        # The test runner is about to copy or drop a database, which PostgreSQL refuses while Esker has it open.
+        close_shared_processes()
+    elif connection.vendor == "sqlite" and any(backend.database == connection.alias for backend in backends()):
         _sql.prepare_sqlite(connection.connection)
+        # A transaction that reads first could not write after a worker's commit.
+        if "transaction_mode" not in connection.settings_dict["OPTIONS"]:
+            connection.transaction_mode = "IMMEDIATE"
 
 
 def _migrate(using: str, **arguments: Any) -> None:

@@ -1,6 +1,5 @@
 """Enqueues Django's tasks in the transaction of Django's connection, and runs them in a worker."""
 
-import re
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -8,7 +7,7 @@ from functools import cached_property
 from typing import Any, Unpack
 
 from django.apps import apps
-from django.core import checks
+from django.core import checks, mail, signing
 from django.db import close_old_connections, connections
 from django.utils import timezone
 
@@ -29,6 +28,8 @@ from ._results import new_result, read_job
 from ._tasks import PACKAGES, import_task, part, part_for
 
 APP_OPTIONS = {"threads", "max_jobs_per_process", "max_memory_mib", "wait_for_worker"}
+
+RESULT_SALT = "esker.result"
 
 
 class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
@@ -71,6 +72,17 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
             app.task(**self._options | {"name": queue})(handler.handle)
         return app
 
+    def result_id(self, job_id: int) -> str:
+        """The id of a job's result. It is signed with `SECRET_KEY`, so that no user can guess another's."""
+        return signing.Signer(salt=RESULT_SALT).sign(str(job_id))
+
+    def job_id(self, result_id: str) -> int:
+        """The id of a result's job, as Esker's calls and commands take it. Raises `TaskResultDoesNotExist`."""
+        try:
+            return int(signing.Signer(salt=RESULT_SALT).unsign(str(result_id)))
+        except signing.BadSignature:
+            raise self._no_result(result_id) from None
+
     def validate_task(self, task: Any) -> None:
         part_for(task, "backends.base").BaseTaskBackend.validate_task(self, task)
 
@@ -85,17 +97,16 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         # A test may have stopped the clock of the app. Each run has its own context, and so its own backends.
         app = run.app if (run := current.get(None)) else self._app
         operation = _sql.enqueue(task.queue_name, payload, traced(options), app._now if app else None)
-        object.__setattr__(result, "id", str(_sql.run(connections[self.database], operation, "esker")))
+        object.__setattr__(result, "id", self.result_id(_sql.run(connections[self.database], operation, "esker")))
         object.__setattr__(result, "backend", self.alias)
         part_for(task, "signals").task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> Any:
-        is_id = re.fullmatch("[0-9]{1,18}", str(result_id))
-        stored = read_job(connections[self.database], int(result_id)) if is_id else None
+        stored = read_job(connections[self.database], self.job_id(result_id))
         if not stored or self.queues and stored.queue not in self.queues:
-            raise part("exceptions", self._package()).TaskResultDoesNotExist(result_id)
-        return stored.to_result(self.alias)
+            raise self._no_result(result_id)
+        return stored.to_result(self)
 
     def check(self, **kwargs: Any) -> Iterator[checks.CheckMessage]:
         if not apps.is_installed("esker.django"):
@@ -103,12 +114,6 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         vendor = self.database in connections and connections[self.database].vendor
         if vendor not in ("sqlite", "postgresql"):
             yield checks.Error(f"The database {self.database!r} must be SQLite or PostgreSQL.", id="esker.E002")
-        elif vendor == "sqlite" and not connections[self.database].settings_dict["OPTIONS"].get("transaction_mode"):
-            yield checks.Warning(
-                "A transaction that reads before it writes can fail with 'database is locked' while a worker runs.",
-                hint=f"Set DATABASES[{self.database!r}]['OPTIONS']['transaction_mode'] = 'IMMEDIATE'.",
-                id="esker.W001",
-            )
         else:
             for name in sorted(unsupported(connections[self.database].settings_dict["OPTIONS"])):
                 yield checks.Warning(f"Esker's own connections ignore the database option {name!r}.", id="esker.W002")
@@ -119,6 +124,9 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
                 self._schedule(name)
             except Error as error:
                 yield checks.Error(str(error), id="esker.E004")
+
+    def _no_result(self, result_id: str) -> Any:
+        return part("exceptions", self._package()).TaskResultDoesNotExist(result_id)
 
     def _package(self) -> str:
         """The package that has created this instance. Both read `TASKS`, and each creates its own."""
@@ -174,6 +182,11 @@ class _SharedProcess(App):
 _shared_processes: dict[str, _SharedProcess] = {}
 
 
+def close_shared_processes() -> None:
+    for process in list(_shared_processes.values()):
+        process.close()
+
+
 class _BackendApp(App):
     def __init__(self, backend: Backend) -> None:
         url = backend.url()
@@ -192,6 +205,16 @@ class _BackendApp(App):
             self._shared.users.discard(self)
             if not self._shared.users:
                 self._shared.close()
+
+    def _test_url(self) -> str:
+        # Django's test runners add the outbox.
+        if not hasattr(mail, "outbox"):
+            raise Error(
+                "outside of Django's tests, `Jobs` would run your real jobs; name the store in `Jobs(app, url)`"
+            )
+        # They refuse a cursor in a test for which they have not made a database.
+        connections[self._backend.database].cursor().close()
+        return self._backend.url()
 
     def _channel(self) -> Channel:
         # A worker's app and a test's have their own.

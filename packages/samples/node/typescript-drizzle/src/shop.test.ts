@@ -8,7 +8,7 @@ after(() => db.$client.end());
 
 void test('an order runs all tasks', async (context) => {
   await Promise.all([db.delete(orders), db.delete(effects)]);
-  const jobs = await app.test();
+  const jobs = await app.test(process.env.DATABASE_URL);
   context.after(jobs.close);
   await inSpan('request', () => db.transaction((tx) => placeOrder(tx, 1)));
   await jobs.runReady();
