@@ -99,7 +99,7 @@ class Observer:
     def compare(self) -> None:
         failed = [(job.id, ending.result, ending.causes[self.is_rust]) for job, ending in self.jobs if ending.causes]
         until(lambda: sum(self.results().values()) >= len(self.jobs))
-        assert self.results() == Counter(ending.result for _, ending in self.jobs)
+        assert Counter(self.results()) == Counter(ending.result for _, ending in self.jobs)
 
         until(lambda: len(self.world.read("hooks")) >= len(failed))
         assert sorted(self.world.read("hooks")) == sorted(" ".join(map(str, failure)) for failure in failed)

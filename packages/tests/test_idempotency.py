@@ -35,11 +35,12 @@ def test_work_26_a_repeat_returns_the_first_job_and_its_result(world):
         assert once.enqueue(2).result() == 1
         assert once.using(connection).enqueue_many([{"amount": 3}]) == [first.id]
         repeats = world.app.queue(once.name).using(connection)
-        assert repeats.enqueue_many([{"amount": 3}] * 2, options=[{"idempotency_key": KEY}] * 2) == [first.id] * 2
+        same_keys = [{"idempotency_key": KEY, "idempotency_ttl_s": 600}] * 2
+        assert repeats.enqueue_many([{"amount": 3}] * 2, options=same_keys) == [first.id] * 2
         connection.commit()
 
         jobs.advance(1)
-        second, repeat = once.using(connection).enqueue_many([{"amount": 4}, {"amount": 5}])
+        second, repeat = repeats.enqueue_many([{"amount": 4}, {"amount": 5}], options=same_keys)
         connection.commit()
         assert second == repeat
         jobs.run_ready()
