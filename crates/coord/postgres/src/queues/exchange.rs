@@ -165,7 +165,7 @@ impl ExchangeCall {
     }
 }
 
-/// Adds a row of the function `claim` to the reply of its request.
+/// Adds a row of the function `claim_many` to the reply of its request.
 ///
 /// Three states mark the risky job. `suspect` and `last_attempt` stand for a job that was not claimed, and `alone` is
 /// a suspect that was claimed.

@@ -63,7 +63,8 @@ pub(super) async fn check(url: &str) {
         .authenticating(user.clone())
         .download(notes_of(&friend))
         .upload(notes_of(&user))
-        .start();
+        .try_start()
+        .unwrap();
 
     assert_eq!(transfers(&mirror, 1).await, (1, 1));
     let feed = events.query(notes_of(&friend)).await.unwrap();

@@ -91,11 +91,7 @@ impl ClientMirrorBuilder {
     /// Panics outside a tokio runtime.
     pub fn try_start(self) -> Result<ClientMirror, Error> {
         check_url(&self.synchronisation.state.peer.url)?;
-        Ok(self.start())
-    }
 
-    /// Like [`try_start`](Self::try_start), but reports an invalid URL only in the mirror's status.
-    pub fn start(self) -> ClientMirror {
         let (settings, changes) = watch::channel(self.settings);
         let (reporter, status) = watch::channel(Status::default());
         let mut synchronisation = self.synchronisation.reporting_to(reporter.clone());
@@ -124,7 +120,7 @@ impl ClientMirrorBuilder {
                 _ = Box::pin(synchronisation.run_forever(Mode::Client(Box::new(client)))) => {}
             }
         });
-        mirror
+        Ok(mirror)
     }
 }
 
