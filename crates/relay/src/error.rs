@@ -28,6 +28,12 @@ pub enum Error {
         /// The relay's URL.
         url: String,
     },
+    /// The relay's URL cannot be read.
+    #[error("the relay's URL {url:?} is invalid; write it as wss://relay.example.com")]
+    Url {
+        /// The relay's URL.
+        url: String,
+    },
     /// The path of the relay's URL is that of its console.
     #[error(
         "the relay's URL cannot be {url}, because /admin is the path of its console; choose another path"

@@ -249,9 +249,12 @@ impl Builder {
 
         let rules = self.rules;
         let urls = OwnUrls::new(&rules.info.url, &rules.info.other_urls);
-        // Clients could not connect at a path that belongs to the console.
-        if Url::parse(&rules.info.url).is_some_and(|url| url.is_console()) {
-            return Err(Error::Path { url: rules.info.url });
+        match Url::parse(&rules.info.url) {
+            // Clients could not connect at a path that belongs to the console.
+            Some(url) if url.is_console() => return Err(Error::Path { url: rules.info.url }),
+            // A relay without a URL trusts the clients of its private network.
+            None if !rules.info.url.is_empty() => return Err(Error::Url { url: rules.info.url }),
+            _ => {}
         }
 
         let (write_policies, read_policies) = (self.write_policies, self.read_policies);

@@ -196,6 +196,11 @@ async fn relay_09_the_path_of_the_console_is_refused_as_the_relays_own() {
             "{url}"
         );
     }
+    for url in ["relay.example", "wss://relay.example:99999"] {
+        let builder = Server::builder().rules(|rules| rules.info.url = url.into());
+        let built = builder.build(Arc::new(memory()));
+        assert!(matches!(built, Err(esker_relay::Error::Url { .. })), "{url}");
+    }
     for path in ["/metrics", "/{x}", "/administration"] {
         let relay = TestRelay::with_url(&format!("wss://relay.example{path}"));
         let (head, _) = send(
