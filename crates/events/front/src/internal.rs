@@ -32,7 +32,6 @@ pub async fn open_postgres(
 
 /// Fails, because this build leaves PostgreSQL out.
 #[cfg(not(feature = "postgres"))]
-#[expect(clippy::unused_async, reason = "the signature is the same in every build")]
 pub async fn open_postgres(_: &str, _: Options, _: bool) -> Result<Arc<dyn EventStore>, StoreError> {
     Err(StoreError::Engine(
         "this build has no PostgreSQL support: enable the feature `postgres`".into(),
