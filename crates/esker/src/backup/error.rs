@@ -20,6 +20,7 @@ pub(crate) enum BackupError {
     /// A backup of `size` bytes would leave too few of the disk's `free` bytes.
     #[error("it would take {} of the {} that are free, which leaves the store little space to grow", bytes(*.size), bytes(*.free))]
     NoRoom { size: u64, free: u64 },
+    #[cfg(feature = "media")]
     #[error("cannot copy the uploaded files to {}", .0.display())]
     Uploads(PathBuf, #[source] ServiceError),
     #[cfg(not(feature = "media"))]

@@ -30,6 +30,7 @@ pub(crate) fn media_folder(file: &Path) -> PathBuf {
 }
 
 /// The free bytes of the disk that has this path.
+#[cfg(feature = "media")]
 pub(crate) fn free_space(path: &Path) -> Option<u64> {
     Some(esker_db_sqlite::disk(path).ok()?.free)
 }
