@@ -43,7 +43,7 @@ impl EventBatch {
 
     /// Saves the batch in a transaction, so that the handler's writes there happen exactly once (CS-12).
     ///
-    /// Fails with [`OffsetMoved`](Error::OffsetMoved) if another replica or a seek has moved the consumer since
+    /// Fails with [`OffsetMoved`](crate::Error::OffsetMoved) if another replica or a seek has moved the consumer since
     /// the batch was read. Roll the transaction back then, as `?` does.
     pub async fn save_in(&self, effects: &mut Effects<'_>) -> Result<()> {
         let stream = self.stream.name();

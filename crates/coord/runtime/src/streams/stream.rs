@@ -32,7 +32,7 @@ impl Stream {
     }
 
     /// Appends an event with an optional key and returns its offset (CS-01). An empty key is an
-    /// [`InvalidName`](Error::InvalidName).
+    /// [`InvalidName`](crate::Error::InvalidName).
     pub async fn publish_with_key(&self, key: Option<&str>, payload: impl Into<Payload>) -> Result<i64> {
         self.publish(NewEvent::with_optional_key(key, payload)?).await
     }
@@ -64,7 +64,7 @@ impl Stream {
     }
 
     /// Saves a consumer's offset. An offset below the saved one is ignored, and one beyond the newest event fails
-    /// with [`OffsetBeyondNewest`](Error::OffsetBeyondNewest) (CS-06).
+    /// with [`OffsetBeyondNewest`](crate::Error::OffsetBeyondNewest) (CS-06).
     pub async fn save_offset(&self, consumer: &str, offset: i64) -> Result<()> {
         let consumer = LocalName::new(consumer)?;
         self.save(consumer, offset, SavedOffset::below(offset)).await?;

@@ -3,7 +3,7 @@
 //! A *step* is a named piece of a job's work whose value is saved. Each *run* of the job starts its handler from the
 //! top, and *replays* the saved steps: it gets their values without repeating their work. Each step has its own
 //! *attempts*. Every attempt is saved under its own name, even if it fails, so that every replay gets the same errors.
-//! [`super::step_attempts`] has the stored form. The parameter `job: &Attempt` is the present run of the whole job, and
+//! `step_attempts.rs` of the api has the stored form. The parameter `job: &Attempt` is the present run of the whole job, and
 //! not an attempt of a step.
 //!
 //! - A *call* is one request of the handler, such as for a step. The calls of a run are numbered.
