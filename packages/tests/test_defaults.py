@@ -140,6 +140,11 @@ def test_work_66_an_option_of_the_wrong_kind_is_refused_by_name(option, value):
         esker.App("unused.db").queue("q").using(**{option: value})
 
 
+def test_work_66_the_id_of_a_job_is_no_text():
+    with pytest.raises(TypeError, match="is an integer"):
+        esker.App("unused.db").queue("q").job("2:signature")
+
+
 @pytest.mark.parametrize("key", ["unique_key", "idempotency_key"])
 def test_work_66_one_key_for_a_whole_batch_is_refused(on_sqlite, key):
     queue = on_sqlite.app.queue("q").using(**{key: "k"})
@@ -172,6 +177,8 @@ def test_work_06_a_test_leaves_the_app_s_own_store_alone(on_sqlite):
     real = greet.enqueue("a real user")
     with Jobs(app) as jobs:
         greet.enqueue("a mock")
+        with on_sqlite.connect() as db, pytest.raises(esker.Error, match="would write to another"):
+            greet.using(db).enqueue("a mock")
         jobs.run_ready()
     assert (greeted, real.status().state) == (["a mock"], "pending")
 

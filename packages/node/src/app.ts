@@ -215,7 +215,7 @@ export class App {
     await this.close();
     const before = { ...this.#store };
     const folder = mkdtempSync(join(tmpdir(), 'esker-test-'));
-    Object.assign(this.#store, locate(url ?? join(folder, 'esker.db')));
+    Object.assign(this.#store, url === undefined ? { ...locate(join(folder, 'esker.db')), schema: sql.UNREACHABLE } : locate(url));
     this.#flags = ['--manual-clock'];
     const jobs = new TestJobs(this.#store, this.#testRunner, () => this.#declaration(), async () => {
       await this.close();

@@ -14,7 +14,7 @@ const enclosing = new AsyncLocalStorage<LockRequest[]>();
 export async function withLock<T>(channel: Channel, request: Fields & { name: string }, work: (lock: Lock) => T | Promise<T>, giveUp?: AbortSignal): Promise<T> {
   const held = enclosing.getStore()?.filter(({ isReleased }) => !isReleased) ?? [];
   if (request.seconds === undefined && !giveUp && held.some((outer) => outer.name === request.name && outer.channel === channel)) {
-    throw new EskerError(`the caller holds the lock ${request.name} already, and would wait for itself; locks cannot be nested`);
+    throw new EskerError(`the caller holds the lock ${request.name} already, and would wait for itself; if its block does not await this call, give it a timeout`);
   }
   giveUp?.throwIfAborted();
   // A run that is interrupted already may still take a lock to clean up.

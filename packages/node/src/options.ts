@@ -93,6 +93,7 @@ export function translate(options: TaskOptions, forQueue = false): { job: Fields
   for (const [name, given] of Object.entries(options) as [string, unknown][]) {
     const value = name === 'runAt' ? unixSeconds(given) : given === Infinity ? finite(given) : given;
     if (value === undefined || value === null) continue;
+    if (name === 'delay' && isInMilliseconds(given)) throw new TypeError('the option delay takes seconds from now, not milliseconds; for a time, use runAt');
     if (Object.hasOwn(OF_JOB, name)) job[OF_JOB[name as keyof typeof OF_JOB]] = value;
     else if (forQueue && Object.hasOwn(OF_QUEUE, name)) queue[OF_QUEUE[name as keyof typeof OF_QUEUE]] = value;
     else throw new TypeError(`there is no option ${name}`);
@@ -105,8 +106,12 @@ export function translate(options: TaskOptions, forQueue = false): { job: Fields
 /** As seconds, this is in the year 5138. As milliseconds, it is in 1973. */
 const LATEST_UNIX_TIME = 1e11;
 
+function isInMilliseconds(time: unknown): boolean {
+  return typeof time === 'number' && time >= LATEST_UNIX_TIME && time !== Infinity;
+}
+
 function unixSeconds(time: unknown): unknown {
-  if (typeof time === 'number' && time >= LATEST_UNIX_TIME) throw new TypeError('the option runAt takes a `Date`, not milliseconds');
+  if (isInMilliseconds(time)) throw new TypeError('the option runAt takes a `Date`, not milliseconds');
   return isDate(time) ? time.getTime() / 1000 : time;
 }
 

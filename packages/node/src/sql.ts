@@ -95,9 +95,17 @@ export function notify(channel: string): Operation {
   return { view: 'notify_listeners', row: { channel }, call: 'notify_listeners($1::text)', parameters: [channel] };
 }
 
+/** Stands for the schema of a store that no connection of the app can have open. */
+export const UNREACHABLE = "(a test's own file)";
+
+function adapterFor(connection: Connection, schema: Schema): SyncDatabase | Adapter {
+  if (schema === UNREACHABLE) throw new EskerError('this test has a new store, so the connection would write to another; pass its URL to `app.test`');
+  return adapt(connection, schema === null ? 'sqlite' : 'postgres');
+}
+
 /** Runs an operation, and converts the value that it returns. */
 export function run<C extends Connection, T>(connection: C, operation: Operation, schema: Schema, convert: (value: unknown) => T): In<C, T> {
-  const adapter = adapt(connection, schema === null ? 'sqlite' : 'postgres');
+  const adapter = adapterFor(connection, schema);
   const recover = (error: unknown): T => convert(explain(error));
   if ('prepare' in adapter) {
     try {
@@ -113,7 +121,7 @@ export function run<C extends Connection, T>(connection: C, operation: Operation
 /** A write of no rows takes SQLite's write lock. PostgreSQL has no such lock. */
 export function takeWriteLock<C extends Connection>(connection: C, schema: Schema): In<C, void> {
   const statement = 'UPDATE esker_job_ids SET last_id = last_id WHERE false';
-  const adapter = adapt(connection, schema === null ? 'sqlite' : 'postgres');
+  const adapter = adapterFor(connection, schema);
   if (!('prepare' in adapter)) {
     const taken = adapter.engine === 'sqlite' ? adapter.execute(statement, []).catch(explain) : Promise.resolve();
     return taken.then((): void => undefined) as In<C, void>;

@@ -81,8 +81,7 @@ class App(_StreamCalls):
         self._opening_locks: dict[object, threading.Lock] = {}
         self._of_test: tuple[Any, ...] = (None,)
         """What takes a test's jobs, and the flags of its process."""
-        self._now: int | None = None
-        """The time of a test's clock."""
+        self._clock: int | None = None
         self._use(url)
         _apps.add(self)
 
@@ -228,6 +227,14 @@ class App(_StreamCalls):
     def _use(self, url: str | os.PathLike[str]) -> None:
         self._url, self._schema = _url.locate(url)
         self._write_lock = WriteLock(self._url)
+
+    @property
+    def _now(self) -> int | None:
+        """The time of a test's clock."""
+        return self._clock
+
+    def _set_clock(self, now: int | None) -> None:
+        self._clock = now
 
     def _test_url(self) -> str | None:
         """The store of a test that names none, or `None` for a new one."""

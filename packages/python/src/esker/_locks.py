@@ -84,7 +84,7 @@ def _requesting(
 ) -> Iterator[Request]:
     enclosing = (lock for lock in _enclosing.get() if lock._name == name and lock._request.channel is channel)
     if timeout is None and any(lock.is_held and lock._holder == _caller() for lock in enclosing):
-        raise Error(f"the caller holds the lock {name!r} already, and would wait for itself; locks cannot be nested")
+        raise Error(f"the caller holds the lock {name!r} already, and would wait for itself; take it only once")
     answers: queue.SimpleQueue[Message] = queue.SimpleQueue()
 
     def receive(answer: Message) -> None:

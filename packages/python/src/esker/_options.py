@@ -122,7 +122,7 @@ def _checked(name: str, value: Any) -> Any:
         is_valid, expected = isinstance(value, tuple | list), "(starts, seconds)"
     elif name == "run_at":
         is_valid = isinstance(value, datetime) or is_number and value < LATEST_UNIX_TIME
-        expected = "a number of Unix seconds or a datetime"
+        expected = "a datetime or a number of Unix seconds, and never of milliseconds"
     else:
         is_valid = isinstance(value, timedelta) or is_number and not math.isnan(value)
         expected = "a number of seconds or a timedelta"

@@ -36,6 +36,9 @@ NO_TRANSACTION = (
     "begin one around both, as with `connection.transaction()` or Django's `atomic`"
 )
 
+UNREACHABLE = "(a test's own file)"
+"""Stands for the schema of a store that no connection of the app can have open."""
+
 
 class PublicOrDefault(str):
     """The schema `public` if it holds a store, and otherwise `esker`. The first statement finds out."""
@@ -149,6 +152,7 @@ def prepare_sqlite(connection: sqlite3.Connection) -> None:
 
 def run(connection: Any, operation: Operation, schema: str) -> Any:
     """Runs an operation on a connection of sqlite3, psycopg, SQLAlchemy or Django."""
+    _require_reachable(schema)
     execute, sqlite = _adapt(connection)
     with explained():
         if sqlite is None:
@@ -171,6 +175,7 @@ def run(connection: Any, operation: Operation, schema: str) -> Any:
 
 async def arun(connection: Any, operation: Operation, schema: str) -> Any:
     """Runs an operation on an asynchronous connection of asyncpg, psycopg, aiosqlite or SQLAlchemy."""
+    _require_reachable(schema)
     connection = _unscoped(connection)
     if hasattr(connection, "run_sync"):
         return await connection.run_sync(run, operation, schema)
@@ -188,6 +193,11 @@ async def arun(connection: Any, operation: Operation, schema: str) -> Any:
             if await _fetch_value(connection, *call) is None:
                 raise Fail(NO_TRANSACTION)
         return value
+
+
+def _require_reachable(schema: str) -> None:
+    if schema == UNREACHABLE:
+        raise Error("this test has a new store, so the connection would write to another; pass its URL to the test")
 
 
 def _call(execute: Execute, operation: Operation, schema: str) -> Any:

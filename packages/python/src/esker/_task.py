@@ -105,6 +105,8 @@ class Task(Generic[P, R_co]):
 
     def job(self, id: int) -> "JobHandle":
         """The handle of a job that was enqueued earlier."""
+        if not isinstance(id, int):
+            raise TypeError(f"a job's id is an integer, not {id!r}; convert that of a Django result with `job_id`")
         return JobHandle(self._app, self.name, id, self._arguments)
 
     def find(self, *, unique_key: str | None = None, idempotency_key: str | None = None) -> "JobHandle | None":

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Self
 
+from . import _sql
 from ._app import App
 from ._channel import Message, value_of
 from ._options import Duration, plain
@@ -22,13 +23,16 @@ class Jobs:
 
     def __init__(self, app: App, url: str | os.PathLike[str] | None = None) -> None:
         self._app, self._url, self._runner = app, url or app._test_url(), Runner(app)
+        self._parent_folder: Path | None = None
 
     def __enter__(self) -> Self:
         app = self._app
         app.close()
         self._before = (app._url, app._schema, app._write_lock)
-        self._folder = tempfile.TemporaryDirectory(prefix="esker-test-")
+        self._folder = tempfile.TemporaryDirectory(prefix="esker-test-", dir=self._parent_folder)
         app._use(self._url or Path(self._folder.name, "esker.db"))
+        if not self._url:
+            app._schema = _sql.UNREACHABLE
         app._of_test = (self._runner.accept, "--manual-clock")
         self.advance(0)
         return self
@@ -38,7 +42,8 @@ class Jobs:
         app.close()
         self._runner.close()
         app._url, app._schema, app._write_lock = self._before
-        app._of_test, app._now = (None,), None
+        app._of_test = (None,)
+        app._set_clock(None)
         self._folder.cleanup()
 
     def run_ready(self) -> int:
@@ -77,7 +82,7 @@ class Jobs:
 
     def advance(self, duration: Duration) -> None:
         """Moves the clock."""
-        self._app._now = self._app._channel().ask("advance", {"seconds": plain(duration)})
+        self._app._set_clock(self._app._channel().ask("advance", {"seconds": plain(duration)}))
 
 
 with contextlib.suppress(ImportError):
@@ -87,4 +92,10 @@ with contextlib.suppress(ImportError):
     def esker_jobs(tmp_path: Path) -> Iterator[Callable[..., Jobs]]:
         """`esker_jobs(app)` gives the app a new SQLite file for this test. `esker_jobs(app, url)` names another store."""
         with contextlib.ExitStack() as stack:
-            yield lambda app, url=None: stack.enter_context(Jobs(app, url or tmp_path / "esker.db"))
+
+            def open_jobs(app: App, url: str | os.PathLike[str] | None = None) -> Jobs:
+                jobs = Jobs(app, url)
+                jobs._parent_folder = tmp_path
+                return stack.enter_context(jobs)
+
+            yield open_jobs

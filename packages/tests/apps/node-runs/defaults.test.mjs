@@ -85,6 +85,7 @@ test('WORK-66 no call ignores an option', async (context) => {
   for (const call of calls) await assert.rejects(async () => call({ connection: database }), /no option connection/, String(call));
 
   await assert.rejects(task.enqueue({}, { runAt: Date.now() }), /not milliseconds/);
+  await assert.rejects(task.enqueue({}, { delay: Date.now() }), /not milliseconds/);
   await assert.rejects(task.enqueue({}, { delay: new Date() }), /delay is not a number/);
   await assert.rejects(task.enqueueMany([1, 2], { uniqueKey: 'k' }), /only one would remain/);
   await assert.rejects(task.enqueueMany([1, 2], { idempotencyKey: 'k' }), /only one would remain/);
@@ -120,6 +121,8 @@ test('WORK-06 a test leaves the app\'s own store alone', async (context) => {
   const real = await greet.enqueue('a real user');
   const jobs = await app.test();
   await greet.enqueue('a mock');
+  const database = await connect(context);
+  assert.throws(() => greet.enqueueIn(database, 'a mock'), /would write to another/);
   await jobs.runReady();
   await jobs.close();
   assert.deepEqual([greeted, (await real.status()).state], [['a mock'], 'pending']);

@@ -40,6 +40,12 @@ class Flushed(TransactionTestCase):
             count.enqueue()
             self.assertEqual(jobs.run_ready(), 1)
 
+            # A later app of the backend has the same clock, with and without Django's connection.
+            queue = default_task_backend.app().queue("default")
+            count.enqueue()
+            queue.enqueue(task="shop.tasks.count", args=[], kwargs={})
+            self.assertEqual(jobs.run_ready(), 2)
+
     def test_a_lock_does_not_keep_the_test_database_from_being_dropped(self):
         if connection.vendor == "postgresql":
             with default_task_backend.app().lock("report") as lock:

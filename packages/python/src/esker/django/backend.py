@@ -177,6 +177,8 @@ class _SharedProcess(App):
         super().__init__(url)
         self.users = weakref.WeakSet[App]()
         self.changing_users = threading.Lock()
+        self.tested: App | None = None
+        """The app of an open `Jobs`. The others use its process and its clock."""
 
 
 _shared_processes: dict[str, _SharedProcess] = {}
@@ -216,10 +218,20 @@ class _BackendApp(App):
         connections[self._backend.database].cursor().close()
         return self._backend.url()
 
+    def _set_clock(self, now: int | None) -> None:
+        self._shared.tested = None if now is None else self
+        self._shared._set_clock(now)
+
+    @property
+    def _now(self) -> int | None:
+        return self._shared._now
+
     def _channel(self) -> Channel:
         # A worker's app and a test's have their own.
         if self._opened or self._of_test != (None,):
             return super()._channel()
+        if tested := self._shared.tested:
+            return tested._channel()
         with self._shared.changing_users:
             self._shared.users.add(self)
         return self._shared._channel()
