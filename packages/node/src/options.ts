@@ -106,8 +106,9 @@ export function translate(options: TaskOptions, forQueue = false): { job: Fields
 /** As seconds, this is in the year 5138. As milliseconds, it is in 1973. */
 const LATEST_UNIX_TIME = 1e11;
 
+/** A larger number stands for never. */
 function isInMilliseconds(time: unknown): boolean {
-  return typeof time === 'number' && time >= LATEST_UNIX_TIME && time !== Infinity;
+  return typeof time === 'number' && time >= LATEST_UNIX_TIME && time < 1000 * LATEST_UNIX_TIME;
 }
 
 function unixSeconds(time: unknown): unknown {
