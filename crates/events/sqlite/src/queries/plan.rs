@@ -252,7 +252,7 @@ fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Resul
         None => {
             cost.statements += 1;
             let mut statement = view.sql.prepare_cached(KINDS_BELOW_EPHEMERAL)?;
-            let kinds = statement.query_map([], |row| row.get(0))?;
+            let kinds = statement.query_map([], |row| row.get::<_, u16>(0))?;
             kinds.collect::<Result<_, _>>()?
         }
     };
