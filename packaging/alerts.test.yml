@@ -31,3 +31,13 @@ tests:
         eval_time: 12m
         exp_samples:
           - { labels: '{alertname="EskerConsumerBehind", consumer="stuck"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - { series: 'esker_queue_blocked_keys{job="esker", queue="blocked"}', values: 1x12 }
+      - { series: 'esker_queue_blocked_keys{job="esker", queue="free"}', values: 0x12 }
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="EskerSerialKeyBlocked", queue="blocked"}', value: 1 }

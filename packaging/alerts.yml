@@ -32,7 +32,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The relay at {{ $labels.instance }} keeps failing to store events.
-  # This one needs the metrics of `esker worker` or `esker dashboard`. Each of them reports the same lag.
+  # These need the metrics of `esker worker` or `esker dashboard`. Each of them reports the same values.
   - name: esker-jobs
     rules:
       - alert: EskerConsumerBehind
@@ -41,3 +41,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The consumer {{ $labels.consumer }} of {{ $labels.stream }} is more than five minutes behind.
+      - alert: EskerSerialKeyBlocked
+        expr: max by (job, queue) (esker_queue_blocked_keys) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Dead jobs of {{ $labels.queue }} block their serial keys. Redrive or delete them.
