@@ -48,6 +48,7 @@ pub struct Program {
     scope: Scope,
     /// `None` once the program has exited, because another process may get its id.
     tree: Option<Arc<ProcessTree>>,
+    watchdog: Option<Child>,
 }
 
 /// What [`Program::finish`] does with the program's piped streams.
@@ -89,7 +90,16 @@ impl Program {
             child,
             scope,
             tree: Some(tree),
+            watchdog: None,
         })
+    }
+
+    /// Makes the program end even if this process is killed.
+    pub fn end_with_this_process(mut self) -> io::Result<Self> {
+        if let Some(tree) = &self.tree {
+            self.watchdog = tree.watchdog()?;
+        }
+        Ok(self)
     }
 
     /// Kills all programs of this process, which is about to exit. No other starts until `then` has returned.
@@ -192,6 +202,7 @@ impl Program {
 
     /// Removes the program from `RUNNING`, and returns its process tree the first time.
     fn unregister(&mut self) -> Option<Arc<ProcessTree>> {
+        self.watchdog = None;
         let tree = self.tree.take()?;
         RUNNING.lock().retain(|other| !Arc::ptr_eq(other, &tree));
         Some(tree)

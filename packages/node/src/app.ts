@@ -48,8 +48,6 @@ export interface WorkOptions {
   queues?: string[];
   /** The tasks not to work on. */
   excludeQueues?: string[];
-  /** Runs the store's schedules even if no task has one. */
-  runSchedules?: boolean;
   /** Only for `work`. If false, an unhandled rejection is logged, and the jobs continue. Default: true. */
   exitOnUnhandledRejection?: boolean;
 }
@@ -59,7 +57,7 @@ export type StartOptions = Omit<WorkOptions, 'processes'>;
 
 const PROTOCOL = 1;
 const DEFAULT_CAPACITY = 100;
-const WORKER_OPTIONS = ['grace', 'metrics', 'queues', 'excludeQueues', 'runSchedules'] as const;
+const WORKER_OPTIONS = ['grace', 'metrics', 'queues', 'excludeQueues'] as const;
 const OUTBOX_PREFIX = '__alkstore_outbox:';
 
 /** Methods that end in `In` run SQL in a connection's transaction. The others use a process of the program `esker`. */
@@ -110,13 +108,12 @@ export class App {
    */
   workflow<P, R>(name: string, run: ((payload: P, job: WorkflowJob) => R) & WithJsonPayload<P>, options: TaskOptions = {}): Task<P, Jsonified<Awaited<R>>> {
     const handler = run as unknown as Definition['handler'];
-    return this.#define(name, handler, { ...options, attemptsPerStep: options.attemptsPerStep ?? true }, { workflow: true });
+    return this.#define(name, handler, { ...options, attemptsPerStep: options.attemptsPerStep ?? true });
   }
 
   /** Like `task`, for the deliveries of an outbox, which Rust and SQL can enqueue too. By default, each has 5 attempts of 60 seconds. */
   outbox<P, R>(name: string, deliver: (payload: P, job: Job) => R | Promise<R>, options: TaskOptions = {}): Task<P, R> {
-    const { maxAttempts = 5, visibilityTimeout = 60 } = options;
-    return this.#define(OUTBOX_PREFIX + name, deliver, { ...options, maxAttempts, visibilityTimeout });
+    return this.#define(OUTBOX_PREFIX + name, deliver, options);
   }
 
   /**
@@ -369,7 +366,7 @@ export class App {
     return this.#helper;
   }
 
-  #define<P, R>(name: string, handler: Definition['handler'], options: TaskOptions, kind: Fields = {}): Task<P, R> {
+  #define<P, R>(name: string, handler: Definition['handler'], options: TaskOptions): Task<P, R> {
     if (typeof handler !== 'function') throw new TypeError(`the task ${name} needs a function as its second argument; options come third`);
     const { job, queue } = translate(options, true);
     if ('idempotency_key' in job) {
@@ -378,10 +375,9 @@ export class App {
     }
     const { schedule: spec, latest_only, ...settings } = queue;
     if (spec === undefined && latest_only !== undefined) throw new TypeError(`the task ${name} has latestOnly, but no schedule`);
-    if (settings.strict_replay && !kind.workflow) throw new TypeError(`the task ${name} has strictReplay, which needs \`app.workflow\``);
     const schedule = spec === undefined ? undefined : { spec, payload: {}, options: job, latest_only };
     this.#taskNames.take(name);
-    this.#tasks.set(name, { spec: { ...settings, ...kind, name, schedule }, handler });
+    this.#tasks.set(name, { spec: { ...settings, options: job, name, schedule }, handler });
     return new Task(this.#store, name, job);
   }
 

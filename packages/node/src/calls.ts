@@ -17,28 +17,28 @@ const WAITS = ['sleep', 'wait', 'receive', 'join'];
 const ALLOWED_IN_STEPS = ['saved', 'children', 'report'];
 
 type Outcome = { value: unknown } | { error: unknown };
-type Work = (attempt?: StepAttempt) => unknown;
+type Work = (attempt: StepAttempt) => unknown;
 
 interface Call {
   readonly number: number;
   readonly name: string;
   readonly promise: Watched<unknown>;
   readonly canSuspend: boolean;
-  /** True for the calls of a workflow's handler, which are not rejected when the run ends. */
+  /** True for the calls of a handler with steps, which are not rejected when the run ends. */
   readonly staysPending: boolean;
   state: 'waiting' | 'working' | 'saving';
   /** Runs the work of a step in the context of its caller. */
   work?: Work;
-  /** The current attempt of a workflow's step. */
+  /** The current attempt of a step. */
   attempt?: { storedName: string; controller: AbortController };
-  /** The error of a task's step, until Esker lets the handler have it. */
-  failure?: Outcome;
   ended?: { order: number; outcome: Outcome };
   race?: { promise: Watched<unknown>; decide(): void };
 }
 
 export class Calls implements Watcher {
   answers = 0;
+  /** Set by the handler's first step, wait or spawn. */
+  hasSteps = false;
   readonly #open = new Map<number, Call>();
   #lastNumber = 0;
   #seen = 0;
@@ -66,18 +66,19 @@ export class Calls implements Watcher {
     const { run } = this;
     const current = scope.getStore();
     const caller = current?.run === run ? current : undefined;
+    this.hasSteps ||= kind !== 'report';
     const call: Call = {
       number: ++this.#lastNumber,
       name: body.name as string,
       promise: new Watched(this),
-      canSuspend: WAITS.includes(kind) || (run.isWorkflow && kind === 'step'),
-      staysPending: caller !== undefined && caller.step === undefined,
+      canSuspend: WAITS.includes(kind) || kind === 'step',
+      staysPending: this.hasSteps && caller !== undefined && caller.step === undefined,
       state: 'waiting',
     };
     call.promise.setSource(call);
     if (work) {
       const context = new AsyncResource('EskerStep');
-      call.work = (...attempt) => context.runInAsyncScope(() => scope.run({ run, step: call.name }, work, ...attempt));
+      call.work = (attempt) => context.runInAsyncScope(() => scope.run({ run, step: call.name }, work, attempt));
     }
     try {
       if (caller?.step !== undefined && !ALLOWED_IN_STEPS.includes(kind)) throw new Fail(`the step "${caller.step}" calls \`${kind}\`, but steps cannot be nested`);
@@ -116,7 +117,7 @@ export class Calls implements Watcher {
     return promise;
   }
 
-  /** The name under which SQL must save a step. Each attempt in a workflow has its own. */
+  /** The name under which SQL must save a step. Each attempt has its own. */
   storedName(name: string): string {
     return [...this.#open.values()].find((call) => call.name === name && call.attempt)?.attempt?.storedName ?? name;
   }
@@ -130,7 +131,7 @@ export class Calls implements Watcher {
     if (this.#isParked(call)) return;
     if (kind === 'run') void this.#work(call, body);
     else if ('error' in body) this.#end(call, { error: new StepError(call.name, body.error as ErrorRecord) });
-    else this.#end(call, call.failure ?? { value: body.value });
+    else this.#end(call, { value: body.value });
   }
 
   /** A step whose work is running is rejected only when that ends, so that the run keeps its slot. */
@@ -174,7 +175,7 @@ export class Calls implements Watcher {
     call.state = 'working';
     let outcome: Outcome;
     try {
-      outcome = { value: await (this.run.isWorkflow ? call.work?.(beginAttempt(call, body)) : call.work?.()) };
+      outcome = { value: await call.work?.(beginAttempt(call, body)) };
     } catch (error) {
       outcome = { error };
     }
@@ -185,7 +186,7 @@ export class Calls implements Watcher {
       if (!call.staysPending) this.#end(call, { error: this.run.interruption ?? new Interrupted('the run has ended') });
     } else if ('value' in outcome) {
       this.#save(call, outcome.value);
-    } else if (this.run.isWorkflow && !(outcome.error instanceof Snooze)) {
+    } else if (!(outcome.error instanceof Snooze)) {
       this.#failAttempt(call, outcome.error, body);
     } else {
       this.#abandon(call, outcome.error);
@@ -208,16 +209,11 @@ export class Calls implements Watcher {
     this.run.post('step_failed', { call: call.number, error: recordError(error), delay: error instanceof Retry ? error.delay : undefined, permanent: error instanceof Fail });
   }
 
-  /** Ends a step without saving anything. A workflow must not catch such an error, because a replay would not see it. */
+  /** Ends a step without saving anything. The handler must not catch such an error, because a replay would not see it. */
   #abandon(call: Call, error: unknown): void {
-    if (this.run.isWorkflow) {
-      this.#drop(call);
-      if (call.staysPending) this.run.workflow?.fail(error);
-      else this.#end(call, { error });
-    } else {
-      call.failure = { error };
-      this.run.post('abandon', { call: call.number });
-    }
+    this.#drop(call);
+    if (call.staysPending) this.run.workflow?.fail(error);
+    else this.#end(call, { error });
   }
 
   #drop(call: Call): void {

@@ -2,7 +2,7 @@ export { App, type Lock, type StartOptions, TestJobs, type WorkOptions } from '.
 export type { Batch, ConsumerOptions } from './consumer.js';
 export { EskerError, Fail, Interrupted, JobFailed, Retry, Snooze, StepError } from './errors.js';
 export type { Event } from './events.js';
-export { type Child, Job, type Joined, type Winner } from './job.js';
+export { type Child, Job, type Joined, type JoinOptions, type Winner } from './job.js';
 export type { Jsonified } from './json.js';
 export type { Failure, Logger, Middleware } from './observers.js';
 export type { JobOptions, TaskOptions } from './options.js';

@@ -1,17 +1,21 @@
 // The job as its task sees it: steps, sleeps, signals and children.
-import { Fail } from './errors.js';
 import type { JsonifiedOrMissing } from './json.js';
-import { type Fields, type JobOptions, finite, translateForStep } from './options.js';
+import { type Fields, type JobOptions, booleanOption, finite, only, translateForStep } from './options.js';
 import type { Run } from './run.js';
 import * as sql from './sql.js';
 import type { Store, Task } from './task.js';
-import type { StepOptions } from './workflow.js';
+import type { StepAttempt, StepOptions } from './workflow.js';
 
 /** How the children of a step have ended. */
 export interface Joined {
   done: number;
   dead: number;
   cancelled: number;
+}
+
+export interface JoinOptions {
+  /** Dead children are only counted. */
+  allowDead?: boolean;
 }
 
 export interface Child<R = unknown> {
@@ -54,7 +58,7 @@ export class Job {
   }
 
   /**
-   * Aborted when the job was cancelled or has timed out, and when a task (but not a workflow) is suspended.
+   * Aborted when the job was cancelled or has timed out, but not when it is suspended.
    * Under `App.work`, a run that goes on for five more seconds is killed with its process.
    */
   get signal(): AbortSignal {
@@ -66,15 +70,13 @@ export class Job {
     return this.#run.stopping.signal;
   }
 
-  /** Runs `work` unless an earlier run has saved its result. The result comes back as JSON has it. */
-  step<T>(name: string, work: () => T | Promise<T>): Promise<T>;
-  step(name: string, work: () => unknown, options?: StepOptions): Promise<unknown> {
+  /**
+   * Runs `work` unless an earlier run has saved its result, which comes back as JSON has it. After its last attempt, or at once if `work`
+   * throws `Fail`, this throws a `StepError`. That is saved too, so each replay takes the same branch.
+   */
+  step<T>(name: string, work: (attempt: StepAttempt) => T | Promise<T>, options?: StepOptions): Promise<T> {
     if (typeof work !== 'function') throw new TypeError(`the work of the step "${name}" is not a function`);
-    const fields = options ? translateForStep(options) : {};
-    if (!this.#run.isWorkflow && Object.values(fields).some((value) => value !== undefined)) {
-      throw new Fail('only the steps of a workflow have options; use `app.workflow`');
-    }
-    return this.#run.calls.make('step', { name, ...fields }, work);
+    return this.#run.calls.make('step', { name, ...(options && translateForStep(options)) }, work) as Promise<T>;
   }
 
   /**
@@ -108,11 +110,16 @@ export class Job {
     return this.#ask('spawn', { name, queue: task.name, payloads, options: task.optionsWith(options) });
   }
 
-  /** Waits for the children with this name. Returns `undefined` after so many seconds. */
-  join(name: string): Promise<Joined>;
-  join(name: string, seconds: number): Promise<Joined | undefined>;
-  join(name: string, seconds?: number): Promise<Joined | undefined> {
-    return this.#ask('join', { name, seconds: seconds === undefined ? undefined : finite(seconds) });
+  /**
+   * Waits for the children with this name. Returns `undefined` after so many seconds.
+   * Throws a `StepError` of the type `DeadChildren` if one of them is dead, unless you pass `allowDead`.
+   */
+  join(name: string, options?: JoinOptions): Promise<Joined>;
+  join(name: string, seconds: number, options?: JoinOptions): Promise<Joined | undefined>;
+  join(name: string, secondsOrOptions?: number | JoinOptions, options: JoinOptions = {}): Promise<Joined | undefined> {
+    const [seconds, given] = typeof secondsOrOptions === 'object' ? [undefined, secondsOrOptions] : [secondsOrOptions, options];
+    const allowDead = booleanOption('allowDead', only(given, ['allowDead'], '`join`').allowDead ?? false);
+    return this.#ask('join', { name, seconds: seconds === undefined ? undefined : finite(seconds), allow_dead: allowDead });
   }
 
   /** The children as they are now, with what their tasks have returned. */

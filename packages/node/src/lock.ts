@@ -2,7 +2,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Lock } from './app.js';
 import type { Channel } from './channel.js';
-import { currentRun, scope } from './context.js';
+import { scope } from './context.js';
 import { EskerError, Interrupted } from './errors.js';
 import type { Fields } from './options.js';
 import { forever } from './timers.js';
@@ -18,12 +18,13 @@ export async function withLock<T>(channel: Channel, request: Fields & { name: st
   }
   giveUp?.throwIfAborted();
   // A run that is interrupted already may still take a lock to clean up.
-  const current = currentRun.getStore();
-  const run = current?.isOver ? undefined : current;
+  const caller = scope.getStore();
+  const run = caller?.run.isOver ? undefined : caller?.run;
 
   const lock = new LockRequest(channel, request);
-  const caller = scope.getStore();
-  const locks = caller?.step === undefined ? caller?.run.workflow?.locks : undefined;
+  // The worker must not suspend a job under a lock (CP-24).
+  const holder = caller?.step === undefined ? run : undefined;
+  const locks = holder?.workflow?.locks;
   const abandon = (): Promise<void> => {
     locks?.delete(abandon);
     lock.lost.abort(new Interrupted(`the lock ${request.name} was released, because the run has ended`));
@@ -32,15 +33,19 @@ export async function withLock<T>(channel: Channel, request: Fields & { name: st
   locks?.add(abandon);
   const { signal } = lock.lost;
   let result: T;
+  let isAnnounced = false;
   try {
     await lock.wait([giveUp, run?.job.signal]);
     if (run?.interruption) await run.unwind();
     giveUp?.throwIfAborted();
     const fence = await lock.fence;
     signal.throwIfAborted();
+    holder?.post('locked', { name: request.name });
+    isAnnounced = true;
     result = await enclosing.run([...held, lock], work, { fence, signal });
   } finally {
-    const isAbandoned = locks?.delete(abandon) === false;
+    if (isAnnounced && holder?.isOver === false) holder.post('unlocked', { name: request.name });
+    const isAbandoned = locks?.delete(abandon) === false && holder?.hasCalls === true && holder.calls.hasSteps;
     await (isAbandoned ? forever() : lock.release());
   }
   signal.throwIfAborted();

@@ -39,7 +39,7 @@ export interface TaskOptions extends JobOptions {
   schedule?: string;
   /** After downtime, the schedule runs only the latest missed time. */
   latestOnly?: boolean;
-  /** A workflow's job becomes dead before a new step runs, if the code no longer matches its saved steps. */
+  /** By default, a job becomes dead before a new step runs if the code no longer matches its saved steps. Pass `false` only if all are safe to repeat. */
   strictReplay?: boolean;
 }
 
@@ -134,7 +134,16 @@ export function merged(defaults: Fields, given: Fields): Fields {
   return Object.assign(options, given);
 }
 
-/** The options of a workflow's step, with Esker's names. */
+const KEY_OF_OPTION = [['onRepeat', 'uniqueKey'], ['serialLimit', 'serialKey'], ['idempotencyTtl', 'idempotencyKey']] as const;
+
+/** Checks the options of one call. A task may have such options for those of its jobs that have the key. */
+export function refuseInapplicable(given: Fields, options: Fields): void {
+  for (const [option, key] of KEY_OF_OPTION) {
+    if (OF_JOB[option] in given && !(OF_JOB[key] in options)) throw new TypeError(`the option ${option} applies only to a job with a ${key}`);
+  }
+}
+
+/** The options of a step, with Esker's names. */
 export function translateForStep(given: StepOptions): Fields {
   const { failOnCrash, ...options } = only(given, ['maxAttempts', 'backoffBase', 'failOnCrash'], 'a step');
   if (typeof (failOnCrash ?? false) !== 'boolean') {

@@ -1,7 +1,7 @@
 // The life cycle of one run of a job (WORK-16, WORK-17).
 import { Calls } from './calls.js';
 import type { Body, Channel } from './channel.js';
-import { currentRun, scope } from './context.js';
+import { scope } from './context.js';
 import { chainOf, formatError, shorten } from './error-record.js';
 import { EskerError, Fail, Interrupted, Retry, Snooze, StepError } from './errors.js';
 import { Job } from './job.js';
@@ -10,21 +10,17 @@ import type { Observers } from './observers.js';
 import { type Fields, finite } from './options.js';
 import type { Definition, Runner } from './runner.js';
 import type { SentryScope } from './sentry.js';
-import { delay, endOfTurn, forever } from './timers.js';
+import { forever } from './timers.js';
 import type { Watchdog } from './watchdog.js';
 import { WorkflowRun } from './workflow.js';
 
 /** The longest line of the protocol, less room for the rest of the message. */
 const MAX_RESULT_BYTES = (16 << 20) - 64;
 
-/** A suspended task that runs for so long is reported, before Esker kills its process. */
-const UNWIND_MILLISECONDS = 3000;
-
 const INTERRUPTIONS = { sleep: 'the job is suspended', timeout: 'the job has timed out', ended: 'the job was cancelled, or its worker has stopped' };
 
 export class Run {
   readonly job: Job;
-  readonly isWorkflow: boolean;
   readonly observers: Observers;
   readonly cancelling = new AbortController();
   readonly stopping = new AbortController();
@@ -40,7 +36,6 @@ export class Run {
 
   constructor(private readonly runner: Runner, private readonly definition: Definition, readonly channel: Channel, private readonly tag: string, fields: Fields) {
     this.job = new Job(runner.app.store, this, fields);
-    this.isWorkflow = definition.spec.workflow === true;
     this.observers = runner.app.observers;
     this.#watchdog = definition.spec.blocking ? runner.watchdog : undefined;
     channel.receivers.set(tag, (kind, body) => this.#receive(kind, body));
@@ -50,9 +45,19 @@ export class Run {
     return (this.#calls ??= new Calls(this));
   }
 
+  /** True once the handler has made a call. */
+  get hasCalls(): boolean {
+    return this.#calls !== undefined;
+  }
+
   /** True once Esker takes no more calls. */
   get isOver(): boolean {
     return this.#hasEnded || this.interruption !== undefined;
+  }
+
+  /** True after a timeout or a cancellation, which must end all that the task has started. */
+  get #isCutOff(): boolean {
+    return this.interruption !== undefined && this.interruption.reason !== 'sleep';
   }
 
   /** Runs the task, and tells Esker how that has ended. */
@@ -69,7 +74,7 @@ export class Run {
     }
     this.#hasEnded = true;
     // Replacing the process is the only way to stop the timers, threads and programs that the task has started.
-    if (this.#watchdog && (this.#watchdog.stop() || this.interruption?.reason === 'timeout')) this.channel.tell('retire');
+    if (this.#watchdog && (this.#watchdog.stop() || this.#isCutOff)) this.channel.tell('retire');
     this.channel.forget(this.tag);
     // At once, before another job can block or kill this process.
     this.channel.send(this.tag, ...end);
@@ -92,11 +97,11 @@ export class Run {
     this.channel.send(this.tag, kind);
   }
 
-  /** Ends a wait of an interrupted run. The handler of a workflow gets no error, and stays at that wait (WORK-14). */
+  /** Ends a wait of an interrupted run. A handler with steps gets no error, and stays at that wait (WORK-14). */
   unwind(): Promise<never> {
     const error = this.interruption ?? new Interrupted('the run has ended');
     const caller = scope.getStore();
-    if (!this.workflow || caller?.run !== this || caller.step !== undefined) return Promise.reject(error);
+    if (!this.workflow || !this.#calls?.hasSteps || caller?.run !== this || caller.step !== undefined) return Promise.reject(error);
     this.workflow.fail(error);
     return forever();
   }
@@ -105,12 +110,11 @@ export class Run {
   noteActivity(activity: string): void {
     if (!this.interruption) return;
     const caller = scope.getStore();
-    if (caller ? caller.step === undefined : !this.isWorkflow) this.#reportIfSuspended(activity);
+    if (caller && caller.step === undefined) this.#reportIfSuspended(activity);
   }
 
   #start(): Promise<unknown> {
     if (this.interruption) return Promise.reject(this.interruption);
-    if (!this.isWorkflow) return this.#callHandler();
     this.workflow = new WorkflowRun(this);
     return this.workflow.execute(() => this.#callHandler());
   }
@@ -122,7 +126,7 @@ export class Run {
     this.#sentryScope = this.runner.app.sentry()?.getIsolationScope();
     this.#isInHandler = true;
     try {
-      const result = await currentRun.run(this, handler, payload, this.job);
+      const result = await handler(payload, this.job);
       if (!this.interruption) return result;
       this.#reportIfSuspended('returned');
     } catch (error) {
@@ -138,7 +142,7 @@ export class Run {
   #reportIfSuspended(activity: string, options?: ErrorOptions): void {
     if (this.interruption?.reason !== 'sleep' || !this.#isInHandler || this.#hasReportedActivity) return;
     this.#hasReportedActivity = true;
-    const advice = `use \`job.race\` for races, and wrap work that runs beside a wait in a step${this.isWorkflow ? '' : '; to catch errors around a wait, use `app.workflow`'}`;
+    const advice = 'use `job.race` for races, and wrap work that runs beside a wait in a step';
     const error = new EskerError(`the handler ${activity} after its job was suspended, and the job sleeps until an open wait ends: ${advice}`, options);
     const { id: jobId, queue, attempt, maxAttempts, payload } = this.job;
     const failure = withPayload({ jobId, queue, attempt, maxAttempts, dead: false, cause: 'suspended', error } as const, payload);
@@ -172,21 +176,12 @@ export class Run {
     if (this.interruption) return;
     const create = (): Interrupted => Object.assign(new Interrupted(INTERRUPTIONS[reason]), { reason });
     this.interruption = create();
-    if (reason === 'timeout' && this.#watchdog) {
-      this.channel.send(this.tag, 'stuck', { stack: this.#watchdog.pendingAwaits() });
-      this.#watchdog.killSubprocesses();
-    }
+    if (reason === 'timeout' && this.#watchdog) this.channel.send(this.tag, 'stuck', { stack: this.#watchdog.pendingAwaits() });
+    if (this.#isCutOff) this.#watchdog?.killSubprocesses();
     this.#calls?.interrupt(this.interruption);
     // In a suspended workflow, aborted I/O would run `catch` blocks. The signal has its own error, to tell such I/O from a rejected call.
-    if (!this.isWorkflow || reason !== 'sleep') this.cancelling.abort(create());
-    if (this.isWorkflow) this.workflow?.review();
-    else if (reason === 'sleep') void this.#watchUnwinding();
-  }
-
-  async #watchUnwinding(): Promise<void> {
-    await endOfTurn();
-    if (this.#isInHandler) await delay(UNWIND_MILLISECONDS, { ref: false });
-    this.#reportIfSuspended('kept running');
+    if (this.#isCutOff) this.cancelling.abort(create());
+    this.workflow?.review();
   }
 }
 

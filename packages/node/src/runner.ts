@@ -65,7 +65,7 @@ export class Runner implements Acceptor {
   acceptJob(channel: Channel, tag: string, fields: Fields): void {
     const run = new Run(this, this.app.tasks.get(fields.queue as string) ?? UNKNOWN_TASK, channel, tag, fields);
     const running = inCleanContext(() => inJobScope(this.app.sentry(), run.job, undefined, () => run.execute()));
-    if (run.isWorkflow) this.track(running);
+    this.track(running);
   }
 
   acceptFailure(channel: Channel, tag: string, fields: Fields): void {

@@ -1,9 +1,9 @@
 // Tasks, and the handles of their jobs.
 import type { Channel } from './channel.js';
-import { currentRun } from './context.js';
-import { EskerError, JobFailed } from './errors.js';
+import { scope } from './context.js';
+import { JobFailed } from './errors.js';
 import { decodePayload, withPayload } from './json.js';
-import { type Fields, type JobOptions, booleanOption, merged, only, translate } from './options.js';
+import { type Fields, type JobOptions, booleanOption, merged, only, refuseInapplicable, translate } from './options.js';
 import type { Run } from './run.js';
 import * as sql from './sql.js';
 import { delay } from './timers.js';
@@ -115,14 +115,14 @@ export class Task<P, R> {
     await this.ask('resume');
   }
 
-  /** Gives all dead jobs new attempts, and returns how many are pending again. */
+  /** Gives all dead jobs new attempts, except those that need force, and returns how many are pending again. */
   redriveAll(): Promise<number> {
     return this.ask('redrive_all');
   }
 
   /**
-   * Adds or replaces a schedule that enqueues a job with this payload, and returns its next time. The name is unique in the whole store.
-   * The schedule stays until `App.unschedule`, whatever you deploy. It fires only while a worker has `runSchedules`, or a task with the option `schedule`.
+   * Adds or replaces a schedule that enqueues a job with this payload, and returns its next time. The name is unique in the whole store,
+   * so this throws if another task's schedule has it. The schedule stays until `App.unschedule`, whatever you deploy.
    */
   async schedule(name: string, spec: string, payload: P, { latestOnly, ...options }: JobOptions & { latestOnly?: boolean } = {}): Promise<Date> {
     if (this.store.declaresSchedule(name)) throw new TypeError(`the task ${name} declares a schedule with this name; choose another name`);
@@ -132,7 +132,9 @@ export class Task<P, R> {
 
   /** @internal */
   optionsWith(more: JobOptions): Fields {
-    const options = merged(this.options, translate(more).job);
+    const given = translate(more).job;
+    const options = merged(this.options, given);
+    refuseInapplicable(given, options);
     const traceparent = currentTraceparent();
     if (traceparent) options.trace_context = traceparent;
     return options;
@@ -175,7 +177,7 @@ export class JobHandle<R> {
     return this.#isRepeat;
   }
 
-  /** `null` if the job is not committed yet, was cancelled, or is done and its task has no `keepDone`. */
+  /** `null` if the job is not committed yet, was cancelled, or is done and not kept. */
   async status(): Promise<Status<R> | null> {
     const found = await this.#ask<StoredStatus<R> | null>('status', { progress: true, payload: true });
     if (!found) return null;
@@ -183,11 +185,14 @@ export class JobHandle<R> {
     return withPayload({ ...rest, lastError }, decodePayload(payload));
   }
 
-  /** Waits for the job, and returns its result. The task needs `keepDone`. Throws `JobFailed` if the job is dead. */
+  /**
+   * Waits for the job, and returns its result, which is kept for a day or for the task's `keepDone`.
+   * Throws `JobFailed` if the job is dead, and `EskerError` if it was cancelled or its result is gone.
+   */
   async result(options: { signal?: AbortSignal } = {}): Promise<R> {
     only(options, ['signal'], '`result`');
-    // The worker of a task that waits warns of a deadlock (WORK-44).
-    const run = currentRun.getStore();
+    // The worker of a task that waits ends a deadlock (WORK-44).
+    const run = scope.getStore()?.run;
     const job = { queue: this.queue, id: this.id };
     run?.post('result_wait_began', job);
     try {
@@ -197,12 +202,15 @@ export class JobHandle<R> {
     }
   }
 
-  /** Gives a dead job new attempts. Returns `false` if it is not dead, or if another job has its unique key. */
-  redrive(): Promise<boolean> {
-    return this.#ask('redrive', {});
+  /**
+   * Gives a dead job new attempts. Returns `false` if it is not dead, or if another job has its unique key.
+   * Without `force`, it throws if steps, such as a refund, have followed the failed one.
+   */
+  async redrive(options: { force?: boolean } = {}): Promise<boolean> {
+    return this.#ask('redrive', only(options, ['force'], '`redrive`'));
   }
 
-  /** Deletes the job, and aborts its signal if it runs. Returns `false` if it has ended. */
+  /** Deletes the job and its descendants, and aborts the signals of those that run. Returns `false` if all have ended. */
   async cancel(options: { children?: boolean } = {}): Promise<boolean> {
     return this.#ask('cancel', only(options, ['children'], '`cancel`'));
   }
@@ -228,10 +236,9 @@ export class JobHandle<R> {
   async #poll(signal: AbortSignal | undefined, run: Run | undefined): Promise<R> {
     const wasInterrupted = run?.interruption !== undefined;
     for (let pause = 5; ; pause = Math.min(pause * 1.5, 500)) {
-      const status = await this.#ask<StoredStatus<R> | null>('status', {});
-      if (!status) throw new EskerError(`job ${this.id} is not stored: it is not committed, was cancelled, or its task needs \`keepDone\` to keep results`);
-      if (status.state === 'dead') throw new JobFailed(status.last_error ?? '');
-      if (status.state === 'done') return status.result as R;
+      const outcome = await this.#ask<{ done: R } | { dead: string } | null>('outcome', {});
+      if (outcome && 'dead' in outcome) throw new JobFailed(outcome.dead);
+      if (outcome) return outcome.done;
       await delay(pause, { signal });
       if (run?.interruption && !wasInterrupted) await run.unwind();
     }

@@ -60,11 +60,10 @@ export async function startInProcess(app: AppParts, hello: Fields, options: Flag
   };
 }
 
-function flagsOf({ queues = [], excludeQueues = [], runSchedules, ...options }: Flags): string[] {
+function flagsOf({ queues = [], excludeQueues = [], ...options }: Flags): string[] {
   return [
     ...Object.entries(options).flatMap(([name, value]: [string, unknown]) => (value === undefined ? [] : `--${name}=${value as string}`)),
     ...queues.map((name) => `--queue=${name}`),
     ...excludeQueues.map((name) => `--exclude-queue=${name}`),
-    ...(runSchedules ? ['--run-schedules'] : []),
   ];
 }

@@ -43,7 +43,7 @@ export interface WorkflowJob extends Omit<Job, 'step' | 'wait' | 'receive' | 'sa
   children<R = unknown>(name: string): Promise<Child<Jsonified<R>>[]>;
 }
 
-/** Decides when one run of a workflow's handler is over. */
+/** Decides when one run of a handler is over. */
 export class WorkflowRun {
   /** Each of these releases a lock of the handler, whose `finally` blocks may never run. */
   readonly locks = new Set<() => Promise<unknown>>();
@@ -62,13 +62,13 @@ export class WorkflowRun {
     await new Promise<void>((resolve) => {
       this.#finish = resolve;
       scope.run({ run: this.run }, handler).then((value) => {
-        const step = this.run.calls.forgottenStep;
+        const step = this.run.hasCalls ? this.run.calls.forgottenStep : undefined;
         this.#outcome ??= step === undefined ? { value } : { error: new Fail(`the workflow has returned without awaiting the step "${step}"`) };
         this.review();
       }, (error) => this.fail(error));
     });
     this.#finish = undefined;
-    await this.#releaseLocks();
+    if (this.locks.size > 0) await this.#releaseLocks();
     if (this.run.interruption) throw this.run.interruption;
     if (this.#outcome && 'error' in this.#outcome) throw this.#outcome.error;
     return this.#outcome?.value;
@@ -77,18 +77,20 @@ export class WorkflowRun {
   /** Ends the run with an error, once its running steps are saved. */
   fail(error: unknown): void {
     this.#outcome ??= { error };
-    this.run.calls.settle();
+    if (this.run.hasCalls) this.run.calls.settle();
+    else this.review();
   }
 
   /** Ends the run if nothing is left to wait for. */
   review(): void {
     if (!this.isEnding) return;
-    const { calls, interruption } = this.run;
+    const { interruption } = this.run;
+    const calls = this.run.hasCalls ? this.run.calls : undefined;
     const hasSucceeded = !interruption && this.#outcome !== undefined && 'value' in this.#outcome;
-    const hasStopped = this.#outcome !== undefined || interruption?.reason === 'sleep' || calls.isAwaited;
+    const hasStopped = this.#outcome !== undefined || interruption?.reason === 'sleep' || (calls?.hasSteps === true && calls.isAwaited);
     // A branch that has outlived the run may have taken a lock before it stopped at a call.
     if (!this.#finish) void this.#releaseLocks();
-    else if (hasSucceeded || (hasStopped && !calls.hasRunningSteps)) this.#finish();
+    else if (hasSucceeded || (hasStopped && !calls?.hasRunningSteps)) this.#finish();
   }
 
   #releaseLocks(): Promise<unknown> {

@@ -94,6 +94,27 @@ pub enum Error {
         /// What is missing.
         reason: String,
     },
+    /// The job stays dead, because a redrive would retry a step after later ones, such as a refund (CP-23).
+    #[error(
+        "job {job} was not redriven. {reason} If one of them has undone earlier work, start over from the first step; \
+         otherwise force the redrive"
+    )]
+    #[non_exhaustive]
+    RedriveRefused {
+        /// The job's id.
+        job: i64,
+        /// The steps that ran after the failed one.
+        reason: String,
+    },
+    /// The job has no result to return, although it has not failed (CJ-63).
+    #[error("job {job} has no stored result: {reason}")]
+    #[non_exhaustive]
+    NoResult {
+        /// The job's id.
+        job: i64,
+        /// Why the result is missing.
+        reason: String,
+    },
     /// The consumer was not deleted, because its worker would handle all events again (CS-18).
     #[error("a worker is running the consumer {consumer:?} of the stream {stream:?}; stop it first")]
     #[non_exhaustive]
@@ -176,6 +197,16 @@ impl Error {
             consumer: consumer.to_owned(),
             reason,
         }
+    }
+
+    #[doc(hidden)]
+    pub fn redrive_refused(job: i64, reason: String) -> Self {
+        Self::RedriveRefused { job, reason }
+    }
+
+    #[doc(hidden)]
+    pub fn no_result(job: i64, reason: String) -> Self {
+        Self::NoResult { job, reason }
     }
 
     #[doc(hidden)]

@@ -10,6 +10,7 @@ mod admin;
 mod budget;
 mod engine;
 mod error;
+mod json;
 mod locks;
 mod name;
 mod payload;
@@ -29,7 +30,8 @@ pub use admin::{
     },
     engine::AdminEngine,
     inspect::{
-        ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
+        BlockedKeys, ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection,
+        StreamInspection,
     },
     old_snapshot::HeldSnapshot,
     rewind::{CLOCK_TOLERANCE, cut_lease, is_ahead, rewind_schedule},
@@ -42,6 +44,7 @@ pub use error::{Error, Result, with_sources};
 pub use esker_db_api::{
     BoxFuture, Channel, Clock, Closed, Outcome, RECONNECTED, Wake, WakeHub, WakeReceiver, sleep,
 };
+pub use json::to_exact_json;
 pub use locks::engine::{
     LockAttempt, LockEngine, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S,
     lock_channel,
@@ -51,9 +54,11 @@ pub use payload::Payload;
 #[cfg(feature = "opentelemetry")]
 pub use queues::telemetry;
 pub use queues::{
+    absence::{Absence, REMEMBERED_IDS},
     backoff::backoff,
     checked_job::{CheckedJob, JobExtras},
     claim_end::{ClaimEnd, Crash},
+    declared::Explicit,
     engine::QueueEngine,
     exchange::{
         Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob, is_spared,
@@ -98,11 +103,14 @@ pub use worker::{
         DECLINED_PREFIX, DeclinedJob, MAX_DECLINE_DELAY_S, MAX_DECLINED, WorkerWait, first_line, parse_end,
         refusal_text,
     },
-    engine::{MAX_PRUNED, WORKER_TTL_S, WorkerEngine, next_pruning},
+    engine::{DEFAULT_KEEP_DONE_S, MAX_PRUNED, WORKER_TTL_S, WorkerEngine, next_pruning},
 };
 pub use workflows::{
     engine::WorkflowEngine,
-    replay_notes::{CHANGE_NOTE, RESULT_STEP, decode_patch, missing_patch_note, patch_note, replay_warning},
+    replay_notes::{
+        CHANGE_NOTE, COMPENSATION_NOTE, LOCKS_EXEMPTION_NOTE, RESULT_STEP, decode_patch, missing_patch_note,
+        patch_note, replay_warning,
+    },
     step_attempts::{
         AttemptFailure, AttemptNote, ErrorRecord, FailedAttempt, MAX_NAME_BYTES, StepHistory, attempt_name,
         backoff_name, redrive_note,

@@ -18,10 +18,11 @@ impl Payload {
     /// Encodes a value as JSON. Returns [`Error::Codec`] if that fails, or if the JSON is nested deeper than 127
     /// levels and could not be decoded again.
     ///
-    /// JSON cannot represent infinity or NaN. These values are written as `null`, which decodes only as an
-    /// `Option`. To preserve them, use another encoding and store its [bytes](Self::new).
+    /// It also fails for infinity and NaN, which JSON cannot represent. To keep them, use another encoding and store its
+    /// [bytes](Self::new).
     pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
-        let bytes = serde_json::to_vec(value).map_err(|error| Error::Codec(error.into()))?;
+        let json = crate::to_exact_json(value).map_err(|error| Error::Codec(error.into()))?;
+        let bytes = Box::<str>::from(json).into_boxed_bytes();
         if depth(&bytes) > MAX_DEPTH {
             return Err(Error::Codec(
                 "JSON nested more than 127 levels deep cannot be decoded".into(),
@@ -155,13 +156,16 @@ mod tests {
     }
 
     #[test]
-    fn cx_03_a_float_without_a_json_number_is_null() {
+    fn cx_03_a_float_without_a_json_number_is_refused() {
         for float in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
-            let payload = Payload::json(&[float]).unwrap();
-            assert_eq!(payload.as_bytes(), b"[null]");
-            assert_eq!(payload.decode::<Vec<Option<f64>>>().unwrap(), [None]);
-            assert!(matches!(payload.decode::<Vec<f64>>(), Err(Error::Codec(_))));
+            let inside = HashMap::from([("key", vec![(1, Some(Ok::<_, ()>(float)))])]);
+            assert!(matches!(Payload::json(&inside), Err(Error::Codec(_))));
         }
+        assert!(matches!(Payload::json(&f32::NAN), Err(Error::Codec(_))));
+        assert_eq!(
+            Payload::json(&[None, Some(0.5)]).unwrap().as_bytes(),
+            b"[null,0.5]"
+        );
     }
 
     #[test]

@@ -6,9 +6,11 @@
 //! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
 //! - `exchange.rs` and `claim_end.rs`: how a worker's claims begin and end.
 
+pub(crate) mod absence;
 pub(crate) mod backoff;
 pub(crate) mod checked_job;
 pub(crate) mod claim_end;
+pub(crate) mod declared;
 pub(crate) mod engine;
 pub(crate) mod exchange;
 pub(crate) mod idempotency;

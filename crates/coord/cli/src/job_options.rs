@@ -6,10 +6,10 @@ use esker_db_api::parse_seconds;
 /// The options of a job, however it is enqueued.
 #[derive(Debug, clap::Args)]
 pub(crate) struct JobFlags {
-    /// Jobs with a higher priority are claimed first
-    #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
-    priority: i64,
-    /// Maximum attempts before the job is dead [default: 3; queue options set in your programs do not apply]
+    /// Jobs with a higher priority are claimed first [default: the task's, or 0]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    priority: Option<i64>,
+    /// Maximum attempts before the job is dead [default: the task's, or 3]
     #[arg(long, visible_alias = "max-attempts", value_name = "N")]
     attempts: Option<i64>,
     /// The time until a ready job expires if no worker claims it
@@ -29,7 +29,7 @@ pub(crate) struct JobFlags {
 impl JobFlags {
     pub(crate) fn options(&self) -> JobOptions {
         JobOptions {
-            priority: Some(self.priority),
+            priority: self.priority,
             max_attempts: self.attempts,
             expires_after: self.expires,
             attempts_per_step: Some(self.attempts_per_step),

@@ -53,6 +53,7 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
 
     // This action first shows a question if the retry needs one, such as after a workflow has refunded a payment.
     if action == "retry_or_ask"
+        && let Some(job) = job
         && let Some(question) = retry::question_link(&queue()?, job).await?
     {
         return Ok(question);
@@ -71,7 +72,10 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
             match bulk::start(name, "retried", operation).await? {
                 BulkState::Running { progress_link } => return Ok(progress_link),
                 BulkState::Finished { changed } => {
-                    ensure_done(changed > 0, "No job is dead, or others have their unique keys.")?;
+                    ensure_done(
+                        changed > 0,
+                        "No job is dead, others have their unique keys, or each must be confirmed on its own page.",
+                    )?;
                 }
             }
         }
@@ -81,11 +85,13 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
                 return Ok(progress_link);
             }
         }
-        ("retry" | "retry_or_ask", Some(job)) => ensure_done(queue()?.redrive(job).await?, NOT_DEAD)?,
-        ("retry_from", Some(job)) => ensure_done(queue()?.redrive_from(job, step).await?, NOT_DEAD)?,
+        ("retry_or_ask", Some(job)) => ensure_done(queue()?.redrive(job).await?, NOT_DEAD)?,
+        // These two follow a question, which has shown the warning.
+        ("retry", Some(job)) => ensure_done(queue()?.force_redrive(job, None).await?, NOT_DEAD)?,
+        ("retry_from", Some(job)) => ensure_done(queue()?.force_redrive(job, Some(step)).await?, NOT_DEAD)?,
         ("cancel", Some(job)) => ensure_done(queue()?.cancel(job).await?, HAS_ENDED)?,
-        ("cancel_with_children", Some(job)) => {
-            ensure_done(queue()?.cancel_with_children(job).await? > 0, HAS_ENDED)?;
+        ("cancel_without_children", Some(job)) => {
+            ensure_done(queue()?.cancel_without_children(job).await?, HAS_ENDED)?;
         }
         ("run_now", Some(job)) => {
             ensure_done(queue()?.run_now(job).await?, "The job is no longer scheduled.")?;

@@ -56,6 +56,7 @@ async fn stored_job(queue: &Queue, details: &JobDetails) -> Result<Markup, Probl
     // The reasons why the job waits include those of its whole queue, such as a pause or a rate limit.
     let reasons = details.reasons(&steps, &queue_reasons(queue).await?);
     let replay_warnings: Vec<_> = steps.iter().filter_map(replay_warning).collect();
+    let retry_warning = RetryWarning::of_steps(&steps, None);
     // Group the stored attempts of each step into one history.
     let steps = StepHistory::group(steps);
 
@@ -64,7 +65,7 @@ async fn stored_job(queue: &Queue, details: &JobDetails) -> Result<Markup, Probl
         @for warning in &replay_warnings {
             p.notice.warning { strong { "Warning: " } (excerpt(warning.as_bytes(), LONG)) "." }
         }
-        @if job.died_at.is_some() { (retry::notice(RetryWarning::of_steps(&steps, None).as_ref())) }
+        @if job.died_at.is_some() { (retry::notice(retry_warning.as_ref())) }
         @if !reasons.is_empty() { (wait_notice(queue.name(), details, &reasons)) }
         @if let (Some(error), Some(_)) = (&job.last_error, job.died_at) { (fatal_error(error, &steps)) }
 
@@ -114,10 +115,6 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
     let is_retry = query.get("ask") == Some("retry");
 
     let Some(id) = job else {
-        if is_retry {
-            return retry::ask_about_all(queue).await;
-        }
-
         let (engine, stored_name) = engine_of(queue);
         let dead = count(
             engine
@@ -153,8 +150,12 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
         .iter()
         .any(|step| step.children.is_some_and(|(ended, live)| live + ended.dead > 0));
     let buttons = html! {
-        (button("Cancel the job", "cancel", name, Some(id)))
-        @if has_children { (button("Cancel it with its children", "cancel_with_children", name, Some(id))) }
+        @if has_children {
+            (button("Cancel it with its children", "cancel", name, Some(id)))
+            (button("Cancel only this job", "cancel_without_children", name, Some(id)))
+        } @else {
+            (button("Cancel the job", "cancel", name, Some(id)))
+        }
     };
     Ok(question(&format!("Cancel job {id}?"), &payload, &buttons, &back))
 }

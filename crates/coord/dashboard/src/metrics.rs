@@ -16,7 +16,7 @@ use axum::{
     routing::get,
 };
 use esker_coord_runtime::{
-    ConsumerStatus, JobMetrics, Measurement, Name, Store, inspect_without_streams, slowest_consumers,
+    ConsumerStatus, JobMetrics, Measurement, Name, Store, engine, inspect_without_streams, slowest_consumers,
     worker_waits,
 };
 use esker_support::prometheus::{Histogram, MetricFamily};
@@ -179,6 +179,20 @@ async fn store_metrics(store: &Store) -> esker_coord_runtime::Result<String> {
     for queue in &queues {
         let is_paused = controls.of_queue(&queue.name).paused;
         pauses.sample(&[("queue", &queue.name)], u8::from(is_paused));
+    }
+
+    let blocked = engine(store).blocked_keys().await?;
+    let mut keys = MetricFamily::new(
+        &mut text,
+        "esker_queue_blocked_keys",
+        "Serial keys that dead jobs block.",
+    );
+    for queue in &queues {
+        let found = blocked.iter().find(|blocked| blocked.queue == queue.name);
+        keys.sample(
+            &[("queue", &queue.name)],
+            found.map_or(0, |blocked| blocked.count),
+        );
     }
 
     append_consumers(&slowest_consumers(store).await?, &mut text);

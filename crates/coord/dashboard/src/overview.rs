@@ -3,12 +3,12 @@
 //! A table heading that begins with `#` marks a column of numbers. A lock's *fence* is its fencing token, which
 //! increases with each new holder. A worker's *slots* are the number of jobs that it can run at once.
 
-use esker_coord_runtime::{Controls, Inspection, LiveWorker, Store, live_workers};
+use esker_coord_runtime::{BlockedKeys, Controls, Inspection, LiveWorker, Store, engine, live_workers};
 use maud::{Markup, html};
 
 use crate::{
     old_snapshot,
-    page::{Problem, View, button, duration, number, queue_name, search_form, table, time},
+    page::{Problem, View, button, duration, link, number, queue_name, search_form, table, time},
     queue_table::queue_table,
     streams,
 };
@@ -27,6 +27,7 @@ pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
     let body = html! {
         (old_snapshot::notice(store).await)
         (streams::failing_consumers(store).await?)
+        (blocked_keys(&engine(store).blocked_keys().await?))
         (search_form(""))
         h2 { "Queues" } (queue_table(store, found, &controls, &live).await?)
         h2 { "Workers" } (workers(&live))
@@ -35,6 +36,19 @@ pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
         h2 { "Locks" } (locks(found))
     };
     Ok(View::refreshing("Overview", &body))
+}
+
+/// A notice for each queue in which dead jobs block serial keys (CJ-64).
+fn blocked_keys(queues: &[BlockedKeys]) -> Markup {
+    html! {
+        @for BlockedKeys { queue, count, job, key } in queues {
+            p.notice.problem {
+                "The dead " a href=(link(queue, &[("job", job)])) { "job " (job) } " blocks the serial key " code { (key) }
+                " of " (queue_name(queue)) " until it is retried or deleted."
+                @if *count > 1 { " In all, " (number(count.unsigned_abs())) " keys of this queue are blocked." }
+            }
+        }
+    }
 }
 
 fn workers(live: &[LiveWorker]) -> Markup {

@@ -73,7 +73,9 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
         rows.push(row(&queue, *id, &held_back, false).await?);
     }
     let no_rows = match (shown, settings.keep_done_s) {
-        (JobList::Done, None) => "This queue keeps no done jobs. Give them a retention above.",
+        (JobList::Done, None) => {
+            "This queue keeps only done jobs with a result or steps. To keep all, give them a retention above."
+        }
         _ => "No jobs.",
     };
 

@@ -189,7 +189,7 @@ impl QueueSummary<'_> {
         let is_alarming = list == JobList::In(Phase::Dead) && !is_zero;
         html! {
             td.number.zero[is_zero].alarm[is_alarming] data-label=(list.as_str()) {
-                @if list != JobList::Done || self.settings.keep_done_s.is_some() {
+                @if list != JobList::Done || !is_zero || self.settings.keep_done_s.is_some() {
                     a href=(link(self.name, &[("state", &list.as_str())])) { (count(found)) }
                 }
             }

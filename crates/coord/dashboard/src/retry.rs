@@ -4,27 +4,18 @@
 //! step that has failed. That is risky if other steps ran after the failure, such as a refund. A `RetryWarning`
 //! describes those steps.
 
-use esker_coord_runtime::{Job, MAX_CHECKED_JOBS, Queue, RetryWarning, RetryWarnings};
+use esker_coord_runtime::{Job, Queue, RetryWarning};
 use maud::{Markup, html};
 
-use crate::page::{Problem, SHORT, View, action_form, excerpt, link, number, question, queue_name};
-
-/// The most jobs that the question about all dead jobs lists.
-const SHOWN_JOBS: usize = 20;
+use crate::page::{Problem, SHORT, View, action_form, excerpt, link, question};
 
 const ADVICE: &str = "A retry does not undo later steps. If one of them has reversed an earlier step, as a \
     refund reverses a payment, retry from that earlier step or leave the job dead.";
 
-/// Returns the link to the question, if the retry needs one. A `job` of `None` stands for all dead jobs.
-pub(crate) async fn question_link(queue: &Queue, job: Option<i64>) -> Result<Option<String>, Problem> {
-    if let Some(id) = job {
-        let warning = RetryWarning::of_job(queue, id, None).await?;
-        return Ok(warning.map(|_| link(queue.name(), &[("job", &id), ("ask", &"retry")])));
-    }
-
-    let warnings = RetryWarnings::of_queue(queue).await?;
-    let needs_question = !warnings.jobs.is_empty() || warnings.has_unchecked_jobs;
-    Ok(needs_question.then(|| link(queue.name(), &[("ask", &"retry")])))
+/// Returns the link to the question, if the retry of this job needs one.
+pub(crate) async fn question_link(queue: &Queue, id: i64) -> Result<Option<String>, Problem> {
+    let warning = RetryWarning::of_job(queue, id, None).await?;
+    Ok(warning.map(|_| link(queue.name(), &[("job", &id), ("ask", &"retry")])))
 }
 
 /// Shows a warning with advice, or nothing if there is no warning.
@@ -71,42 +62,5 @@ pub(crate) async fn ask_about_job(queue: &Queue, job: &Job, from: Option<&str>) 
         &explanation,
         &form,
         &link(queue.name(), &[("job", &id)]),
-    ))
-}
-
-/// The question before all dead jobs are retried.
-pub(crate) async fn ask_about_all(queue: &Queue) -> Result<View, Problem> {
-    let name = queue.name();
-    let warnings = RetryWarnings::of_queue(queue).await?;
-    let unlisted = warnings.jobs.len().saturating_sub(SHOWN_JOBS);
-    let explanation = html! {
-        @if !warnings.jobs.is_empty() {
-            div.notice.warning {
-                strong { "In these jobs, steps have run after the failed one." }
-                ul {
-                    @for (id, warning) in warnings.jobs.iter().take(SHOWN_JOBS) {
-                        li { a href=(link(name, &[("job", id)])) { "Job " (id) } ": " (warning) }
-                    }
-                    @if unlisted > 0 { li { "and " (number(unlisted as u64)) " more" } }
-                }
-                (ADVICE)
-            }
-        }
-        @if warnings.has_unchecked_jobs {
-            p.notice.warning {
-                "Only " (number(MAX_CHECKED_JOBS as u64)) " of the dead jobs were checked "
-                "for steps that ran after a failed one, such as a refund."
-            }
-        }
-    };
-
-    let title = format!("Retry all dead jobs in {}?", queue_name(name));
-    let button = html! { button.main.danger name="action" value="retry" { "Retry all anyway" } };
-    let form = action_form(name, None, &button);
-    Ok(question(
-        &title,
-        &explanation,
-        &form,
-        &link(name, &[("state", &"dead")]),
     ))
 }

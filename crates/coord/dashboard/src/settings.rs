@@ -28,7 +28,7 @@ pub(crate) fn form(queue: &str, settings: QueueSettings) -> Markup {
                     (time("Period", "period", settings.rate.map(|rate| rate.seconds), "1s"))
                 }
                 div.line {
-                    (time("Keep done jobs for", "keep_done", settings.keep_done_s, "not at all; try 7d"))
+                    (time("Keep done jobs for", "keep_done", settings.keep_done_s, "only results; try 7d"))
                     (time("Keep dead jobs for", "keep_dead", settings.keep_dead_s, "forever"))
                     (time("Keep the journal for", "keep_journal", settings.keep_journal_s, "forever"))
                 }

@@ -178,6 +178,8 @@ fn failure_notice(failure: &ConsumerFailure, event: Option<&StreamEvent>) -> Mar
                 (event_text(event, 1000))
                 @let offset = event.offset.to_string();
                 a href=(link(&[("stream", stream), ("consumer", consumer), ("skip", &offset)])) { "Skip this event…" }
+            } @else if first_offset == last_offset {
+                (skip_form(stream, consumer, *last_offset, "Skip the deleted events"))
             }
         }
     }
@@ -196,17 +198,21 @@ async fn ask_to_skip(store: &Store, stream: &Name, consumer: &str, offset: i64) 
         p { "The consumer " strong { (consumer) } " will continue without this event. The event stays in the stream, so a rewind meets it again." }
         (event_text(&event, LONG))
     };
-    let fields = html! {
-        input type="hidden" name="consumer" value=(consumer);
-        input type="hidden" name="offset" value=(offset);
-        button name="action" value="skip" { "Skip the event" }
-    };
-    let buttons = action_form(stream.as_str(), None, &fields);
+    let buttons = skip_form(stream.as_str(), consumer, offset, "Skip the event");
     let back = link(&[("stream", stream.as_str())]);
     Ok(View::new(
         format!("Skip event {offset} of {stream}?"),
         html! { (what) div.bar { (buttons) a href=(back) { "Back" } } },
     ))
+}
+
+fn skip_form(stream: &str, consumer: &str, offset: i64, label: &str) -> Markup {
+    let fields = html! {
+        input type="hidden" name="consumer" value=(consumer);
+        input type="hidden" name="offset" value=(offset);
+        button name="action" value="skip" { (label) }
+    };
+    action_form(stream, None, &fields)
 }
 
 /// Does the action `skip`, and returns the link to the stream's page.

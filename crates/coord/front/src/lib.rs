@@ -470,10 +470,10 @@ pub use esker_coord_runtime::serve;
 #[doc(inline)]
 pub use esker_coord_runtime::{
     Attempt, CancellationToken, ChangedTo, Clock, Closed, DeadPage, Effects, Error, EventReceiver,
-    Inspection, Job, JobChange, JobError, JobHandle, JobOutcome, JobState, LocalName, Lock, Name, NewEvent,
-    NewJob, Outbox, Outcome, Payload, Queue, QueueOptions, RECONNECTED, Repeat, Result, Schedule,
-    SchedulerOptions, Start, Store, Stream, StreamEvent, Task, Tasks, Transaction, Wake, WakeReceiver,
-    WorkOptions, WorkReport, last_error,
+    Inspection, Job, JobChange, JobError, JobHandle, JobOutcome, JobState, JoinOptions, LocalName, Lock,
+    Name, NewEvent, NewJob, Outbox, Outcome, Payload, Queue, QueueOptions, RECONNECTED, Repeat, Result,
+    Schedule, SchedulerOptions, Start, Store, Stream, StreamEvent, Task, Tasks, Transaction, Wake,
+    WakeReceiver, WorkOptions, WorkReport, last_error,
 };
 #[doc(inline)]
 pub use esker_coord_runtime::{BatchContext, ConsumerFailure, ConsumerOptions, EventBatch};

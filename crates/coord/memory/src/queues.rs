@@ -23,6 +23,7 @@
 //! from which a job may be claimed.
 
 mod claims;
+mod ended;
 mod engine;
 mod idempotency;
 mod journal;
@@ -31,9 +32,9 @@ mod maintenance;
 use std::collections::{BTreeMap, BTreeSet};
 
 use esker_coord_api::{
-    Activity, Budget, CLOCK_TOLERANCE, CheckedJob, Claim, ClaimEnd, Crash, DeadPage, Gate, ItemSize, Job,
-    JobExtras, JobPage, JobState, Name, Phase, Repeat, SettingOwners, StepReset, clamp_limit, death_reason,
-    is_claim_expired, last_attempt_error, last_error,
+    Activity, Budget, CLOCK_TOLERANCE, COMPENSATION_NOTE, CheckedJob, Claim, ClaimEnd, Crash, DeadPage, Gate,
+    ItemSize, Job, JobExtras, JobPage, JobState, Name, Phase, Repeat, SettingOwners, StepReset, clamp_limit,
+    death_reason, is_claim_expired, last_attempt_error, last_error,
 };
 
 use self::journal::JournaledState;
@@ -60,6 +61,7 @@ pub(crate) struct Jobs {
     /// The deadlines of the claims whose jobs were cancelled, by job id and `Row::token`. They let `was_cancelled` tell
     /// a worker why its claim has ended.
     cancelled_claims: BTreeMap<(i64, i64), i64>,
+    removals: ended::Removals,
     /// The settings of each queue, with the state of its rate limit and its count of claims.
     pub(crate) gates: BTreeMap<Name, Gate>,
     /// The apps that have declared each queue's settings.
@@ -129,6 +131,7 @@ impl Jobs {
     /// Stores a job, unless it repeats an idempotency key or yields to the holder of its unique key (CJ-12). Returns
     /// the id of the job that remains.
     pub(crate) fn enqueue(&mut self, queue: &Name, job: CheckedJob, now: i64) -> i64 {
+        let job = self.with_declared(queue, job);
         if let Some(first) = self.idempotency_keys.first_job(queue, &job, now) {
             return first;
         }
@@ -140,6 +143,18 @@ impl Jobs {
         };
         self.put(&placement, Row::new(id, queue.clone(), job, now));
         id
+    }
+
+    /// Gives a new job the options that are declared for its queue (CQ-27).
+    pub(crate) fn with_declared(&self, queue: &Name, job: CheckedJob) -> CheckedJob {
+        match self
+            .owners
+            .get(queue)
+            .and_then(|owners| owners.job_options.as_ref())
+        {
+            Some(declared) => job.with_declared(queue, declared),
+            None => job,
+        }
     }
 
     /// Decides whether a new job is stored, or yields to the job that has its unique key.
@@ -187,6 +202,9 @@ impl Jobs {
         match placement {
             Placement::New(replaced) => {
                 self.cancelled.extend(replaced);
+                if let Some(id) = replaced {
+                    self.removals.note_cancelled(*id);
+                }
                 let old = replaced.and_then(|id| self.rows.remove(&id));
                 self.replaced.extend(
                     old.filter(|row| row.in_journal)
@@ -379,7 +397,9 @@ impl Jobs {
             self.idempotency_keys.end(row, now);
         }
 
-        if let Some(mut row) = row.filter(|row| self.gate(&row.job.queue).settings.keep_done_s.is_some()) {
+        let is_kept =
+            |row: &Row| self.gate(&row.job.queue).settings.keep_done_s.is_some() || self.steps.has_begun(id);
+        if let Some(mut row) = row.filter(is_kept) {
             make_pending(&mut row.job);
             // `make_pending` has only cleared the claim. `JobState` has no variant for a done job, so `Dead` stands in.
             row.job.state = JobState::Dead;
@@ -401,6 +421,7 @@ impl Jobs {
             self.cancelled_claims.insert((id, row.token), deadline);
         }
         self.cancelled.push(id);
+        self.removals.note_cancelled(id);
         Some(state)
     }
 
@@ -431,8 +452,8 @@ impl Jobs {
     /// past their retention (CQ-06). Returns how many it has marked.
     pub(crate) fn sweep(&mut self, queue: &Name, now: i64, wanted: impl Fn(i64) -> bool) -> u64 {
         let moved = self.move_to_dead(queue, now, true, usize::MAX, &wanted).len() as u64;
-        self.rows.retain(|id, Row { job, .. }| {
-            !(job.queue == *queue && wanted(*id) && is_past_retention(job, now))
+        self.delete_dead_if(queue, usize::MAX, |Row { job, .. }| {
+            wanted(job.id) && is_past_retention(job, now)
         });
         moved
     }
@@ -472,6 +493,9 @@ impl Jobs {
 
         let mut redriven = Vec::new();
         for (id, unique) in dead {
+            if self.steps.has(id, COMPENSATION_NOTE) && !reset.is_forced() {
+                continue;
+            }
             if let Some((key, _)) = &unique {
                 if self
                     .holder(queue, key)
@@ -486,7 +510,8 @@ impl Jobs {
             row.unique = unique;
             row.former_unique = None;
             row.fair_round = 0;
-            row.sleeps_on = None;
+            // A job that has kept its serial key counts as begun, so that it goes first.
+            row.sleeps_on = row.holds_key().then(String::new);
             row.crash = None;
 
             let job = &mut row.job;
@@ -513,26 +538,24 @@ impl Jobs {
         if let Some(row) = self
             .rows
             .get_mut(&id)
-            .filter(|row| has_begun && row.unique.is_some())
+            .filter(|row| (has_begun || row.sleeps_on.is_some()) && row.unique.is_some())
         {
             row.former_unique = row.unique.take_if(|(_, keeps)| !*keeps);
             // A job with a serial key is not marked as begun, because a job that has begun counts as having a slot of
             // its key.
-            row.sleeps_on = row.serial.is_none().then(String::new);
+            if row.serial.is_none() {
+                row.sleeps_on = Some(String::new());
+            }
         }
     }
 
     /// Deletes the queue's dead jobs, and returns their number.
     pub(crate) fn purge(&mut self, queue: &Name) -> u64 {
-        let before = self.rows.len();
-        self.rows
-            .retain(|_, row| row.job.queue != *queue || row.job.state != JobState::Dead);
-        (before - self.rows.len()) as u64
+        self.delete_dead_if(queue, usize::MAX, |_| true) as u64
     }
 
     pub(crate) fn delete_dead(&mut self, queue: &Name, id: i64) -> bool {
-        let is_dead = |row: &Row| row.job.queue == *queue && row.job.state == JobState::Dead;
-        self.rows.get(&id).is_some_and(is_dead) && self.rows.remove(&id).is_some()
+        self.delete_dead_if(queue, 1, |row| row.job.id == id) > 0
     }
 
     /// Shortens the claims that seem to have begun in the future, because the clock was set back (CX-14). Each then

@@ -25,8 +25,11 @@ pub(crate) struct Scheduled {
 impl Schedules {
     /// Adds or changes a schedule, and returns its next boundary. It keeps that boundary unless the schedule's timing
     /// (`spec`) changes.
-    pub(crate) fn set(&mut self, schedule: CheckedSchedule, now: i64) -> i64 {
+    pub(crate) fn set(&mut self, schedule: CheckedSchedule, now: i64) -> Option<i64> {
         let next = match self.0.get(&schedule.name) {
+            Some(known) if known.schedule.queue != schedule.queue && !schedule.may_change_queue => {
+                return None;
+            }
             Some(known) if known.schedule.spec == schedule.spec => known.next,
             _ => schedule.spec.first(now),
         };
@@ -39,7 +42,7 @@ impl Schedules {
                 is_paused,
             },
         );
-        next
+        Some(next)
     }
 
     /// Pauses or resumes a schedule, and returns whether it exists.
@@ -68,12 +71,10 @@ impl Schedules {
 
     /// Removes an app from those that have declared a schedule. If it was the last, removes the schedule and returns
     /// `true`.
-    pub(crate) fn retract(&mut self, name: &Name, app: &str) -> bool {
-        let apps = self
-            .0
-            .get_mut(name)
-            .map(|known| &mut known.schedule.options.declared_by);
-        apps.is_some_and(|apps| apps.remove(app) && apps.is_empty()) && self.remove(name)
+    pub(crate) fn retract(&mut self, name: &Name, app: &str, declaration: Option<i64>) -> bool {
+        let options = self.0.get_mut(name).map(|known| &mut known.schedule.options);
+        options.is_some_and(|options| options.retract(app, declaration) && options.declared_by.is_empty())
+            && self.remove(name)
     }
 
     /// Enqueues a job for each boundary that fires, and returns the queue of each job. The schedules that have waited

@@ -18,6 +18,7 @@
 //! token and worker as `$1` to `$5`.
 
 pub(crate) mod bookmarks;
+pub(crate) mod ended;
 mod engine;
 pub(crate) mod exchange;
 pub(crate) mod job;
@@ -528,7 +529,7 @@ pub(crate) async fn redrive_all(database: &Database, queue: &Name) -> Result<u64
 
 /// `forget_steps` deletes the saved workflow steps of the deleted jobs.
 const PURGE: &str = "WITH purged AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1 RETURNING id) \
-    SELECT count(*), {schema}.forget_steps(array_agg(id)) FROM purged";
+    SELECT count(*), {schema}.forget_jobs(array_agg(id)) FROM purged";
 
 /// Deletes all dead jobs of the queue.
 pub(crate) async fn purge(database: &Database, queue: &Name) -> Result<u64, Error> {
@@ -536,7 +537,7 @@ pub(crate) async fn purge(database: &Database, queue: &Name) -> Result<u64, Erro
 }
 
 const DELETE_DEAD: &str = "WITH deleted AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1 AND id = $2 RETURNING id) \
-    SELECT count(*), {schema}.forget_steps(array_agg(id)) FROM deleted";
+    SELECT count(*), {schema}.forget_jobs(array_agg(id)) FROM deleted";
 
 /// Deletes one dead job, and returns whether the queue had it.
 pub(crate) async fn delete_dead(database: &Database, queue: &Name, id: i64) -> Result<bool, Error> {

@@ -40,10 +40,11 @@ const SET: &str = "INSERT INTO {schema}.schedules AS s (name, spec, next_at, que
     queue = excluded.queue, priority = excluded.priority, expires_s = excluded.expires_s, \
     max_attempts = excluded.max_attempts, visibility_timeout_s = excluded.visibility_timeout_s, \
     backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, \
-    payload = excluded.payload, keys = excluded.keys, options = excluded.options RETURNING next_at";
+    payload = excluded.payload, keys = excluded.keys, options = excluded.options \
+    WHERE $14 OR s.queue = excluded.queue RETURNING next_at";
 
 /// Adds or changes a schedule, and returns its next boundary. The boundary moves only if the specification changes.
-pub(crate) async fn set(database: &Database, schedule: &CheckedSchedule) -> Result<i64, Error> {
+pub(crate) async fn set(database: &Database, schedule: &CheckedSchedule) -> Result<Option<i64>, Error> {
     let now: i64 = match database.now() {
         Some(now) => now,
         None => one(&database.read(NOW, &[(&None::<i64>, Type::INT8)]).await?)?,
@@ -68,12 +69,13 @@ pub(crate) async fn set(database: &Database, schedule: &CheckedSchedule) -> Resu
                 (&job.payload.as_bytes(), Type::BYTEA),
                 (&job.keys.to_json(), Type::TEXT),
                 (&schedule.options.to_json(&job.extras), Type::TEXT),
+                (&schedule.may_change_queue, Type::BOOL),
             ],
         )
         .await?;
 
     database.wake([channels::schedules()]);
-    Ok(one(&rows)?)
+    Ok(rows.first().map(|row| row.get(0)))
 }
 
 const REMOVE: &str = "DELETE FROM {schema}.schedules WHERE name = $1 RETURNING 1";
@@ -92,13 +94,18 @@ const SET_OPTIONS: &str = "UPDATE {schema}.schedules SET options = $2 WHERE name
 
 /// Removes `app` from the applications whose code declares a schedule. If it was the last one, removes the schedule and
 /// returns `true`.
-pub(crate) async fn retract(database: &Database, name: &Name, app: &str) -> Result<bool, Error> {
+pub(crate) async fn retract(
+    database: &Database,
+    name: &Name,
+    app: &str,
+    declaration: Option<i64>,
+) -> Result<bool, Error> {
     let name = name.as_str();
     let mut transaction = database.begin_short().await?;
     let rows = transaction.query(OPTIONS, &[(&name, Type::TEXT)]).await?;
     let (mut options, extras) =
         ScheduleOptions::from_json(rows.first().and_then(|row| row.get(0))).unwrap_or_default();
-    if !options.declared_by.remove(app) {
+    if !options.retract(app, declaration) {
         return Ok(false);
     }
 
@@ -307,8 +314,10 @@ fn read(row: &Row) -> Result<(CheckedSchedule, i64), String> {
             keys,
             trace_context: None,
             extras,
+            explicit: options.explicit,
         },
         options,
+        may_change_queue: true,
     };
     Ok((schedule, row.get(2)))
 }

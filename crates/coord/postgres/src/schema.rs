@@ -46,6 +46,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("queues/serializable.sql"),
         include_str!("queues/keys.sql"),
         include_str!("queues/idempotency.sql"),
+        include_str!("queues/declared.sql"),
+        include_str!("queues/ended.sql"),
         include_str!("schema/plain.sql"),
         include_str!("streams/consumers.sql"),
         include_str!("transactions/lost_clients.sql"),
@@ -94,6 +96,7 @@ pub const SCHEMA: Schema = Schema {
         since: 17,
         live: include_str!("schema/live_workers.sql"),
     }),
+    upgrade_report: Some(include_str!("schema/upgrade_report.sql")),
 };
 
 /// Returns whether the schema `$1` has tables of version 1 from a build that did not record each component's version.

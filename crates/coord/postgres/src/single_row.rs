@@ -25,8 +25,8 @@ use crate::{
     text::escape,
 };
 
-/// The statement that stores a [plain](is_plain) job in a queue that exists. The casts let a driver pass the numbers
-/// as text. `$payload` and `$returning` are the SQL expressions for the payload and for the result.
+/// The statement that stores a [plain](is_plain) job in a queue that exists, and whose declared options keep it plain (CQ-27).
+/// The casts let a driver pass the numbers as text. `$payload` and `$returning` are the SQL expressions for the payload and for the result.
 ///
 /// A queue can have several rows in `queues`, hence the `LIMIT 1`. The SQL function `changed` returns the job's id,
 /// and records the job in its queue's journal if it has one.
@@ -35,10 +35,13 @@ macro_rules! insert_job {
         concat!(
             "INSERT INTO {schema}.jobs AS j (id, queue, run_at, created_at, priority, max_attempts, visibility_timeout_s, \
                 backoff_base_s, dead_letter_retention_s, payload, trace_context, in_journal) \
-            SELECT nextval('{schema}.job_id'), $2, now_s, now_s, $3::bigint, $4::bigint, $5::bigint, $6::bigint, $7::bigint, ",
+            SELECT nextval('{schema}.job_id'), $2, now_s, now_s, coalesce($3::bigint, (d ->> 'priority')::bigint, 0), \
+                coalesce($4::bigint, (d ->> 'max_attempts')::bigint, 3), coalesce($5::bigint, (d ->> 'visibility_timeout_s')::bigint, 300), \
+                coalesce($6::bigint, (d ->> 'backoff_base_s')::bigint, 5), coalesce($7::bigint, (d ->> 'dead_letter_retention_s')::bigint), ",
             $payload,
-            ", $9, keeps_journal FROM (SELECT keeps_journal, {schema}.clock($1::bigint) AS now_s \
-                FROM {schema}.queues WHERE name = $2 ORDER BY keeps_journal LIMIT 1) q RETURNING ",
+            ", $9, keeps_journal FROM (SELECT keeps_journal, {schema}.clock($1::bigint) AS now_s, {schema}.declared_options($2) AS d \
+                FROM {schema}.queues WHERE name = $2 ORDER BY keeps_journal LIMIT 1) q \
+            WHERE (d ?| '{delay,run_at,expires_after,unique_key,serial_key,tenant,attempts_per_step}') IS NOT TRUE RETURNING ",
             $returning
         )
     };
@@ -75,15 +78,15 @@ pub(crate) async fn enqueue(
         return Ok(None);
     }
 
-    let options = &job.options;
+    let options = job.given_numbers(queue);
     let parameters = [
         (&database.now() as _, Type::INT8),
         (&queue.as_str() as _, Type::TEXT),
-        (&job.priority as _, Type::INT8),
+        (&options.priority as _, Type::INT8),
         (&options.max_attempts as _, Type::INT8),
         (&options.visibility_timeout_s as _, Type::INT8),
         (&options.backoff_base_s as _, Type::INT8),
-        (&options.dead_letter_retention_s as _, Type::INT8),
+        (&job.options.dead_letter_retention_s as _, Type::INT8),
         (&job.payload.as_bytes() as _, Type::BYTEA),
         (&job.trace_context as _, Type::TEXT),
     ];

@@ -205,7 +205,7 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
             trace_context: None,
             payload: to_json(&BatchPayload {
                 saved_offset: batch.saved_offset(),
-                events: Event::list(batch.events(), batch.missed()),
+                events: Event::list(batch.events(), 0),
             }),
         });
 

@@ -75,7 +75,12 @@ impl Batch {
     fn parse_options(&self) -> anyhow::Result<Vec<JobOptions>> {
         let text = self.options.as_ref().map_or("{}", |options| options.get());
         if !text.starts_with('[') {
-            return Ok(vec![serde_json::from_str(text)?]);
+            let options: JobOptions = serde_json::from_str(text)?;
+            anyhow::ensure!(
+                self.payloads.len() <= 1 || options.unique_key.is_none() && options.idempotency_key.is_none(),
+                "with one key for all jobs, only one would remain; give a list of options, with a key for each job"
+            );
+            return Ok(vec![options]);
         }
 
         let list: Vec<JobOptions> = serde_json::from_str(text)?;

@@ -2,10 +2,8 @@
 //!
 //! An app in another language sends these as JSON over the worker protocol.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-
 use anyhow::Context as _;
-use esker_coord_runtime::{JobOptions, JobPage, Phase, Store, engine};
+use esker_coord_runtime::{JobOptions, JobPage, Phase, Store, schedule_task};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -113,21 +111,8 @@ impl NewSchedule {
         }
 
         let queue = options::queue(store, &self.queue)?;
-        Ok(queue.schedule(&self.name, &self.spec, job).await?.next_at())
-    }
-}
-
-/// Warns if no process fires schedules. A process checks only once, because the check reads all schedules.
-pub(super) async fn warn_without_scheduler(store: &Store) {
-    static HAS_CHECKED: AtomicBool = AtomicBool::new(false);
-
-    // `outline(false)` inspects the store without counting its jobs.
-    if !HAS_CHECKED.swap(true, Relaxed)
-        && let Ok(outline) = engine(store).outline(false).await
-        && outline.scheduler().is_none()
-    {
-        tracing::warn!(
-            "a schedule was added, but no process is running schedules; start a worker with `--run-schedules`, or with `runSchedules` in Node"
-        );
+        Ok(schedule_task(&queue, &self.name, &self.spec, job)
+            .await?
+            .next_at())
     }
 }

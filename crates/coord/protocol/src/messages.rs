@@ -9,8 +9,8 @@
 //! - During a run, the program sends `RunMessage`s. Some are *calls*: each has a new number `call`, and gets one
 //!   `answer`.
 //!
-//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. A *workflow* is a job whose
-//! steps are retried one by one. A job that only waits is *suspended*: its run ends, and a later run repeats the
+//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. Steps are retried one by
+//! one. A job that only waits is *suspended*: its run ends, and a later run repeats the
 //! handler with the saved steps. A *claim* is a worker's temporary hold on a job.
 
 use std::num::NonZeroU16;
@@ -53,8 +53,7 @@ pub(super) fn text_of(payload: &Payload) -> Option<String> {
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum RunMessage {
-    /// Asks for a step's saved value. If there is none, Esker sends `run`, and the program does the work. The fields
-    /// after `name` are for workflows, whose steps are retried one by one.
+    /// Asks for a step's saved value. If there is none, Esker sends `run`, and the program does the work.
     Step {
         call: u64,
         name: String,
@@ -64,7 +63,7 @@ pub(super) enum RunMessage {
         #[serde(default)]
         fail_on_crash: bool,
     },
-    /// The work of a workflow's step has failed. Esker saves the error. Unless it is `permanent` or the step has no
+    /// The work of a step has failed. Esker saves the error. Unless it is `permanent` or the step has no
     /// attempt left, Esker retries the step after `delay` or the back-off.
     StepFailed {
         call: u64,
@@ -75,8 +74,6 @@ pub(super) enum RunMessage {
     },
     /// The work of a step has produced this value.
     Save { call: u64, value: Json },
-    /// The work of a step has failed, and there is no error to save.
-    Abandon { call: u64 },
     /// Asks for a step's saved value without running the step.
     Saved { call: u64, name: String },
     /// Asks whether to run the new code of a *patch*, a named change of the handler. The answer is false for a job
@@ -104,6 +101,9 @@ pub(super) enum RunMessage {
         call: u64,
         name: String,
         seconds: Option<f64>,
+        /// Dead children are only counted, instead of being an error.
+        #[serde(default)]
+        allow_dead: bool,
     },
     /// Asks for the state and result of each child of a step.
     Children { call: u64, name: String },
@@ -127,16 +127,17 @@ pub(super) enum RunMessage {
     Stuck { stack: String },
     /// Sets the run's time limit.
     Timeout { seconds: f64 },
-    /// Treats this run as a workflow. With `strict_replay`, the job is dead if its code has changed.
-    Workflow {
-        #[serde(default)]
-        strict_replay: bool,
-    },
+    /// Overrides the queue's `strict_replay` for this run.
+    Workflow { strict_replay: Option<bool> },
+    /// The handler has got a lock, outside of steps.
+    Locked { name: String },
+    /// The handler has released that lock.
+    Unlocked { name: String },
     /// The handler is about to acknowledge the job in its own transaction.
     AckInSql {},
     /// The handler is about to save a step in its own transaction.
     SaveInSql {},
-    /// The handler polls another job for its result. Esker warns if all running jobs do that.
+    /// The handler polls another job for its result. Esker fails a run if all running jobs do that.
     ResultWaitBegan { queue: String, id: i64 },
     /// The handler has stopped polling that job.
     ResultWaitEnded { queue: String, id: i64 },
@@ -206,6 +207,13 @@ pub(super) enum Request {
     Redrive {
         queue: String,
         id: i64,
+        #[serde(default)]
+        force: bool,
+    },
+    /// Asks how a job has ended.
+    Outcome {
+        queue: String,
+        id: i64,
     },
     RedriveAll {
         queue: String,
@@ -223,12 +231,11 @@ pub(super) enum Request {
         #[serde(default)]
         payload: bool,
     },
-    /// Cancels a job, and optionally the child jobs that it has spawned.
+    /// Cancels a job, and by default the child jobs that it has spawned.
     Cancel {
         queue: String,
         id: i64,
-        #[serde(default)]
-        children: bool,
+        children: Option<bool>,
     },
     /// Gives a value to a job's `wait` call.
     Signal {
@@ -382,7 +389,7 @@ impl Hello {
     }
 }
 
-/// One attempt of a workflow's step.
+/// One attempt of a step.
 #[derive(Serialize)]
 pub(super) struct AttemptFields<'a> {
     pub(super) attempt: i64,
@@ -423,9 +430,8 @@ pub(super) enum Outgoing<'a> {
     /// Tells the program to do the work of a step.
     Run {
         call: u64,
-        /// Present only in a workflow.
         #[serde(flatten)]
-        attempt: Option<AttemptFields<'a>>,
+        attempt: AttemptFields<'a>,
     },
     /// The answer to a call.
     Answer {
@@ -433,7 +439,7 @@ pub(super) enum Outgoing<'a> {
         #[serde(skip_serializing_if = "Option::is_none")]
         value: Option<Json>,
     },
-    /// The answer for a workflow's step that has failed its last attempt.
+    /// The answer for a step that has failed its last attempt, or for a join with dead children.
     #[serde(rename = "answer")]
     StepError { call: u64, error: Json },
     /// Reports a failure to the app's log and error hooks.

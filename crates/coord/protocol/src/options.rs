@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use esker_coord_runtime::{
-    Error, JobOptions, Queue, QueueDeclaration, QueueOptions, SettingsChange, Store, queue_or_outbox,
+    AppCode, Error, JobOptions, Outbox, Queue, QueueOptions, SettingsChange, Store, queue_or_outbox,
 };
 use serde::Deserialize;
 
@@ -22,13 +22,21 @@ pub(super) fn duration(seconds: f64) -> Duration {
 
 /// The queue or outbox with this name. Jobs get the default options, apart from their own.
 pub(super) fn queue(store: &Store, name: &str) -> Result<Queue, Error> {
-    queue_or_outbox(store, name, QueueOptions::default())
+    let is_outbox = Outbox::of_queue_name(name).is_some();
+    queue_or_outbox(
+        store,
+        name,
+        if is_outbox {
+            QueueOptions::OUTBOX
+        } else {
+            QueueOptions::default()
+        },
+    )
 }
 
 /// A queue whose jobs the program handles, or a consumer (a named reader of a stream) whose batches it handles.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-#[expect(clippy::struct_excessive_bools, reason = "they are fields of the protocol")]
 pub(super) struct QueueSpec {
     pub(super) name: String,
     /// Each job gets a process for itself.
@@ -37,12 +45,14 @@ pub(super) struct QueueSpec {
     /// The jobs run on a pool of threads. This overrides `blocking`.
     #[serde(default)]
     threaded: bool,
-    /// The steps of a job are retried one by one.
+    /// The options that a job gets if its enqueuer omits them.
     #[serde(default)]
-    pub(super) workflow: bool,
-    /// A workflow's job is dead if its code has changed since an earlier run.
+    options: JobOptions,
+    /// Short for the option `attempts_per_step`.
     #[serde(default)]
-    pub(super) strict_replay: bool,
+    workflow: bool,
+    /// With `false`, a job continues if its code no longer matches its saved steps.
+    pub(super) strict_replay: Option<bool>,
     /// The number of jobs that may be claimed beyond those that can run.
     #[serde(default)]
     pub(super) prefetch: usize,
@@ -93,14 +103,8 @@ pub(super) enum QueueKind {
 }
 
 impl QueueSpec {
-    /// Returns the settings and schedules that the program declares for this queue.
-    pub(super) fn declaration(&self, store: &Store) -> anyhow::Result<QueueDeclaration> {
-        anyhow::ensure!(
-            self.workflow || !self.strict_replay,
-            "the queue {:?} has strict_replay, but is not a workflow",
-            self.name
-        );
-
+    /// Adds what the program declares for this queue.
+    pub(super) fn add_to(&self, code: &mut AppCode, store: &Store) -> anyhow::Result<()> {
         let mut change = SettingsChange::new();
         change = self.concurrency.map_or(change, |jobs| change.concurrency(jobs));
         change = self
@@ -114,16 +118,20 @@ impl QueueSpec {
             .keep_dead
             .map_or(change, |seconds| change.keep_dead(duration(seconds)));
 
-        let mut declaration = QueueDeclaration::new(store.inspected_queue(&self.name)?, change);
+        let options = JobOptions {
+            attempts_per_step: self.options.attempts_per_step.or(Some(self.workflow)),
+            ..self.options.clone()
+        };
+        code.add_queue(store.inspected_queue(&self.name)?, change, options)?;
         for schedule in self.schedule.iter().chain(&self.schedules) {
             let mut job = schedule.options.job(schedule.payload.get().to_owned())?;
             if schedule.latest_only {
                 job = job.latest_only();
             }
             let name = schedule.name.as_ref().unwrap_or(&self.name);
-            declaration.add_schedule(queue(store, &self.name)?, name, &schedule.spec, job);
+            code.add_schedule(&queue(store, &self.name)?, name, &schedule.spec, job)?;
         }
-        Ok(declaration)
+        Ok(())
     }
 
     pub(super) fn kind(&self) -> QueueKind {
@@ -132,9 +140,5 @@ impl QueueSpec {
             (false, true) => QueueKind::Blocking,
             (false, false) => QueueKind::Shared,
         }
-    }
-
-    pub(super) fn has_schedule(&self) -> bool {
-        self.schedule.is_some() || !self.schedules.is_empty()
     }
 }

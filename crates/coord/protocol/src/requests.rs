@@ -41,12 +41,11 @@ use super::{
     consumers::{BatchForwarder, consumers_of},
     failures::{FailureReport, WorkerObserver},
     link::{Link, OnHang, Parsed},
-    managing::{NewSchedule, warn_without_scheduler},
     messages::{Hello, Json, Outgoing, Request, to_json},
     options::{QueueSpec, ceil_seconds, duration},
     run::Forwarder,
     setup::{declare, remove_undeclared},
-    status::status,
+    status::{outcome, status},
 };
 
 /// The most requests that a program may have open, apart from its subscriptions.
@@ -227,11 +226,17 @@ impl Session<'_> {
             Request::Pause { queue } => self.set_paused(&queue, true).await?,
             Request::Resume { queue } => self.set_paused(&queue, false).await?,
             // A redrive makes dead jobs pending again.
-            Request::Redrive { queue, id } => to_json(&self.queue(&queue)?.redrive(id).await?),
+            Request::Redrive {
+                queue,
+                id,
+                force: true,
+            } => to_json(&self.queue(&queue)?.force_redrive(id, None).await?),
+            Request::Redrive { queue, id, .. } => to_json(&self.queue(&queue)?.redrive(id).await?),
+            Request::Outcome { queue, id } => to_json(&outcome(&self.queue(&queue)?, id).await?),
             Request::RedriveAll { queue } => {
                 to_json(&self.queue(&queue)?.redrive_in_slices().await?.finish().await?)
             }
-            Request::Schedule(schedule) => self.schedule(&schedule).await?,
+            Request::Schedule(schedule) => to_json(&schedule.store(store).await?),
             Request::Unschedule { name } => to_json(&store.unschedule(&name).await?),
             Request::Status {
                 queue,
@@ -242,8 +247,8 @@ impl Session<'_> {
             Request::Cancel {
                 queue,
                 id,
-                children: true,
-            } => to_json(&(self.queue(&queue)?.cancel_with_children(id).await? > 0)),
+                children: Some(false),
+            } => to_json(&self.queue(&queue)?.cancel_without_children(id).await?),
             Request::Cancel { queue, id, .. } => to_json(&self.queue(&queue)?.cancel(id).await?),
             // `Signal` gives one value to a job's `wait` call. `Send` adds a value for its `receive` calls.
             Request::Signal {
@@ -332,16 +337,6 @@ impl Session<'_> {
         Ok(to_json(&()))
     }
 
-    /// Stores a schedule, and returns the time at which it fires next.
-    async fn schedule(&self, schedule: &NewSchedule) -> anyhow::Result<Json> {
-        let next_at = schedule.store(self.store).await?;
-        // A test fires its schedules itself.
-        if self.clock.is_none() {
-            warn_without_scheduler(self.store).await;
-        }
-        Ok(to_json(&next_at))
-    }
-
     /// Empties a queue, and returns the number of deleted jobs. Its schedules are removed first, so that they add no
     /// further job.
     async fn clear(&self, queue: &str, with_schedules: bool) -> anyhow::Result<u64> {
@@ -368,7 +363,7 @@ impl Session<'_> {
         reports_failures: bool,
     ) -> anyhow::Result<Json> {
         // Store the settings and schedules of the queues, as a worker does when it starts.
-        let queues = declare(self.store, app, specs).await?;
+        let (queues, _) = declare(self.store, app, specs).await?;
 
         let (report_sender, mut reports) = mpsc::unbounded_channel();
         // The forwarder sends a job to the program. `OnHang::Wait` leaves the program alive if it ignores a
@@ -444,7 +439,7 @@ async fn clear(queue: &Queue) -> anyhow::Result<u64> {
 
         page = page.after(last.id);
         for job in &jobs {
-            deleted += u64::from(queue.cancel(job.id).await?);
+            deleted += u64::from(queue.cancel_without_children(job.id).await?);
         }
     }
 }

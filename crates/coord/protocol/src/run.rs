@@ -7,7 +7,7 @@
 //! A *call* is a numbered request of the program, such as `step` or `sleep`. It becomes the same method call on the
 //! job's [`Attempt`], and its value goes back as an *answer*. A *step* is a named part of a job whose result is saved.
 //! If a step has no saved result, Esker first sends the message `run`, and the program does the step's *work* and sends
-//! the outcome. In a *workflow*, each step has its own attempts, apart from those of the job.
+//! the outcome. Each step has its own attempts, apart from those of the job.
 //!
 //! The runtime's *sequencer* watches the calls on an `Attempt`. When the handler does nothing but wait, the job *falls
 //! asleep*: its run ends, and it gives up its *slot* (the capacity for one running job). A later run *replays* the
@@ -24,7 +24,7 @@
 //! `JobError::release` is not a failure: it gives the job back without using an attempt.
 
 use std::{
-    cell::{Cell, OnceCell, RefCell},
+    cell::{Cell, RefCell},
     collections::{BTreeMap, HashMap, hash_map::Entry},
     future::{pending, poll_fn},
     sync::Arc,
@@ -33,7 +33,7 @@ use std::{
 
 use esker_coord_runtime::{Attempt, JobError, Store};
 use esker_coord_runtime::{
-    Remote, ResultWait, StepAttempt, StepOutcome, StepPolicy, WorkflowRun, decline, store_result,
+    JoinOptions, LockHold, Remote, ResultWait, StepAttempt, StepOutcome, StepPolicy, decline,
 };
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use serde::Serialize;
@@ -98,14 +98,14 @@ impl Forwarder<'_> {
             job,
             channel,
             observer,
-            workflow: OnceCell::new(),
             answers: Cell::new(0),
             is_busy: Cell::new(false),
             running_steps: RefCell::default(),
             result_waits: RefCell::default(),
+            locks: RefCell::default(),
         };
-        if queue.workflow {
-            run.begin_workflow(queue.strict_replay);
+        if let Some(is_strict) = queue.strict_replay {
+            job.set_strict_replay(is_strict);
         }
 
         // Serve the program until it ends the run, a call fails, or the job is cancelled.
@@ -144,21 +144,13 @@ impl Forwarder<'_> {
             }
         }
 
-        let end = ended?;
-        // A handler that has returned still cannot complete the job if the job needs a newer version of the program's
-        // code (CP-20).
-        if matches!(end, RunMessage::Done { .. }) {
-            Remote::admit_completion(job).await?;
-        }
-        match end {
-            RunMessage::Done {
-                result_error: Some(error),
-                ..
-            } => store_result(job, Err(error)).await,
-            RunMessage::Done {
-                result: Some(result), ..
-            } => store_result(job, Ok(result)).await,
-            RunMessage::Done { .. } => Ok(()),
+        match ended? {
+            RunMessage::Done { result, result_error } => {
+                if let Some(result) = result_error.map(Err).or(result.map(Ok)) {
+                    Remote::set_result(job, result);
+                }
+                Ok(())
+            }
             end => Err(Box::pin(run.error_of(end)).await),
         }
     }
@@ -176,8 +168,6 @@ struct ForwardedRun<'a> {
     channel: RunChannel,
     /// Collects the details for a report of the run's failure, if the program takes reports.
     observer: Option<Arc<RunObserver>>,
-    /// Set if the queue or the run itself says that the job is a workflow.
-    workflow: OnceCell<WorkflowRun>,
     /// The number of messages that `send_answer` has sent.
     answers: Cell<u64>,
     /// Set by each call and answer. Cleared when the program reports `idle` and has seen every answer.
@@ -185,20 +175,13 @@ struct ForwardedRun<'a> {
     /// The steps whose work runs in the program, by call number. Each sender passes the outcome to `work`.
     running_steps: RefCell<HashMap<u64, oneshot::Sender<StepOutcome>>>,
     /// The program's waits for the results of other jobs, by the queue and id of the awaited job. Each guard registers
-    /// one wait until it is dropped, so that the worker can warn if the jobs in all of its slots wait (CJ-44).
+    /// one wait until it is dropped, so that the worker notices if the jobs in all of its slots wait (CJ-44).
     result_waits: RefCell<HashMap<(String, i64), Vec<ResultWait>>>,
+    /// The locks that the handler holds, by name.
+    locks: RefCell<HashMap<String, LockHold>>,
 }
 
 impl ForwardedRun<'_> {
-    /// Marks the job as a workflow, whose replay is compared with its saved steps. A mismatch means that the code has
-    /// changed since an earlier run. It fails the job if `is_strict`, and is otherwise a warning. Only the first
-    /// invocation has an effect.
-    fn begin_workflow(&self, is_strict: bool) {
-        if self.workflow.set(WorkflowRun::default()).is_ok() {
-            Remote::detect_changes(self.job, is_strict);
-        }
-    }
-
     /// Handles new messages and polls the open calls. Resolves to the message that ends the run.
     ///
     /// The inbox is polled with `passive`, whose wakes the sequencer does not count as work, and the calls with `cx`.
@@ -278,16 +261,14 @@ impl ForwardedRun<'_> {
         if let Some(step) = step {
             error = Remote::about(error, &step);
         }
-        if let Some(workflow) = self.workflow.get() {
-            let has_failed = error.text().is_some();
-            // If the job dies, this records which steps a redrive (an operator's retry of a dead job) must repeat.
-            error = workflow.conclude(self.job, error).await;
+        let has_failed = error.text().is_some();
+        // If the job dies, this records which steps a redrive (an operator's retry of a dead job) must repeat.
+        error = Remote::conclude(self.job, error).await;
 
-            // Only a failure has a text. If `conclude` has dropped the text, an earlier redrive also covers this error,
-            // and the job runs again instead of failing (CP-15).
-            if has_failed && error.text().is_none() {
-                self.cancel_report();
-            }
+        // Only a failure has a text. If `conclude` has dropped the text, an earlier redrive also covers this error,
+        // and the job runs again instead of failing (CP-15).
+        if has_failed && error.text().is_none() {
+            self.cancel_report();
         }
         if let Some(text) = error.text() {
             self.note_error(ReportedCause::Handler, text);
@@ -363,28 +344,26 @@ impl ForwardedRun<'_> {
                 Remote::keep_awake(self.job, awake);
                 // `blocked` promises that no call follows before the next answer. Without it, the program may be doing
                 // I/O on the way to its next call, and a replay must wait for that call.
-                Remote::expect_hidden_work(self.job, self.workflow.get().is_some() && !blocked);
+                Remote::expect_hidden_work(self.job, !blocked);
             }
             // The program says where its handler was at the timeout.
             RunMessage::Stuck { stack } => self.note_stack(&stack),
             RunMessage::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
-            RunMessage::Workflow { strict_replay } => self.begin_workflow(strict_replay),
+            RunMessage::Workflow { strict_replay } => {
+                self.job.set_strict_replay(strict_replay != Some(false))
+            }
+            RunMessage::Locked { name } => {
+                let hold = LockHold::begin(self.job, &name);
+                self.locks.borrow_mut().insert(name, hold);
+            }
+            RunMessage::Unlocked { name } => drop(self.locks.borrow_mut().remove(&name)),
             // The handler is about to acknowledge the job, or to save a step, in its own transaction.
             RunMessage::AckInSql {} => Remote::leave_ack_to_process(self.job),
             RunMessage::SaveInSql {} => Remote::note_save_in(self.job),
             RunMessage::ResultWaitBegan { queue, id } => self.begin_result_wait(queue, id),
             RunMessage::ResultWaitEnded { queue, id } => self.end_result_wait(queue, id),
-            // The next three messages carry the outcome of a step's work. `Abandon` is a failure without an error to
-            // save.
+            // The next two messages carry the outcome of a step's work.
             RunMessage::Save { call, value } => self.end_work(call, StepOutcome::Value(value))?,
-            RunMessage::Abandon { call } => self.end_work(
-                call,
-                StepOutcome::Failed {
-                    error: to_json(&()),
-                    delay: None,
-                    is_permanent: false,
-                },
-            )?,
             RunMessage::StepFailed {
                 call,
                 error,
@@ -436,52 +415,48 @@ impl ForwardedRun<'_> {
         Ok(None)
     }
 
-    /// Makes a call and returns its answer. A workflow has its own versions of `step` and `saved`.
+    /// Makes a call and returns its answer.
     async fn answer_to(&self, call: u64, message: RunMessage) -> Result<Outgoing<'static>, JobError> {
-        let value = match (self.workflow.get(), message) {
-            (
-                Some(workflow),
-                RunMessage::Step {
-                    name,
-                    max_attempts,
-                    backoff_base_s,
-                    fail_on_crash,
-                    ..
-                },
-            ) => {
+        let answer = match message {
+            RunMessage::Step {
+                name,
+                max_attempts,
+                backoff_base_s,
+                fail_on_crash,
+                ..
+            } => {
                 let policy = StepPolicy {
                     max_attempts,
                     backoff_base_s: backoff_base_s.map(ceil_seconds),
                     fails_on_crash: fail_on_crash,
                 };
-                let work = |attempt| self.work(call, Some(attempt)).map(Ok);
-                match workflow.step(self.job, &name, policy, work).await? {
-                    Ok(value) => Some(value),
-                    Err(error) => return Ok(Outgoing::StepError { call, error }),
-                }
+                let work = |attempt| self.work(call, attempt).map(Ok);
+                Remote::step(self.job, &name, policy, work).await?.map(Some)
             }
-            (Some(_), RunMessage::Saved { name, .. }) => WorkflowRun::saved(self.job, &name).await?,
-            (_, message) => self.call(message).await?,
+            RunMessage::Join {
+                name,
+                seconds,
+                allow_dead,
+                ..
+            } => {
+                let options = JoinOptions::new()
+                    .timeout(seconds.map(duration))
+                    .allow_dead(allow_dead);
+                let joined = Remote::join(self.job, &name, options).await?;
+                joined.map(|counts| counts.as_ref().map(to_json))
+            }
+            message => Ok(self.call(message).await?),
         };
-        Ok(Outgoing::Answer { call, value })
+        Ok(match answer {
+            Ok(value) => Outgoing::Answer { call, value },
+            Err(error) => Outgoing::StepError { call, error },
+        })
     }
 
-    /// Makes a call on the job's [`Attempt`], and returns its value if it has one.
+    /// Makes a call that has no saved error, and returns its value if it has one.
     async fn call(&self, message: RunMessage) -> Result<Option<Json>, JobError> {
         let job = self.job;
         Ok(match message {
-            RunMessage::Step {
-                call,
-                name,
-                max_attempts: None,
-                backoff_base_s: None,
-                fail_on_crash: false,
-            } => self.step(call, &name).await?,
-            RunMessage::Step { .. } => {
-                return Err(protocol_error(
-                    "only the steps of a workflow have their own attempts",
-                ));
-            }
             // Reads a step's saved result without running the step.
             RunMessage::Saved { name, .. } => job.saved(&name).await?,
             // A patch is a named change of the code, which applies unless the job had already passed this point.
@@ -495,7 +470,7 @@ impl ForwardedRun<'_> {
             // several.
             RunMessage::Wait { name, seconds, .. } => job.wait(&name, duration(seconds)).await?,
             RunMessage::Receive { name, seconds, .. } => job.receive(&name, duration(seconds)).await?,
-            // `Spawn` enqueues child jobs, `Join` waits for their end, and `Children` reads their states.
+            // `Spawn` enqueues child jobs, and `Children` reads their states.
             RunMessage::Spawn {
                 name,
                 queue,
@@ -513,18 +488,6 @@ impl ForwardedRun<'_> {
                     .await
                     .map(|()| None)?
             }
-            RunMessage::Join {
-                name, seconds: None, ..
-            } => Some(to_json(&job.join(&name).await?)),
-            RunMessage::Join {
-                name,
-                seconds: Some(seconds),
-                ..
-            } => job
-                .join_within(&name, duration(seconds))
-                .await?
-                .as_ref()
-                .map(to_json),
             RunMessage::Children { name, .. } => Some(children_to_json(&job.children(&name).await?)),
             // Stores the job's progress. This is unrelated to the reports of failed runs.
             RunMessage::Report { value, .. } => {
@@ -534,35 +497,16 @@ impl ForwardedRun<'_> {
         })
     }
 
-    /// Runs a step outside a workflow. Returns `None` if its work has failed, and the program then raises its
-    /// own error.
-    async fn step(&self, call: u64, name: &str) -> Result<Option<Json>, JobError> {
-        let has_failed = Cell::new(false);
-        let work = async || match self.work(call, None).await {
-            StepOutcome::Value(value) => Ok(value),
-            StepOutcome::Failed { .. } => {
-                has_failed.set(true);
-                Err(JobError::retry("the step has failed"))
-            }
-        };
-
-        match self.job.step(name, work).await {
-            Err(_) if has_failed.get() => Ok(None),
-            result => result.map(Some),
-        }
-    }
-
-    /// Lets the program do the work of a step, and waits for the outcome. In a workflow, `attempt` is the step's own
-    /// attempt, and not the job's.
-    async fn work(&self, call: u64, attempt: Option<StepAttempt>) -> StepOutcome {
+    /// Lets the program do the work of a step, and waits for the outcome.
+    async fn work(&self, call: u64, attempt: StepAttempt) -> StepOutcome {
         let (sender, result) = oneshot::channel();
         self.running_steps.borrow_mut().insert(call, sender);
 
-        let attempt = attempt.as_ref().map(|attempt| AttemptFields {
+        let attempt = AttemptFields {
             attempt: attempt.number,
             max_attempts: attempt.max_attempts,
             name: &attempt.stored_name,
-        });
+        };
         self.send_answer(&Outgoing::Run { call, attempt });
         result.await.expect("the sender is dropped only with its call")
     }

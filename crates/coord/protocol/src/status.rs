@@ -1,6 +1,8 @@
-//! The reply to the worker protocol's request `status`, with which an app in another language asks about one job.
+//! The replies to the worker protocol's requests `status` and `outcome`, with which an app in another language asks about one job.
 
-use esker_coord_runtime::{JobList, Queue, RESULT_STEP, engine_of};
+use esker_coord_runtime::{
+    FailedAttempt, JobList, Queue, RESULT_STEP, StoredOutcome, engine_of, stored_outcome,
+};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -49,7 +51,8 @@ pub(super) async fn status(
         result: steps
             .iter()
             .find(|step| step.name == RESULT_STEP)
-            .and_then(|step| json_of(step.value.as_ref()?)),
+            .and_then(|step| json_of(step.value.as_ref()?))
+            .filter(|result| FailedAttempt::decode(result.get().as_bytes()).is_none()),
         progress: details
             .facts
             .progress
@@ -58,4 +61,22 @@ pub(super) async fn status(
             .transpose()?,
         payload_json: with_payload.then(|| text_of(&details.job.payload)).flatten(),
     }))
+}
+
+/// How a job has ended.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Outcome {
+    Done(Option<Json>),
+    Dead(String),
+}
+
+/// Returns `None` while the job lives. Fails if it was cancelled, or if its result is unknown.
+pub(super) async fn outcome(queue: &Queue, id: i64) -> anyhow::Result<Option<Outcome>> {
+    Ok(match stored_outcome(queue, id).await? {
+        Some(StoredOutcome::Done(result)) => Some(Outcome::Done(result.as_ref().and_then(json_of))),
+        Some(StoredOutcome::Dead(error)) => Some(Outcome::Dead(error)),
+        Some(StoredOutcome::Cancelled) => anyhow::bail!("job {id} was cancelled, or replaced by another"),
+        None => None,
+    })
 }

@@ -9,7 +9,7 @@ use std::{iter, time::Duration};
 use anyhow::Context as _;
 use esker_coord_runtime::{
     EVENTS_PER_PAGE, EventReceiver, NewEvent, Store, Stream, StreamEvent, count_missed, failed_reads,
-    has_subscriptions, next_buffered,
+    follow_after, has_subscriptions, next_buffered,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -176,7 +176,7 @@ impl Read {
             }
         }
 
-        let mut receiver = stream.subscribe_after(after).await?;
+        let mut receiver = follow_after(stream, after).await?;
         let waiting = timeout(duration(self.seconds), receiver.recv());
         // If the request is closed, the time is up or the subscription fails, a direct read gives the answer or the
         // error.

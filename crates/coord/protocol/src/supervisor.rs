@@ -66,8 +66,6 @@ pub struct Supervisor<'a> {
     pub launch: Launch<'a>,
     /// Selects among the program's queues.
     pub filter: QueueFilter<'a>,
-    /// Whether to run the store's schedules even if the program declares none.
-    pub run_schedules: bool,
     /// The number of processes for each kind of queue, or `None` for the default of each kind.
     pub processes: Option<usize>,
     /// The time in which running jobs may finish at a stop.
@@ -122,7 +120,7 @@ impl Supervisor<'_> {
             let _has_worked = has_worked.drop_guard_ref();
             let consumers = consumers_of(self.store, specs.iter().copied())?;
             // Store the settings and schedules of all the program's queues, but work only on the selected ones.
-            let mut queues = declare(self.store, hello.app.as_deref(), &hello.queues).await?;
+            let (mut queues, declarations) = declare(self.store, hello.app.as_deref(), &hello.queues).await?;
             queues.retain(|(spec, _)| specs.iter().any(|selected| selected.name == spec.name));
             // The answer to its `hello` tells a parent that its queues are set up.
             if let Some(parent) = parent {
@@ -134,8 +132,9 @@ impl Supervisor<'_> {
                 .map(|spec| format!("`{}`", printable(short_name(spec))))
                 .collect();
             eprintln!("working on {}", names.join(", "));
-            self.work_on(&hello, &queues, &consumers, &pools, report_sender)
-                .await
+            let scheduling = async { Ok(declarations.run_schedules(self.stop).await?) };
+            let working = self.work_on(&hello, &queues, &consumers, &pools, report_sender);
+            tokio::try_join!(working, scheduling).map(drop)
         };
 
         // The processes must outlive the reports, so the end of this future begins the shutdown.
@@ -222,12 +221,6 @@ impl Supervisor<'_> {
             .iter()
             .map(|(spec, consumer)| self.consume(spec, consumer, pools, reports));
 
-        let scheduling = async {
-            if self.run_schedules || hello.queues.iter().any(QueueSpec::has_schedule) {
-                self.store.run_schedules(self.stop.clone()).await?;
-            }
-            Ok(())
-        };
         // Call `on_working` once every pool has a process.
         let announcing = async {
             for pool in pools {
@@ -237,12 +230,7 @@ impl Supervisor<'_> {
             Ok(())
         };
 
-        tokio::try_join!(
-            announcing,
-            try_join_all(workers),
-            try_join_all(consuming),
-            scheduling
-        )?;
+        tokio::try_join!(announcing, try_join_all(workers), try_join_all(consuming))?;
         Ok(())
     }
 

@@ -19,7 +19,7 @@ mod worker;
 mod workflows;
 
 pub use admin::{
-    declarations::{Declarations, QueueDeclaration, Undeclared, override_warnings},
+    declarations::{AppCode, Declarations, Undeclared, override_warnings},
     findings::{check_counters, old_snapshot, queue_reasons},
     slices::{BulkOperation, Trim, prepare_trim},
 };
@@ -29,13 +29,14 @@ pub use locks::{
     lock::Lock,
 };
 pub use queues::{
-    journal::JobOutcome,
     outbox::{Outbox, queue_or_outbox},
+    outcome::{JobOutcome, StoredOutcome, stored_outcome},
     queue::{JobHandle, Queue, engine_of, without_isolation},
     task::{Task, Tasks},
 };
 pub use schedules::{
-    schedule::Schedule,
+    declared::run_all_schedules,
+    schedule::{Schedule, schedule_task},
     scheduler::{SchedulerOptions, fire_due_schedules},
 };
 pub use store::{Store, engine, inspect_without_streams};
@@ -45,6 +46,7 @@ pub use streams::{
     managing::slowest_consumers,
     receiver::{EventReceiver, count_missed, failed_reads, next_buffered},
     stream::Stream,
+    stream::follow_after,
 };
 pub use tokio_util::sync::CancellationToken;
 #[cfg(feature = "tower")]
@@ -65,14 +67,14 @@ pub use worker::{
     presence::{LiveWorker, is_unserved, live_workers},
     remote::Remote,
     report::WorkReport,
-    result::store_result,
     start::Placement,
     typed::{BatchContext, JobContext, Next, StepOptions, Worker, WorkflowContext},
     untyped::work_ready_observed,
 };
 pub use workflows::{
+    calls::children::JoinOptions,
+    held_locks::LockHold,
     retries::{StepAttempt, StepOutcome, StepPolicy},
-    retry_warning::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings},
-    run_state::WorkflowRun,
+    retry_warning::RetryWarning,
     step_error::StepError,
 };

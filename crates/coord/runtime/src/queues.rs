@@ -4,6 +4,7 @@ pub(crate) mod journal;
 pub(crate) mod keyed;
 pub(crate) mod listing;
 pub(crate) mod outbox;
+pub(crate) mod outcome;
 pub(crate) mod queue;
 pub(crate) mod settings;
 pub(crate) mod task;

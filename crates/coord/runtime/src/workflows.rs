@@ -3,10 +3,10 @@
 //! Each layer uses only those before it:
 //!
 //! 1. `reading.rs`, `signals.rs`, `repair.rs` and `retry_warning.rs` read and change it from outside the job.
-//! 2. `replay.rs` and `run_state.rs`: the state of one run, which its [`Attempt`](crate::Attempt) holds.
+//! 2. `replay.rs`, `run_state.rs` and `held_locks.rs`: the state of one run, which its [`Attempt`](crate::Attempt) holds.
 //! 3. `calls.rs`: the attempt's methods that run steps, wait and spawn. `drive.rs` polls the handler that calls them.
 //! 4. `retries.rs`: steps with their own attempts and saved errors, for all languages.
-//! 5. `typed_run.rs` gives them to Rust, and `saving.rs` has `Attempt::step`, which uses them inside a workflow.
+//! 5. `typed_run.rs` gives them to Rust, and `saving.rs` has `Attempt::step`.
 //!
 //! A *step* is a named value that is stored with a job, such as the result of some work, a timer or a signal. Each
 //! *run* of the job starts its handler from the top, and saved steps return their values at once: this is a *replay*. A
@@ -14,7 +14,8 @@
 
 pub(crate) mod calls;
 mod drive;
-mod reading;
+pub(crate) mod held_locks;
+pub(crate) mod reading;
 mod repair;
 pub(crate) mod replay;
 pub(crate) mod retries;

@@ -24,6 +24,9 @@ use crate::{
     history::{Event, Failure, History, ProcessId, RunId},
 };
 
+/// The schedule that only the old release declares.
+pub(crate) const OLD_SCHEDULE: &str = "old";
+
 /// The version of the app's code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Release {
@@ -71,10 +74,14 @@ impl App {
         let options = SchedulerOptions {
             ttl_s: self.pace.seconds(20),
         };
-        let running = join(
-            self.work(stop.clone()),
-            self.store.run_schedules_with(options, stop),
-        );
+        // A `Worker` runs the schedules itself.
+        let scheduling = async {
+            if !self.is_inline {
+                return Ok(());
+            }
+            self.store.run_schedules_with(options, stop.clone()).await
+        };
+        let running = join(self.work(stop.clone()), scheduling);
 
         let error = match AssertUnwindSafe(running).catch_unwind().await {
             Ok((worked, scheduled)) => worked.and(scheduled).err().map(|error| error.report()),
@@ -98,10 +105,11 @@ impl App {
                 .map(drop);
         }
 
-        let mut worker = Worker::with_state(&self.store, Arc::clone(self));
-        if self.pace == Pace::Simulated {
-            // It never fires, but the worker has to store it at its start. Its runner's lock lasts too long for real time.
-            worker = worker.schedule("yearly", "@yearly", Tick);
+        // These schedules never fire, but the worker has to store them.
+        let mut worker =
+            Worker::with_state(&self.store, Arc::clone(self)).schedule("yearly", "@yearly", Tick);
+        if self.release == Release::Old {
+            worker = worker.schedule(OLD_SCHEDULE, "@yearly", Tick);
         }
 
         if self.has_consumer {
@@ -122,8 +130,11 @@ impl App {
             .options(self.options.clone())
             .task(async |chore, job: JobContext<Arc<Self>>| job.state().do_chore(chore, &job).await)
             .task(async |Tick, job| job.state().tick(&job).await)
-            .strict_workflow(|Strict(order), job| orders::fulfil(order, job))
-            .workflow(|Lenient(order), job| orders::fulfil(order, job))
+            .workflow(|Strict(order), job| orders::fulfil(order, job))
+            .workflow(|Lenient(order), job| {
+                job.set_strict_replay(false);
+                orders::fulfil(order, job)
+            })
             .run_until(stop.cancelled())
             .await
             .map(drop)

@@ -79,6 +79,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         claims::check_outcomes(&entries),
         workflows::check_steps(&entries),
         workflows::check_reports(&entries),
+        workflows::check_compensations(&entries),
         projection::check_effects(&entries),
         projection::check_one_replica(&entries),
         check_limits(&entries),
@@ -93,7 +94,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     if history.pace == Pace::Simulated {
         results.extend([claims::check_expiries(&entries), check_stops(&entries)]);
         // In real time, a job can change between its failure and the read that describes it.
-        results.push(endings::check_hooks(&entries));
+        results.extend([endings::check_hooks(&entries), endings::check_held_keys(&entries)]);
     }
 
     let violation = |breach: Breach| Violation {
@@ -140,6 +141,11 @@ fn check_ending(entries: &[Entry]) -> Result<(), Breach> {
         match &entry.event {
             Event::Stranded(_) => Breach::at(position, "CQ-07: a job is stranded", "")?,
             Event::ScheduleStalled => Breach::at(position, "CD-02: no runner fires the schedules", "")?,
+            Event::OptionsIgnored(_) => Breach::at(position, "CQ-27: a declared option is ignored", "")?,
+            Event::OldScheduleWrong(true) => Breach::at(position, "CD-06: a dropped schedule stays", "")?,
+            Event::OldScheduleWrong(false) => {
+                Breach::at(position, "CD-06: a declared schedule has ended", "")?
+            }
             Event::Exited(Some(error)) => Breach::at(position, "CQ-09: a worker has given up", error)?,
             _ => {}
         }

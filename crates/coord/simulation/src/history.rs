@@ -93,7 +93,11 @@ pub(crate) enum Event {
     Stranded(i64),
     /// The schedule has not fired since the last fault.
     ScheduleStalled,
-    /// The job is dead at the end, with this error.
+    /// The job lacks an option that its running workers declare.
+    OptionsIgnored(i64),
+    /// The old release's schedule stays without its workers if this is true, and is otherwise missing beside one.
+    OldScheduleWrong(bool),
+    /// The job is dead at the end or at its deletion, with this error.
     Dead(i64, String),
 
     // What the store does.
@@ -141,6 +145,7 @@ impl Event {
             Self::Enqueued(job, _)
             | Self::Cancelled(job)
             | Self::Stranded(job)
+            | Self::OptionsIgnored(job)
             | Self::Dead(job, _)
             | Self::StepSaved(job, _)
             | Self::NoteSaved(job, _) => Some(*job),

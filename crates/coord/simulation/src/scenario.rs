@@ -3,13 +3,14 @@
 //! For a minute, a client enqueues jobs while workers are stopped, frozen, killed, cut off and redeployed. Then
 //! the faults end, and the workers that are left must finish all jobs.
 
+mod declarations;
 mod projection;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use esker_coord_runtime::{
-    CancellationToken, DeadPage, JobPage, Queue, QueueOptions, SettingsChange, Start, Store, Task,
-    WorkOptions,
+    CancellationToken, DeadPage, JobPage, Name, Queue, QueueOptions, SettingsChange, Start, Store, Task,
+    WorkOptions, engine,
 };
 use esker_db_api::{Instant, since_epoch};
 use fastrand::Rng;
@@ -254,18 +255,22 @@ impl Scenario<'_> {
             if let Some(tenant) = chore.tenant {
                 job = job.tenant(tenant.to_string(), tenant.into());
             }
-            match self.rng.u8(..10) {
-                0 => job = job.expires_in(self.pace.duration(10)),
-                1 => job = job.start(Start::After(self.pace.seconds(10))),
-                _ => {}
+            if chore.expires {
+                job = job.expires_in(self.pace.duration(10));
+            } else if self.rng.u8(..10) == 0 {
+                job = job.start(Start::After(self.pace.seconds(10)));
             }
         }
 
         let queue = self.queue(name);
+        let has_declared_options = name == Strict::QUEUE && self.has_declared();
         let id = self
             .cluster
             .call(async move { queue.enqueue(job).await.unwrap() });
         self.history.record(CLIENT, Event::Enqueued(id, work));
+        if has_declared_options {
+            self.inspect_options(id);
+        }
         match self.rng.u8(..16) {
             0 => self.plan(10_000, Action::Cancel(name, id)),
             1..=8 if name != Chore::QUEUE => self.plan(20_000, Action::Signal(name, id)),
@@ -289,6 +294,7 @@ impl Scenario<'_> {
                 ending: rng.choice(endings).unwrap(),
                 serial: rng.choice([None, None, Some(1), Some(1), Some(2)]).unwrap(),
                 tenant: rng.choice([None, None, Some(1), Some(2)]).unwrap(),
+                expires: rng.u8(..10) == 0,
             });
         }
 
@@ -400,11 +406,34 @@ impl Scenario<'_> {
         self.cluster
             .call(async move { client.unschedule("tick").await.unwrap() });
 
-        if !self.wait_until(deadline, |scenario| scenario.live_jobs().is_empty()) {
+        if !self.wait_until(deadline, |scenario| {
+            scenario.free_keys();
+            scenario.live_jobs().is_empty()
+        }) {
             for job in self.live_jobs() {
                 self.history.record(CLIENT, Event::Stranded(job));
             }
         }
+        // The entry of a killed worker lasts too long for real time.
+        if self.pace == Pace::Simulated {
+            self.settle_old_schedule();
+        }
+    }
+
+    /// Deletes the dead jobs that block serial keys.
+    fn free_keys(&mut self) {
+        let client = self.client.clone();
+        let history = self.history.clone();
+        self.cluster.call(async move {
+            let engine = engine(&client);
+            for blocked in engine.blocked_keys().await.unwrap() {
+                history.record(CLIENT, Event::Dead(blocked.job, String::new()));
+                engine
+                    .delete_dead(Name::new(&blocked.queue).unwrap(), blocked.job)
+                    .await
+                    .unwrap();
+            }
+        });
     }
 
     fn shut_down(&mut self) {
@@ -437,9 +466,14 @@ impl Scenario<'_> {
     }
 
     fn next_tick(&mut self) -> i64 {
+        self.next_boundary("tick").unwrap()
+    }
+
+    fn next_boundary(&mut self, name: &str) -> Option<i64> {
         let client = self.client.clone();
         let inspection = self.cluster.call(async move { client.inspect().await.unwrap() });
-        inspection.schedules[0].next
+        let schedule = inspection.schedules.iter().find(|schedule| schedule.name == name);
+        schedule.map(|schedule| schedule.next)
     }
 
     fn live_jobs(&mut self) -> Vec<i64> {

@@ -17,6 +17,7 @@
 mod claim_cost;
 pub(crate) mod claims;
 pub(crate) mod dead;
+pub(crate) mod ended;
 mod engine;
 pub(crate) mod exchange;
 pub(crate) mod idempotency;
@@ -56,6 +57,7 @@ const REMEMBER_CANCELLED: &str = "INSERT OR REPLACE INTO esker_cancelled_claims 
      SELECT id, token, claim_expires_at FROM esker_jobs WHERE id = ?1";
 const FORGET_CANCELLED: &str = "DELETE FROM esker_cancelled_claims WHERE expires_at < ?1";
 const WAS_CANCELLED: &str = "SELECT 1 FROM esker_cancelled_claims WHERE job_id = ?1 AND token = ?2";
+const NOTE_CANCELLED: &str = "INSERT OR REPLACE INTO esker_removed_jobs VALUES (?1, true)";
 /// Ends a claim, and makes its job pending.
 ///
 /// The column `sleeps_on` lists the steps for which a suspended job waits. It doubles as a flag: any value but null
@@ -101,6 +103,11 @@ pub(crate) fn enqueue(
     let ids = insert(tx.connection(), queue, jobs, now)?;
     tx.wake(&channels::queue(queue));
     Ok(ids)
+}
+
+/// Returns `true` if the job has a step of its own, such as its result.
+pub(crate) fn has_begun(conn: &Connection, id: i64) -> rusqlite::Result<bool> {
+    conn.prepare_cached(HAS_BEGUN)?.query_one([id], |row| row.get(0))
 }
 
 /// Deletes the jobs of valid claims. Returns for each claim whether its job was deleted (CQ-03).
@@ -149,7 +156,7 @@ pub(crate) fn delete_claimed(
     let mut acked = Vec::with_capacity(claims.len());
     for claim in claims {
         let values = params![claim.id, id, claim.token, claim.worker.as_str(), now];
-        if settings.keep_done_s.is_some() {
+        if settings.keep_done_s.is_some() || steps && has_begun(conn, claim.id)? {
             conn.prepare_cached(KEEP_DONE)?.execute(values)?;
         }
         let deleted = ack.execute(values)? > 0 || idempotency::ack(conn, values)?;
@@ -299,6 +306,7 @@ pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) ->
     }
     if claimed.is_some() {
         conn.prepare_cached(MARK_CANCELLED)?.execute([id])?;
+        conn.prepare_cached(NOTE_CANCELLED)?.execute([id])?;
         delete(conn, queue_id, id, "cancelled", now)?;
         wake_next_of_key(tx, queue)?;
     }

@@ -25,7 +25,8 @@ pub(crate) const UPSERT: &str = "INSERT INTO esker_schedules (name, spec, next_a
      spec = excluded.spec, queue = excluded.queue, priority = excluded.priority, expires_s = excluded.expires_s, \
      max_attempts = excluded.max_attempts, visibility_timeout_s = excluded.visibility_timeout_s, \
      backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, \
-     payload = excluded.payload, keys = excluded.keys, options = excluded.options RETURNING next_at";
+     payload = excluded.payload, keys = excluded.keys, options = excluded.options \
+     WHERE ?14 OR queue = excluded.queue RETURNING next_at";
 pub(crate) const REMOVE: &str = "DELETE FROM esker_schedules WHERE name = ?1";
 /// The schedules that are due at the time `?1`. `longest_due` and `read` refer to these columns by position, from 0.
 pub(crate) const DUE: &str = "SELECT id, next_at, name, spec, queue, priority, expires_s, max_attempts, \
@@ -39,7 +40,11 @@ const SET_OPTIONS: &str = "UPDATE esker_schedules SET options = ?2 WHERE name = 
 const PAUSE: &str = "UPDATE esker_schedules SET paused = ?2, next_at = ?3 WHERE name = ?1";
 
 /// Adds or changes a schedule, and returns its next boundary.
-pub(crate) fn schedule(tx: &mut Savepoint<'_>, schedule: &CheckedSchedule, now: i64) -> Result<i64, Error> {
+pub(crate) fn schedule(
+    tx: &mut Savepoint<'_>,
+    schedule: &CheckedSchedule,
+    now: i64,
+) -> Result<Option<i64>, Error> {
     let CheckedSchedule {
         name,
         spec,
@@ -61,10 +66,11 @@ pub(crate) fn schedule(tx: &mut Savepoint<'_>, schedule: &CheckedSchedule, now: 
         job.payload.as_bytes(),
         job.keys.to_json(),
         schedule.options.to_json(&job.extras),
+        schedule.may_change_queue,
     ];
 
     let mut upsert = tx.connection().prepare_cached(UPSERT)?;
-    let next = upsert.query_one(values, |row| row.get(0))?;
+    let next = upsert.query_one(values, |row| row.get(0)).optional()?;
     drop(upsert);
 
     tx.wake(&channels::schedules());
@@ -82,13 +88,18 @@ pub(crate) fn unschedule(tx: &mut Savepoint<'_>, name: &Name) -> Result<bool, Er
 
 /// Records that an app's code no longer declares a schedule (CD-06). Several apps may declare the same one. If this
 /// app was the last, removes the schedule and returns `true`.
-pub(crate) fn retract(tx: &mut Savepoint<'_>, name: &Name, app: &str) -> Result<bool, Error> {
+pub(crate) fn retract(
+    tx: &mut Savepoint<'_>,
+    name: &Name,
+    app: &str,
+    declaration: Option<i64>,
+) -> Result<bool, Error> {
     let conn = tx.connection();
     let options: Option<String> = conn
         .query_one(OPTIONS, [name.as_str()], |row| row.get(0))
         .optional()?;
     let (mut options, extras) = ScheduleOptions::from_json(options.as_deref()).unwrap_or_default();
-    if !options.declared_by.remove(app) {
+    if !options.retract(app, declaration) {
         return Ok(false);
     }
 
@@ -218,6 +229,7 @@ fn read(
         keys,
         trace_context: None,
         extras,
+        explicit: options.explicit,
     };
     Ok(CheckedSchedule {
         name: Name::trusted(row.get::<_, String>(2)?),
@@ -225,5 +237,6 @@ fn read(
         queue: Name::trusted(row.get::<_, String>(4)?),
         job,
         options,
+        may_change_queue: true,
     })
 }

@@ -56,6 +56,7 @@ pub const SCHEMA: Schema = Schema {
         since: 14,
         live: include_str!("schema/live_workers.sql"),
     }),
+    upgrade_report: Some(include_str!("schema/upgrade_report.sql")),
 };
 
 /// Opens a database in memory with these tables, and with those that `esker_db_sqlite` keeps for itself.

@@ -439,3 +439,38 @@ pub async fn ci_23_failing_consumers_come_first_and_then_the_oldest_events(world
         assert_eq!(streams, order[..limit as usize]);
     }
 }
+
+pub async fn cs_07_a_subscription_cannot_begin_beyond_the_newest_event(world: World) {
+    publish(&world, "s", 1).await;
+    let refused = world.stream("s").subscribe_after(2).await.map(drop);
+    assert!(matches!(
+        refused,
+        Err(Error::OffsetBeyondNewest { newest: 1, .. })
+    ));
+    assert_eq!(statuses(&world, ConsumerQuery::Slowest, 9).await, []);
+    world.stream("s").subscribe_after(1).await.unwrap();
+}
+
+pub async fn cs_27_a_workers_consumer_stops_at_deleted_events_until_they_are_skipped(world: World) {
+    let orders = world.stream("s");
+    publish(&world, "s", 4).await;
+    // A new consumer begins at the oldest event that remains.
+    orders.trim_to(2).await.unwrap();
+    fail_at(&world, "s", 0).await;
+    assert_eq!(orders.get_offset("c").await.unwrap(), 4);
+
+    publish(&world, "s", 6).await;
+    orders.trim_to(7).await.unwrap();
+    fail_at(&world, "s", 0).await;
+    assert_eq!(orders.get_offset("c").await.unwrap(), 4);
+    let failure = statuses(&world, ConsumerQuery::Slowest, 1)
+        .await
+        .remove(0)
+        .failure
+        .unwrap();
+    assert!(failure.error.contains("3 up to offset 7"), "{failure:?}");
+
+    assert!(!orders.skip("c", 6).await.unwrap() && orders.skip("c", 7).await.unwrap());
+    fail_at(&world, "s", 9).await;
+    assert_eq!(orders.get_offset("c").await.unwrap(), 8);
+}

@@ -72,6 +72,7 @@ pub mod model;
 pub mod naming;
 pub mod operating;
 pub mod ordering;
+pub mod outcomes;
 pub mod queues;
 pub mod recovering;
 pub mod repairing;
@@ -80,6 +81,7 @@ pub mod schedules;
 pub mod settings;
 mod shortcuts;
 pub mod slices;
+pub mod step_safety;
 pub mod steps;
 pub mod streams;
 pub mod subscribing;
@@ -201,6 +203,8 @@ macro_rules! all_rules {
                 cs_09_a_move_waits_for_transactions_of_the_consumer,
             ],
             consumers: [
+                cs_07_a_subscription_cannot_begin_beyond_the_newest_event,
+                cs_27_a_workers_consumer_stops_at_deleted_events_until_they_are_skipped,
                 cs_12_an_offset_advances_only_from_the_stored_one,
                 cs_12_a_late_batch_does_not_undo_a_seek,
                 cs_12_one_of_many_transactions_with_one_batch_commits,
@@ -476,9 +480,30 @@ macro_rules! all_rules {
                 ci_04_a_search_finds_live_dead_and_done_jobs,
             ],
             declaring: [
-                cd_06_an_app_removes_what_it_no_longer_declares_only_on_request,
-                cd_06_the_entries_of_operators_and_unnamed_apps_stay,
+                cd_06_a_dropped_schedule_ends_by_itself_and_a_setting_on_request,
+                cd_06_a_schedule_stays_while_a_live_worker_declares_it,
+                cd_06_the_entries_of_operators_and_other_apps_stay,
                 cd_06_a_shared_entry_goes_with_its_last_app,
+                work_32_an_operators_limit_lasts_until_the_code_declares_another,
+                cd_07_a_worker_without_schedules_fires_those_of_the_store,
+                cd_09_a_task_cannot_take_the_schedule_of_another,
+                cq_27_a_tasks_options_hold_whoever_enqueues,
+                cq_27_each_omitted_option_comes_from_the_latest_declaration,
+            ],
+            outcomes: [
+                cj_63_a_result_is_kept_for_a_day_and_a_job_without_one_not_at_all,
+                cj_63_a_result_that_cannot_be_kept_fails_only_the_question,
+                cj_63_a_job_that_is_gone_without_success_never_counts_as_done,
+                cj_64_a_failed_job_holds_its_serial_key_until_it_is_redriven_or_deleted,
+                cj_64_no_other_dead_job_holds_anything,
+            ],
+            step_safety: [
+                cp_18_a_renamed_step_does_not_pay_again_unless_strict_replay_is_off,
+                work_13_a_plain_handler_that_catches_a_steps_error_takes_the_same_branch_again,
+                cp_05_a_join_fails_if_a_child_is_dead_unless_that_is_allowed,
+                cp_12_cancelling_a_parent_cancels_its_children_unless_they_are_kept,
+                cp_23_a_refunded_order_stays_dead_unless_it_is_forced_or_starts_over,
+                cp_24_a_job_does_not_lose_its_lock_between_two_steps_unnoticed,
             ],
             operating: [
                 ci_12_a_worker_is_listed_while_it_runs,

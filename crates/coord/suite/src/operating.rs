@@ -1,8 +1,8 @@
 //! CI-12 and CJ-26: what operators see of workers, and of the progress of jobs.
 
 use esker_coord_runtime::{
-    Attempt, CancellationToken, Payload, SettingsChange, WORKER_TTL_S, WorkOptions, is_unserved,
-    live_workers, store_result,
+    Attempt, CancellationToken, Payload, Remote, SettingsChange, WORKER_TTL_S, WorkOptions, is_unserved,
+    live_workers,
 };
 
 use crate::{
@@ -87,7 +87,10 @@ pub async fn cj_26_the_latest_report_stays_with_its_job(world: World) {
         assert_eq!(progress(id).await.unwrap(), "[2]");
 
         assert!(jobs.redrive(id).await.unwrap());
-        let handler = async |job: &Attempt| store_result(job, Ok(Payload::new("4").decode()?)).await;
+        let handler = async |job: &Attempt| {
+            Remote::set_result(job, Ok(Payload::new("4").decode()?));
+            Ok(())
+        };
         assert_eq!(jobs.work_ready(handler).await.unwrap().acked, 1);
         assert_eq!(progress(id).await.unwrap(), "[2]");
         let history = jobs.history(id).await.unwrap();

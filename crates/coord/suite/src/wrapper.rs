@@ -3,14 +3,14 @@
 use std::{any::Any, ops::RangeInclusive, time::Duration};
 
 use esker_coord_runtime::{
-    Activity, ActivityByQueue, AdminEngine, BoxFuture, BulkAction, Channel, CheckedJob, CheckedSchedule,
-    Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus, Controls, Crash, DeadPage,
-    DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange, ExchangeReply, Firing,
-    ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job, JobCount, JobDetails, JobExtras,
-    JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName, LockAttempt, LockEngine, LockReply, LockRequest,
-    Name, NewEvent, NextTime, Owners, Payload, QueueEngine, QueuePoll, QueueSettings, ReadFrom, Result,
-    SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts, SliceEngine, Step, StepCall, StepReply,
-    StepReset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection, Tables,
+    Absence, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel, CheckedJob,
+    CheckedSchedule, Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus, Controls,
+    Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange,
+    ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job, JobCount,
+    JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName, LockAttempt, LockEngine,
+    LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine, QueuePoll, QueueSettings,
+    ReadFrom, Result, SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts, SliceEngine, Step, StepCall,
+    StepReply, StepReset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection, Tables,
     TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine,
 };
 
@@ -101,6 +101,8 @@ calls! {
         set_attempts(queue: Name, claim: Claim, attempts: i64) -> Reply<'_, ()>;
         add_options(queue: Name, claim: Claim, options: JobExtras) -> Reply<'_, ()>;
         was_cancelled(claim: Claim) -> Reply<'_, bool>;
+        absence(id: i64) -> Reply<'_, Absence>;
+        blocked_keys() -> Reply<'_, Vec<BlockedKeys>>;
         report_result(queue: Name, claim: Claim, result: String) -> Reply<'_, ()>;
         cut_leases(queue: Name) -> Reply<'_, ()>;
         run_now(queue: Name, id: i64) -> Reply<'_, bool>;
@@ -119,8 +121,8 @@ calls! {
         unschedule(name: Name) -> Reply<'_, bool>;
         fire_schedules(lock: Name, fence: i64) -> Reply<'_, Firing>;
         pause_schedule(name: Name, paused: bool) -> Reply<'_, bool>;
-        schedule(schedule: CheckedSchedule) -> Reply<'_, i64>;
-        retract_schedule(name: Name, app: String) -> Reply<'_, bool>;
+        schedule(schedule: CheckedSchedule) -> Reply<'_, Option<i64>>;
+        retract_schedule(name: Name, app: String, declaration: Option<i64>) -> Reply<'_, bool>;
         rewind_schedules() -> Reply<'_, ()>;
     }
     WorkerEngine {

@@ -21,6 +21,7 @@
 //!     indexes: &[],
 //!     unrecorded: None,
 //!     workers: None,
+//!     upgrade_report: None,
 //! };
 //! let database = Database::open("postgres://app@localhost/app", Options::default(), &[notes]).await?;
 //! let mut transaction = database.begin().await?;

@@ -8,10 +8,12 @@
 //! in which another server became the primary.
 
 use std::{
+    future::poll_fn,
     ops::{Deref, DerefMut},
     sync::Arc,
     time::{Duration, Instant},
 };
+use tokio_postgres::AsyncMessage;
 
 use deadpool::managed::{self, Metrics, PoolError, RecycleError, RecycleResult};
 use deadpool_postgres::ClientWrapper;
@@ -23,6 +25,7 @@ use crate::{
     liveness::{Checkout, Liveness},
     silence::{AppliedLimits, SilenceLimits},
     switch_over::SwitchOver,
+    target::Link,
     target::Target,
     timeouts::{self, SettingScope},
 };
@@ -169,6 +172,23 @@ impl Manager {
     }
 }
 
+/// Polls a connection until it ends.
+///
+/// If a commit's wait for a standby is cancelled, the server only warns, and then reports success. Closing the connection in
+/// between gives the commit an unknown outcome (DB-27).
+async fn drive(mut connection: Link) {
+    while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
+        match message {
+            // Unlike the text, the name of the server's function does not depend on its language.
+            Ok(AsyncMessage::Notice(notice)) if notice.routine() == Some("SyncRepWaitForLSN") => {
+                return tracing::warn!(%notice, "a commit may be missing on the standby");
+            }
+            Ok(_) => {}
+            Err(error) => return tracing::debug!(%error, "a connection to Postgres has ended"),
+        }
+    }
+}
+
 impl managed::Manager for Manager {
     type Type = Connection;
     type Error = Error;
@@ -177,11 +197,7 @@ impl managed::Manager for Manager {
         let began = Instant::now();
         let generation = self.switch_over.generation();
         let (client, connection) = Box::pin(self.target.connect()).await?;
-        let driving = tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "a connection to Postgres has ended");
-            }
-        });
+        let driving = tokio::spawn(drive(connection));
         let client = ClientWrapper::new(client, driving);
 
         if let Some(mark) = &self.mark {

@@ -55,6 +55,8 @@ pub struct Schema {
     pub unrecorded: Option<&'static str>,
     /// The registry of the component's workers.
     pub workers: Option<WorkerRegistry>,
+    /// A query that runs after an upgrade. Each row of text is logged as a warning (DB-70).
+    pub upgrade_report: Option<&'static str>,
 }
 
 impl Schema {
@@ -400,6 +402,15 @@ impl Migration<'_> {
         }
         for (schema, from) in outdated {
             self.upgrade(schema, from).await?;
+            if let Some(report) = schema.upgrade_report.filter(|_| from > 0) {
+                for row in self
+                    .client
+                    .query_typed(&self.connections.sql(report), &[])
+                    .await?
+                {
+                    tracing::warn!("{}", row.get::<_, &str>(0));
+                }
+            }
         }
         Ok(())
     }

@@ -8,11 +8,14 @@
 #[path = "target_parsing.rs"]
 mod parsing;
 
-use std::{error::Error as _, future::poll_fn, io, sync::Arc, time::Duration};
+use std::{error::Error as _, future::poll_fn, io, net::IpAddr, sync::Arc, time::Duration};
 
-use tokio::time::timeout;
+use tokio::{net::lookup_host, time::timeout};
 use tokio_postgres::{
-    Client, Config, Connection, Socket, config::SslMode, error::SqlState, tls::MakeTlsConnect,
+    Client, Config, Connection, Socket,
+    config::{Host, SslMode},
+    error::SqlState,
+    tls::MakeTlsConnect,
 };
 
 use crate::{
@@ -23,10 +26,8 @@ use crate::{
 };
 
 /// A client, and its connection, which a task must poll.
-pub(crate) type Connected = (
-    Client,
-    Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Stream>,
-);
+pub(crate) type Connected = (Client, Link);
+pub(crate) type Link = Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Stream>;
 
 /// Asks whether the server is a standby, and whether the session is read-only.
 const ROLE_QUERY: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean";
@@ -134,7 +135,7 @@ impl Target {
             let attempt = if self.limits_login {
                 server.connect_in_time(&self.tls, role).await
             } else {
-                Some(server.connect(&self.tls, role).await)
+                Some(server.connect(None, &self.tls, role).await)
             };
             let reason = match attempt {
                 Some(Ok(Some(connected))) => return Ok(connected),
@@ -211,9 +212,11 @@ impl Server {
         tls: &Connector,
         role: Role,
     ) -> Option<Result<Option<Connected>, tokio_postgres::Error>> {
-        let attempt = timeout(self.time_limit(), Box::pin(self.connect(tls, role)))
-            .await
-            .ok();
+        let addresses = timeout(self.time_limit(), self.addresses()).await;
+        let attempt = match addresses {
+            Ok(addresses) => self.try_addresses(&addresses, tls, role).await,
+            Err(_) => None,
+        };
 
         let was_silent = match &attempt {
             Some(answer) => answer.as_ref().is_err_and(is_unreachable),
@@ -223,9 +226,50 @@ impl Server {
         attempt
     }
 
+    /// The addresses of the host's name. `None` leaves the choice, or the error, to the driver.
+    async fn addresses(&self) -> Vec<Option<IpAddr>> {
+        if let ([Host::Tcp(name)], []) = (self.config.get_hosts(), self.config.get_hostaddrs())
+            && let Ok(found) = lookup_host((name.as_str(), 0)).await
+        {
+            return found.map(|address| Some(address.ip())).collect();
+        }
+        vec![None]
+    }
+
+    /// Gives each address the whole `connect_timeout`, as libpq does, until a server answers (DB-43).
+    async fn try_addresses(
+        &self,
+        addresses: &[Option<IpAddr>],
+        tls: &Connector,
+        role: Role,
+    ) -> Option<Result<Option<Connected>, tokio_postgres::Error>> {
+        let mut attempt = None;
+        for address in addresses {
+            attempt = timeout(self.time_limit(), Box::pin(self.connect(*address, tls, role)))
+                .await
+                .ok();
+            let has_answered = |answer: &Result<_, tokio_postgres::Error>| match answer {
+                Ok(connected) => Option::is_some(connected),
+                Err(error) => error.code().is_some() || crate::tls::cause(error).is_some(),
+            };
+            if attempt.as_ref().is_some_and(has_answered) {
+                break;
+            }
+        }
+        attempt
+    }
+
     /// Connects. `None` if the server does not have this role.
-    async fn connect(&self, tls: &Connector, role: Role) -> Result<Option<Connected>, tokio_postgres::Error> {
-        let config = self.current_config();
+    async fn connect(
+        &self,
+        address: Option<IpAddr>,
+        tls: &Connector,
+        role: Role,
+    ) -> Result<Option<Connected>, tokio_postgres::Error> {
+        let mut config = self.current_config();
+        if let Some(address) = address {
+            config.hostaddr(address);
+        }
         let attempt = async |mode| config.clone().ssl_mode(mode).connect(tls.maker()).await;
         // Either the handshake failed, or `pg_hba.conf` wants the other mode.
         let is_about_tls = |error: &tokio_postgres::Error| {
@@ -280,5 +324,26 @@ impl Role {
             Self::Primary => "the primary",
             Self::Standby => "a standby",
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn db_43_a_silent_address_leaves_the_next_one_its_own_timeout() {
+        let silent = TcpListener::bind("127.0.0.2:0").await.unwrap();
+        let port = silent.local_addr().unwrap().port();
+        let next = TcpListener::bind(("127.0.0.3", port)).await.unwrap();
+        let url = format!("postgres://app@db:{port}/app?connect_timeout=100ms");
+        let target = Target::parse(&url, &mut crate::Options::default(), &|_| None).unwrap();
+
+        let addresses = [&silent, &next].map(|listener| Some(listener.local_addr().unwrap().ip()));
+        let attempt = target.servers[0].try_addresses(&addresses, &target.tls, Role::Any);
+        assert!(attempt.await.is_none());
+        assert!(next.into_std().unwrap().accept().is_ok());
     }
 }

@@ -46,6 +46,8 @@ pub struct Schema {
     pub upgrades: &'static [&'static str],
     /// The registry of the component's workers.
     pub workers: Option<WorkerRegistry>,
+    /// A query that runs after an upgrade. Each row of text is logged as a warning (DB-70).
+    pub upgrade_report: Option<&'static str>,
 }
 
 impl Schema {
@@ -58,6 +60,7 @@ impl Schema {
             optional_triggers: "",
             upgrades: &[],
             workers: None,
+            upgrade_report: None,
         }
     }
 
@@ -334,6 +337,12 @@ fn upgrade(tx: &Transaction<'_>, schema: &Schema, from: i64) -> Result<(), Error
                 },
                 other => other,
             })?;
+    }
+
+    if let Some(report) = schema.upgrade_report.filter(|_| from > 0) {
+        for line in tx.prepare(report)?.query_map([], |row| row.get::<_, String>(0))? {
+            tracing::warn!("{}", line?);
+        }
     }
 
     let to = schema.version();

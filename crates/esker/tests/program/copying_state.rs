@@ -6,7 +6,7 @@ use esker_coord::{
     Attempt, JobError, JobPage, NewJob, Phase, QueueOptions, Repeat, SettingsChange, Store,
     sqlite::rusqlite::Connection,
 };
-use esker_coord_runtime::{Declarations, QueueDeclaration};
+use esker_coord_runtime::{AppCode, Declarations, JobOptions};
 use esker_nostr::{Event, EventFields as _, Keys};
 use esker_testing::postgres::{Database, Server};
 use serde_json::{Value, json};
@@ -287,9 +287,18 @@ async fn fill(store: &Store) {
         .unwrap();
     let running = tenants.claim_one("w").await.unwrap().unwrap();
     running.report("half\0way").await.unwrap();
-    let declared = QueueDeclaration::new(tenants, SettingsChange::new().keep_dead(Duration::from_mins(150)));
-    let of_shop = Declarations::read(store, Some("shop")).await.unwrap();
-    of_shop.declare(&declared).await.unwrap();
+    let mut code = AppCode::default();
+    let options = JobOptions {
+        priority: Some(4),
+        ..JobOptions::default()
+    };
+    code.add_queue(
+        tenants,
+        SettingsChange::new().keep_dead(Duration::from_mins(150)),
+        options,
+    )
+    .unwrap();
+    Declarations::store(store, Some("shop"), code).await.unwrap();
     store.outbox("posts").unwrap().queue().enqueue("x").await.unwrap();
     let orders = store.stream("orders").unwrap();
     orders

@@ -337,3 +337,15 @@ fn while_a_call_for_a_lock_waits(
         running
     })
 }
+
+#[test]
+fn work_46_the_command_and_its_children_end_if_lock_run_is_killed() {
+    let folder = Folder::new();
+    // `lock run` forwards the hangup once it has started everything.
+    let script = "trap '' HUP; sleep 600 & trap 'kill -KILL $PPID' HUP; kill -HUP $PPID; wait; wait";
+    // This returns once no process has the output open.
+    assert_eq!(
+        folder.run(&["lock", "run", "l", "--", "sh", "-c", script]).code,
+        None
+    );
+}

@@ -34,6 +34,7 @@ pub const SCHEMA: Schema = Schema {
     indexes: &[],
     unrecorded: None,
     workers: None,
+    upgrade_report: None,
 };
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::{
     fs, io,
     os::unix::process::ExitStatusExt as _,
     path::Path,
-    process::{self, ExitStatus},
+    process::{self, ExitStatus, Stdio},
     time::Duration,
 };
 
@@ -64,6 +64,24 @@ impl ProcessTree {
             Self::Members(Mutex::new(vec![root]))
         };
         Ok((child, tree))
+    }
+
+    /// Starts a shell that kills the tree when its input ends, which happens when this process dies. Dropping it kills the shell first.
+    /// Of a tree in this process's group, it finds the root and its children.
+    pub(crate) fn watchdog(&self) -> io::Result<Option<Child>> {
+        let kill = match self {
+            Self::Group(leader) => format!("kill -s KILL -- -{}", leader.as_raw_nonzero()),
+            Self::Members(members) => format!(
+                "kill -s KILL $(pgrep -P {0}) {0}",
+                members.lock()[0].as_raw_nonzero()
+            ),
+        };
+        let mut command = shell(&format!("read -r line; {kill}"));
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        command.process_group(0).kill_on_drop(true).spawn().map(Some)
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

@@ -36,6 +36,12 @@ pub fn exit_code(status: ExitStatus) -> Option<i32> {
 pub(crate) struct ProcessTree(Mutex<Option<Job>>);
 
 impl ProcessTree {
+    /// The job object ends with this process, so it needs no watchdog.
+    #[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "as on Unix")]
+    pub(crate) fn watchdog(&self) -> io::Result<Option<Child>> {
+        Ok(None)
+    }
+
     /// Starts a program in a new job object. With `own_group`, the console's Ctrl-C does not reach the program.
     pub(crate) fn spawn(command: &mut Command, own_group: bool) -> io::Result<(Child, Self)> {
         if own_group {

@@ -9,7 +9,7 @@ from . import _program, _worker
 from ._errors import Error
 
 USAGE = """usage: python -m esker worker MODULE[:APP] [--processes N] [--grace DURATION] [--metrics ADDRESS]
-           [--queue NAME]... [--exclude-queue NAME]... [--run-schedules]
+           [--queue NAME]... [--exclude-queue NAME]...
        python -m esker remove-undeclared MODULE[:APP]
 
 `worker` runs the tasks of an app. `remove-undeclared` removes the schedules and settings that they no longer have.

@@ -29,7 +29,7 @@ H = TypeVar("H", bound=Callable[[Failure], object])
 F = TypeVar("F", bound=Callable[[], object])
 
 OUTBOX_PREFIX = "__alkstore_outbox:"
-OUTBOX_OPTIONS: TaskOptions = {"max_attempts": 5, "visibility_timeout_s": 60}
+WORKFLOW_OPTIONS: TaskOptions = {"attempts_per_step": True}
 
 _apps: "weakref.WeakSet[App]" = weakref.WeakSet()
 
@@ -90,20 +90,29 @@ class App(_StreamCalls):
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> Callable[[Callable[P, R]], Task[P, R]]: ...
     def task(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
-        """A decorator that makes a function a task."""
-        return self._register(function, options, is_workflow=False)
+        """A decorator that makes a function a task. Its options apply to each job whose enqueuer omits them."""
+        refuse_constant_key(options, "pass the key to `using` for each job")
+
+        def register(function: Callable[P, R]) -> Task[P, R]:
+            task = Task(self, function, options)
+            if self._tasks.setdefault(task.name, task) is not task:
+                raise ValueError(f"two tasks have the name {task.name!r}; give one of them another with `name=`")
+            return task
+
+        return register(function) if function else register
 
     @overload
     def workflow(self, function: Callable[P, R], /) -> Task[P, R]: ...
     @overload
     def workflow(self, /, **options: Unpack[TaskOptions]) -> Callable[[Callable[P, R]], Task[P, R]]: ...
     def workflow(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
-        """Like `task`, but each step is retried on its own attempts, and only its last error reaches the function.
+        """A task with steps. Each is retried on its own attempts, and only its last error reaches the function.
 
         That error is a `StepError`. It is saved, so each replay takes the same branch. Suspending the job runs no
-        `except Exception`, and releases its locks. It does run `finally`, up to the first call to Esker.
+        `except Exception`. It does run `finally`, up to the first call to Esker.
         """
-        return self._register(function, options, is_workflow=True)
+        register = self.task(**WORKFLOW_OPTIONS | options)
+        return register(function) if function else register
 
     def outbox(self, name: str, /, **options: Unpack[TaskOptions]) -> Callable[[Callable[P, R]], Task[P, R]]:
         """Like `task`, for the deliveries of an outbox, which Rust and SQL can enqueue too.
@@ -112,7 +121,7 @@ class App(_StreamCalls):
         """
         if not isinstance(name, str):
             raise TypeError('an outbox needs a name, as in `@app.outbox("webhooks")`')
-        return self.task(**OUTBOX_OPTIONS | options | {"name": OUTBOX_PREFIX + name})
+        return self.task(**options | {"name": OUTBOX_PREFIX + name})
 
     def consumer(self, stream: str, name: str, **options: Unpack[ConsumerOptions]) -> Callable[[C], C]:
         """A decorator for a function that gets the events of a stream as a `Batch`, in order, and saves each batch.
@@ -209,17 +218,6 @@ class App(_StreamCalls):
         await asyncio.to_thread(self._before_write)
         async with _locks.ahold(self._channel(), self._write_lock, name, ttl, timeout) as lock:
             yield lock
-
-    def _register(self, function: Callable[..., Any] | None, options: TaskOptions, *, is_workflow: bool) -> Any:
-        refuse_constant_key(options, "pass the key to `using` for each job")
-
-        def register(function: Callable[P, R]) -> Task[P, R]:
-            task = Task(self, function, options, is_workflow=is_workflow)
-            if self._tasks.setdefault(task.name, task) is not task:
-                raise ValueError(f"two tasks have the name {task.name!r}; give one of them another with `name=`")
-            return task
-
-        return register(function) if function else register
 
     def _declaration(self) -> Body:
         return {"app": self._name, "queues": [task._spec() for task in self._tasks.values()]}

@@ -33,7 +33,6 @@ class Branches:
         self._awake_since: tuple[int, float] | None = None
         """The number of answers when the handler was first seen at plain work, and the time."""
         self.answers: set[asyncio.Future[Message]] = set()
-        self.may_suspend = run.is_workflow
         self.is_closing = False
         self.last_step_error = -1
         """The number of the last answer that was a `StepError`."""
@@ -59,8 +58,6 @@ class Branches:
 
     def keeps_awake(self) -> bool:
         """Whether suspending the job now would cut work off. If so, this arranges for another `idle`."""
-        if not self.may_suspend:
-            return False
         if self._timer:
             self._timer.cancel()
         run = self._run
@@ -107,5 +104,4 @@ class Branches:
 
     def _has_plain_work(self, root: asyncio.Task[Any]) -> bool:
         leaves = {future for future, is_leaf in _awaiting.reachable(root, self._tasks) if is_leaf}
-        # A task that still awaits all its calls is suspended in spite of other work (WORK-03).
-        return not leaves <= self.answers and (self._run.is_workflow or not self.answers <= leaves)
+        return not leaves <= self.answers

@@ -18,7 +18,7 @@ from ._channel import Body, Message, Outgoing
 from ._errors import Error, Fail, Interrupted, Retry, Snooze, StepError
 from ._loop import Courier
 from ._options import Duration, StepOptions, checked, seconds, to_json
-from ._run import CANCEL, Run, current, is_permanent, log
+from ._run import CANCEL, Run, current, is_permanent, log, outer_step
 from ._tracing import traced
 
 if TYPE_CHECKING:
@@ -27,13 +27,8 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 
-WAITS = ("sleep", "wait", "receive", "join")
-
 LOST_RACE = "another call has won the race"
 NOT_A_WAIT = "each function of a synchronous `race` must only return one `sleep`, `wait`, `receive` or `join`"
-
-_outer_step: ContextVar[tuple[str, str] | None] = ContextVar("esker.step", default=None)
-"""The name of the step whose work runs, and the name under which this attempt is saved."""
 
 _is_racing: ContextVar[bool] = ContextVar("esker.racing", default=False)
 
@@ -89,9 +84,7 @@ class _Base:
         return self._run.event("cancelled")
 
     def using(self, **options: Unpack[StepOptions]) -> Self:
-        """The same job of a workflow, whose steps have these options instead of the workflow's."""
-        if not self._run.is_workflow:
-            raise Fail("only the steps of a workflow have options; use `@app.workflow`, or `workflow=True` in Django")
+        """The same job, whose steps have these options instead of the task's."""
         job = copy.copy(self)
         job._step_options = self._step_options | checked(options, StepOptions)
         return job
@@ -107,7 +100,7 @@ class _Base:
 
     def _saving(self, name: str, value: Any) -> _sql.Operation:
         self._run.refuse_if_interrupted()
-        if (outer := _outer_step.get()) and outer[0] == name:
+        if (outer := outer_step.get()) and outer[0] == name:
             name = outer[1]
         self._run.send(("save_in_sql", {}))
         return _sql.save_step(self.id, int(self._run.job["token"]), name, value, self._run.app._now)
@@ -118,7 +111,7 @@ class _Base:
         return _sql.ack(self.id, int(self._run.job["token"]), self._run.app._now)
 
     def _call(self, kind: str) -> "_Call":
-        run, outer = self._run, _outer_step.get()
+        run, outer = self._run, outer_step.get()
         self._refuse_if_forked(kind)
         if _is_racing.get():
             raise Fail(NOT_A_WAIT)
@@ -129,6 +122,7 @@ class _Base:
                 raise Fail(f"another thread calls `{kind}`; use threads inside one step, or an asynchronous task")
         if kind not in ("saved", "children"):
             run.before_write()
+        run.has_steps |= kind != "report"
         return _Call(self, next(run.numbers))
 
     def _end_call(self) -> None:
@@ -145,7 +139,7 @@ class _Base:
     def _attempt_outcome(
         self, name: str, attempt: Body, value: Any, error: Exception | None, is_alone: bool
     ) -> Outgoing | Exception:
-        """The message that ends an attempt of a workflow's step, or the error that must abort the run.
+        """The message that ends an attempt of a step, or the error that must abort the run.
 
         `is_alone` says that no other step runs.
         """
@@ -153,12 +147,10 @@ class _Base:
         run.refuse_if_interrupted()
         if error is not None and is_alone:
             run.runner.roll_back(run)
-        outcome, mistake = self._outcome(attempt["call"], name, value, None)
-        # Work whose result cannot be saved has still happened, so the handler must not take it for a failure.
-        if fatal := error if isinstance(error, Snooze) else mistake:
-            return fatal
+        if isinstance(error, Snooze):
+            return error
         if error is None:
-            return outcome
+            return self._result(attempt["call"], name, value)
         log.warning(
             "the step %r of job %s of %s has failed in attempt %s of %s",
             name,
@@ -176,17 +168,15 @@ class _Base:
         }
         return ("step_failed", failure)
 
-    def _outcome(self, call: int, name: str, value: Any, error: Exception | None) -> tuple[Outgoing, Exception | None]:
-        """The message that ends the work of a step, and the error to raise after its answer."""
+    def _result(self, call: int, name: str, value: Any) -> Outgoing | Fail:
+        """Work whose result cannot be saved has still happened, so the handler must not take that for a failure."""
         try:
-            if error is None:
-                self._run.before_write()
-                return ("save", f'{{"call":{call},"value":{to_json(value)}}}'), None
+            self._run.before_write()
+            return ("save", f'{{"call":{call},"value":{to_json(value)}}}')
         except (TypeError, ValueError, RecursionError) as cause:
-            error = Fail(f"the result of the step {name!r} is not JSON: {cause}")
+            return Fail(f"the result of the step {name!r} is not JSON: {cause}")
         except Fail as cause:
-            error = cause
-        return ("abandon", {"call": call}), error
+            return cause
 
 
 @dataclass(slots=True)
@@ -211,7 +201,7 @@ def _step_value(name: str, answer: Body) -> Any:
     if "error" in answer:
         error = answer["error"]
         raise StepError(name, error["type"], error["message"], error["stack"], error["causes"])
-    return answer["value"]
+    return answer.get("value")
 
 
 def _is_last_attempt(attempt: Body, outcome: Outgoing) -> bool:
@@ -221,14 +211,14 @@ def _is_last_attempt(attempt: Body, outcome: Outgoing) -> bool:
 
 
 async def _work(name: str, attempt: Body, work: Callable[[], Any]) -> tuple[Any, Exception | None]:
-    outer = _outer_step.set((name, attempt.get("name", name)))
+    outer = outer_step.set((name, attempt["name"]))
     try:
         value = work()
         return await value if inspect.isawaitable(value) else value, None
     except Exception as error:  # noqa: BLE001 - it is raised again in its turn
         return None, error
     finally:
-        _outer_step.reset(outer)
+        outer_step.reset(outer)
 
 
 def _spawning(name: str, task: "Task[..., Any]", arguments: Iterable[Mapping[str, Any]]) -> Body:
@@ -238,8 +228,13 @@ def _spawning(name: str, task: "Task[..., Any]", arguments: Iterable[Mapping[str
     return {"name": name, "queue": task.name, "payloads": payloads, "options": traced(task._options)}
 
 
-def _joined(answer: Body) -> Any:
-    return Joined(**answer["value"]) if "value" in answer else None
+def _joining(name: str, timeout: Duration | None, allow_dead: bool) -> Body:
+    return {"name": name, "seconds": None if timeout is None else seconds(timeout), "allow_dead": allow_dead}
+
+
+def _joined(name: str, answer: Body) -> Joined | None:
+    counts = _step_value(name, answer)
+    return None if counts is None else Joined(**counts)
 
 
 class Job(_Base):
@@ -248,30 +243,24 @@ class Job(_Base):
     def step(self, name: str, work: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Runs `work` unless an earlier run has saved its result. The result comes back as JSON has it.
 
-        In a workflow, `work` is retried, and the failure of its last attempt raises `StepError`.
+        `work` is retried, and the failure of its last attempt raises `StepError`.
         """
-        failure = None
         with self._call("step") as call:
             kind, answer = self._exchange({call: self._beginning(call, name)})
             while kind == "run":
                 value, error = None, None
-                outer = _outer_step.set((name, answer.get("name", name)))
+                outer = outer_step.set((name, answer["name"]))
                 try:
                     value = work(*args, **kwargs)
                 except Exception as raised:  # noqa: BLE001 - it is raised again in its turn
                     error = raised
                 finally:
-                    _outer_step.reset(outer)
-                if self._run.is_workflow:
-                    outcome = self._attempt_outcome(name, answer, value, error, is_alone=True)
-                    if isinstance(outcome, Exception):
-                        self._run.abort(outcome)
-                        raise Interrupted
-                else:
-                    outcome, failure = self._outcome(call, name, value, error)
+                    outer_step.reset(outer)
+                outcome = self._attempt_outcome(name, answer, value, error, is_alone=True)
+                if isinstance(outcome, Exception):
+                    self._run.abort(outcome)
+                    raise Interrupted
                 kind, answer = self._exchange({call: outcome})
-        if failure is not None:
-            raise failure
         return cast(T, _step_value(name, answer))
 
     def race(self, /, **calls: Callable[[], Any]) -> Winner:
@@ -299,27 +288,30 @@ class Job(_Base):
 
     def sleep(self, name: str, duration: Duration) -> None:
         """Goes on after so long. The job holds no worker meanwhile."""
-        return cast(None, self._wait("sleep", name, seconds(duration), lambda _: None))
+        return cast(None, self._wait("sleep", {"name": name, "seconds": seconds(duration)}, lambda _: None))
 
     def wait(self, name: str, timeout: Duration, default: Any = None) -> Any:
         """Returns the value of the signal with this name, or `default` if none comes in time."""
-        return self._wait("wait", name, seconds(timeout), lambda answer: answer.get("value", default))
+        return self._wait_for_signal("wait", name, timeout, default)
 
     def receive(self, name: str, timeout: Duration, default: Any = None) -> Any:
         """Like `wait`, but each call returns the next value that was sent."""
-        return self._wait("receive", name, seconds(timeout), lambda answer: answer.get("value", default))
+        return self._wait_for_signal("receive", name, timeout, default)
 
     def spawn(self, name: str, task: "Task[..., Any]", arguments: Iterable[Mapping[str, Any]]) -> None:
         """Enqueues a child for each mapping of arguments, once."""
         self._ask("spawn", **_spawning(name, task, arguments))
 
     @overload
-    def join(self, name: str) -> Joined: ...
+    def join(self, name: str, *, allow_dead: bool = False) -> Joined: ...
     @overload
-    def join(self, name: str, timeout: Duration) -> Joined | None: ...
-    def join(self, name: str, timeout: Duration | None = None) -> Any:
-        """Waits for the children with this name. Returns `None` at the timeout."""
-        return self._wait("join", name, None if timeout is None else seconds(timeout), _joined)
+    def join(self, name: str, timeout: Duration, *, allow_dead: bool = False) -> Joined | None: ...
+    def join(self, name: str, timeout: Duration | None = None, *, allow_dead: bool = False) -> Any:
+        """Waits for the children with this name. Returns `None` at the timeout.
+
+        Raises a `StepError` of the type `DeadChildren` if one of them is dead, unless you `allow_dead`.
+        """
+        return self._wait("join", _joining(name, timeout, allow_dead), functools.partial(_joined, name))
 
     def children(self, name: str) -> list[Child]:
         """The children as they are now, with what their tasks have returned."""
@@ -352,8 +344,11 @@ class Job(_Base):
         """Finishes the job in the connection's transaction. If that is rolled back, the job is retried."""
         _sql.run(connection, self._acknowledging(), self._run.app._schema)
 
-    def _wait(self, kind: str, name: str, timeout: float | None, read: Callable[[Body], Any]) -> Any:
-        body = {"name": name, "seconds": timeout}
+    def _wait_for_signal(self, kind: str, name: str, timeout: Duration, default: Any) -> Any:
+        body = {"name": name, "seconds": seconds(timeout)}
+        return self._wait(kind, body, lambda answer: answer.get("value", default))
+
+    def _wait(self, kind: str, body: Body, read: Callable[[Body], Any]) -> Any:
         return _Wait(kind, body, read) if _is_racing.get() else read(self._ask(kind, **body))
 
     def _ask(self, kind: str, **body: Any) -> Body:
@@ -390,18 +385,10 @@ class AsyncJob(_Base):
     @overload
     async def step(self, name: str, work: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def step(self, name: str, work: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        failure = None
         with self._call("step") as call:
             kind, answer = await self._begin(call, self._beginning(call, name))
             while kind == "run":
-                bound = functools.partial(work, *args, **kwargs)
-                if self._run.is_workflow:
-                    kind, answer = await self._attempt(name, answer, bound)
-                else:
-                    outcome, failure = self._outcome(call, name, *await _work(name, answer, bound))
-                    kind, answer = await self._exchange(call, outcome)
-        if failure is not None:
-            raise failure
+                kind, answer = await self._attempt(name, answer, functools.partial(work, *args, **kwargs))
         if "error" in answer:
             self._branches.last_step_error = self._run.seen
         return _step_value(name, answer)
@@ -440,11 +427,11 @@ class AsyncJob(_Base):
         await self._ask("spawn", **_spawning(name, task, arguments))
 
     @overload
-    async def join(self, name: str) -> Joined: ...
+    async def join(self, name: str, *, allow_dead: bool = False) -> Joined: ...
     @overload
-    async def join(self, name: str, timeout: Duration) -> Joined | None: ...
-    async def join(self, name: str, timeout: Duration | None = None) -> Any:
-        return _joined(await self._ask("join", name=name, seconds=None if timeout is None else seconds(timeout)))
+    async def join(self, name: str, timeout: Duration, *, allow_dead: bool = False) -> Joined | None: ...
+    async def join(self, name: str, timeout: Duration | None = None, *, allow_dead: bool = False) -> Any:
+        return _joined(name, await self._ask("join", **_joining(name, timeout, allow_dead)))
 
     async def children(self, name: str) -> list[Child]:
         return [Child(**child) for child in (await self._ask("children", name=name))["value"]]
@@ -471,7 +458,7 @@ class AsyncJob(_Base):
         self._courier.settle(self._run)
 
     async def _attempt(self, name: str, attempt: Body, work: Callable[[], Any]) -> Message:
-        """Runs one attempt of a workflow's step, and returns Esker's reply."""
+        """Runs one attempt of a step, and returns Esker's reply."""
         branches = self._branches
         if branches.is_closing:
             await branches.park()
@@ -511,14 +498,12 @@ class AsyncJob(_Base):
         return cancellation
 
     async def _ask(self, kind: str, **body: Any) -> Body:
-        self._branches.may_suspend |= kind in WAITS
         with self._call(kind) as call:
             return (await self._begin(call, (kind, {"call": call, **body})))[1]
 
     def _begin(self, call: int, message: Outgoing) -> Awaitable[Message]:
-        if self._branches.may_suspend:
-            self._branches.add(asyncio.current_task())
-        if self._branches.is_closing and not self._run.interruption and not _outer_step.get():
+        self._branches.add(asyncio.current_task())
+        if self._branches.is_closing and not self._run.interruption and not outer_step.get():
             return self._branches.park()
         return self._exchange(call, message)
 

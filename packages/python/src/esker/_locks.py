@@ -11,7 +11,7 @@ from typing import Any
 from ._channel import Channel, Message, Request
 from ._errors import Error, Interrupted
 from ._options import Duration, plain
-from ._run import current
+from ._run import current, outer_step
 from ._write_lock import WriteLock
 
 
@@ -94,7 +94,7 @@ def _requesting(
     request = channel.open("lock", {"name": name, "ttl": plain(ttl), "seconds": plain(timeout)}, receive)
     request.answers = answers
     run = current.get(None)
-    locks = run.locks if run and run.is_workflow else set()
+    locks = run.locks if run else set()
     locks.add(request)
     try:
         yield request
@@ -102,7 +102,7 @@ def _requesting(
         request.close()
         raise
     finally:
-        # The end of an interrupted workflow waits for the answer.
+        # The end of an interrupted run waits for the answer.
         if not (run and run.interruption and request in run.locks):
             locks.discard(request)
             request.forget()
@@ -114,10 +114,16 @@ def _holding(name: str, request: Request) -> Iterator[Lock]:
         raise TimeoutError(f"the lock {name!r} is taken")
     lock = Lock(name, request, fence)
     _enclosing.set((*(outer for outer in _enclosing.get() if outer.is_held), lock))
+    # The worker must not suspend a job under a lock (CP-24).
+    run = current.get(None) if outer_step.get() is None else None
+    if run and not run.has_ended:
+        run.send(("locked", {"name": name}))
     try:
         yield lock
     finally:
         lock._is_released = True
+        if run and not run.has_ended:
+            run.send(("unlocked", {"name": name}))
 
 
 def _fence(request: Request) -> Any:

@@ -47,7 +47,8 @@ class TaskOptions(JobOptions, total=False):
     schedule: str
     latest_only: bool
     strict_replay: bool
-    """A workflow's job becomes dead before a new step runs, if the code no longer matches its saved steps."""
+    """By default, a job becomes dead before a new step runs if the code no longer matches its saved steps. Pass
+    `False` only if all steps are safe to repeat."""
     retry_on: RetryOn
     """Only these exceptions, `Retry`, timeouts and crashes are retried. Others make the job dead."""
     pool: Literal["processes", "threads"]
@@ -78,6 +79,7 @@ TEXTS = {
 }
 FLAGS = {"attempts_per_step", "convert", "fail_on_crash", "fair", "latest_only", "strict_replay", "workflow"}
 COUNTS = {"batch_size", "concurrency", "max_attempts", "prefetch", "priority", "serial_limit", "tenant_limit"}
+KEY_OF_OPTION = {"on_repeat": "unique_key", "serial_limit": "serial_key", "idempotency_ttl_s": "idempotency_key"}
 
 # As seconds, this is in the year 5138. As milliseconds, it is in 1973.
 LATEST_UNIX_TIME = 1e11
@@ -138,6 +140,13 @@ def merged(defaults: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, A
     start = {"delay", "run_at"}
     overridden = start if start & given.keys() else set()
     return {name: value for name, value in defaults.items() if name not in overridden} | dict(given)
+
+
+def refuse_inapplicable(given: set[str], options: Mapping[str, Any]) -> None:
+    """Checks the options of one call. A task may have such options for those of its jobs that have the key."""
+    for option, key in KEY_OF_OPTION.items():
+        if option in given and key not in options:
+            raise TypeError(f"the option {option} applies only to a job with a {key}")
 
 
 def refuse_constant_key(options: Mapping[str, Any], advice: str) -> None:

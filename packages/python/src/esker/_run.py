@@ -41,6 +41,9 @@ SPREAD_TIMEOUT = 0.1
 
 current: ContextVar["Run"] = ContextVar("esker.run")
 
+outer_step: ContextVar[tuple[str, str] | None] = ContextVar("esker.step", default=None)
+"""The name of the step whose work runs, and the name under which this attempt is saved."""
+
 
 class Run:
     # Most runs never change these, so they are not set for each.
@@ -60,6 +63,8 @@ class Run:
     mismatch: BaseException | None = None
     """An error which shows that the job was enqueued by another version of the code."""
     sentry_scopes: "Scopes | None" = None
+    has_steps = False
+    """Set by the handler's first step, wait or spawn."""
     _aborted_with: Exception | None = None
 
     def __init__(self, runner: "Runner", task: "Task[..., Any]", channel: Channel, tag: str, job: Body) -> None:
@@ -67,7 +72,6 @@ class Run:
         self.runner = runner
         self.task = task
         self.retry_on = task._retry_on
-        self.is_workflow = task._is_workflow
         self.calls: dict[int, Receiver] = {}
         self.numbers = itertools.count(1)
         self.locks: set[Request] = set()
@@ -82,17 +86,12 @@ class Run:
     def send(self, *messages: Outgoing) -> None:
         self.channel.send(self.tag, *messages)
 
-    def begin_workflow(self, *, strict_replay: bool) -> None:
-        """Makes this run a workflow, for a queue whose jobs name different functions."""
-        self.is_workflow = True
-        self.send(("workflow", {"strict_replay": strict_replay}))
-
     def idle(self, awake: bool = False) -> Outgoing:
         return ("idle", f'{{"seen":{self.seen},"awake":true}}' if awake else f'{{"seen":{self.seen}}}')
 
     def blocked(self) -> Outgoing:
         """The `idle` of a synchronous call. Unless an event loop makes calls too, no other can follow it."""
-        if self.is_workflow and not self.async_job:
+        if not self.async_job:
             return ("idle", f'{{"seen":{self.seen},"blocked":true}}')
         return self.idle()
 
@@ -102,8 +101,8 @@ class Run:
             self.channel.post(self.tag, self.idle(self.async_job._branches.keeps_awake()))
 
     def refuse_if_interrupted(self) -> None:
-        """Stops the writes of a workflow or a thread. Other tasks may still write while they clean up."""
-        if self.interruption and not self.has_ended and (self.is_workflow or self.task._is_threaded):
+        """Stops the writes of a job with steps, or of a thread. Other tasks may still write while they clean up."""
+        if self.interruption and not self.has_ended and (self.has_steps or self.task._is_threaded):
             raise asyncio.CancelledError if self.async_task else Interrupted
 
     def before_write(self) -> None:
@@ -237,7 +236,7 @@ class Run:
         if task and task.get_loop() is asyncio._get_running_loop():
             task.cancel()
             # A workflow's cancellation spreads from its handler, and a second one would cut `finally` off.
-            if self.is_workflow:
+            if self.has_steps:
                 # The handler may await a branch while it cleans up.
                 task.get_loop().call_later(SPREAD_TIMEOUT, self._cancel_calls)
                 return

@@ -279,11 +279,7 @@ def _call_async(run: Run) -> Awaitable[Any]:
     return _supervised(run, run.task._handle(run.job["payload"]))
 
 
-def _supervised(run: Run, handler: Awaitable[Any]) -> Awaitable[Any]:
-    return _run_workflow(run, handler) if run.is_workflow else handler
-
-
-async def _run_workflow(run: Run, handler: Awaitable[Any]) -> Any:
+async def _supervised(run: Run, handler: Awaitable[Any]) -> Any:
     has_failed = False
     try:
         return await handler

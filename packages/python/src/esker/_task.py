@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVa
 from . import _sql
 from ._arguments import Arguments
 from ._channel import Body, payload_of
-from ._errors import Error, JobFailed
-from ._options import Duration, JobOptions, RetryOn, TaskOptions, checked, merged, plain
+from ._errors import JobFailed
+from ._options import Duration, JobOptions, RetryOn, TaskOptions, checked, merged, plain, refuse_inapplicable
 from ._run import current, refuse_if_interrupted
 from ._tracing import traced
 
@@ -34,9 +34,7 @@ KEYS = {"unique_key", "idempotency_key"}
 class Task(Generic[P, R_co]):
     """A function with a queue of the same name. A job's payload is a JSON object with its arguments by name."""
 
-    def __init__(
-        self, app: "App", function: Callable[P, R_co] | None, options: Mapping[str, Any], *, is_workflow: bool = False
-    ) -> None:
+    def __init__(self, app: "App", function: Callable[P, R_co] | None, options: Mapping[str, Any]) -> None:
         given = checked(options, TaskOptions)
         if function:
             functools.update_wrapper(self, function)
@@ -45,17 +43,14 @@ class Task(Generic[P, R_co]):
         self._converts = bool(given.pop("convert", app._convert))
         self._arguments = Arguments(function, self._converts)
         self._is_async = inspect.iscoroutinefunction(function)
-        self._is_workflow = is_workflow
         if self._is_async and "pool" in given:
             raise TypeError(f"the task {self.name} is asynchronous and runs on an event loop, so it takes no `pool`")
         self._is_threaded = given.pop("pool", None) == "threads"
         self._has_own_process = not (self._is_async or self._is_threaded)
         self._retry_on: RetryOn | None = given.pop("retry_on", None)
-        if is_workflow:
-            given.setdefault("attempts_per_step", True)
-        elif given.get("strict_replay"):
-            raise TypeError(f"the task {self.name} has `strict_replay`, which needs `@app.workflow`")
         self._options = {name: given.pop(name) for name in given.keys() & JobOptions.__optional_keys__}
+        self._given: set[str] = set()
+        """The options from `using`."""
         self._settings = given
         if "schedule" in given:
             self._payload((), {})
@@ -71,7 +66,9 @@ class Task(Generic[P, R_co]):
     def using(self, connection: Any = None, **options: Unpack[JobOptions]) -> Self:
         """The same task with more options. With a connection, its jobs commit with that connection's transaction."""
         task = copy.copy(self)
-        task._options = merged(self._options, checked(options, JobOptions))
+        given = checked(options, JobOptions)
+        task._options = merged(self._options, given)
+        task._given = self._given | given.keys()
         task._connection = self._connection if connection is None else connection
         return task
 
@@ -150,7 +147,7 @@ class Task(Generic[P, R_co]):
         await asyncio.to_thread(self.resume)
 
     def redrive_all(self) -> int:
-        """Gives all dead jobs new attempts, and returns how many are pending again."""
+        """Gives all dead jobs new attempts, except those that need force, and returns how many are pending again."""
         return int(self._manage("redrive_all"))
 
     async def aredrive_all(self) -> int:
@@ -161,8 +158,8 @@ class Task(Generic[P, R_co]):
     ) -> int:
         """Adds or replaces a schedule that enqueues a job with these arguments, and returns its next Unix time.
 
-        The name is unique in the whole store. The schedule stays until `App.unschedule`, whatever you deploy.
-        It fires only while a worker has `--run-schedules`, or a task with the option `schedule`.
+        The name is unique in the whole store, so this fails if another task's schedule has it. The schedule stays
+        until `App.unschedule`, whatever you deploy.
         """
         if (declared := self._app._tasks.get(name)) and "schedule" in declared._settings:
             raise ValueError(f"the task {name} declares a schedule with this name; choose another name")
@@ -178,6 +175,8 @@ class Task(Generic[P, R_co]):
     def _enqueueing(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str, Body, _sql.Operation | None]:
         payload = self._payload(args, kwargs)
         options = traced(self._options)
+        if self._given:
+            refuse_inapplicable(self._given, options)
         body = {"queue": self.name, "payload": payload, "options": options}
         has_key = not KEYS.isdisjoint(options)
         kind, statement = ("enqueue_or_find", _sql.enqueue_or_find) if has_key else ("enqueue", _sql.enqueue)
@@ -226,7 +225,7 @@ class Task(Generic[P, R_co]):
 
     def _spec(self) -> Body:
         spec = {"name": self.name, "blocking": self._has_own_process, **self._settings}
-        spec |= {"threaded": self._is_threaded, "workflow": self._is_workflow}
+        spec |= {"threaded": self._is_threaded, "options": self._options}
         if "schedule" in spec:
             spec["schedule"] = {"spec": spec["schedule"], "payload": {}, "options": self._options}
             spec["schedule"]["latest_only"] = spec.pop("latest_only", False)
@@ -284,40 +283,50 @@ class JobHandle:
         return f"<job {self.id} of {self._job['queue']}>"
 
     def status(self) -> Status | None:
-        """`None` if the job is not committed yet, was cancelled, or is done and its task has no `keep_done`."""
-        return self._status(with_payload=True)
+        """`None` if the job is not committed yet, was cancelled, or is done and not kept."""
+        found = self._app._channel().ask("status", self._job | {"progress": True, "payload": True})
+        if not found:
+            return None
+        state, attempts, last_error, result = (found[name] for name in ("state", "attempts", "last_error", "result"))
+        return Status(state, attempts, last_error, result, found.get("progress"), payload_of(found))
 
     async def astatus(self) -> Status | None:
         return await asyncio.to_thread(self.status)
 
     def result(self, timeout: Duration | None = None) -> Any:
-        """Waits for the job, and returns its result. The task needs `keep_done`. Raises `JobFailed` or `TimeoutError`."""
+        """Waits for the job, and returns its result, which is kept for a day or for the task's `keep_done`.
+
+        Raises `JobFailed` if the job is dead, `Error` if it was cancelled or its result is gone, or `TimeoutError`.
+        """
         pauses = _pauses(timeout)
         with self._waiting():
-            while (status := self._unless_failed(self._status())).state != "done":
+            while (outcome := self._outcome()) is None:
                 time.sleep(next(pauses))
-        return self._decoded(status.result)
+        return self._result_of(outcome)
 
     async def aresult(self, timeout: Duration | None = None) -> Any:
         pauses = _pauses(timeout)
         with self._waiting():
-            while (status := self._unless_failed(await asyncio.to_thread(self._status))).state != "done":
+            while (outcome := await asyncio.to_thread(self._outcome)) is None:
                 await asyncio.sleep(next(pauses))
-        return self._decoded(status.result)
+        return self._result_of(outcome)
 
-    def cancel(self, *, children: bool = False) -> bool:
-        """Deletes the job, and interrupts it if it runs. Returns `False` if it has ended."""
+    def cancel(self, *, children: bool = True) -> bool:
+        """Deletes the job and its descendants, and interrupts those that run. Returns `False` if all have ended."""
         return bool(self._app._write("cancel", self._job | {"children": children}))
 
-    async def acancel(self, *, children: bool = False) -> bool:
+    async def acancel(self, *, children: bool = True) -> bool:
         return await asyncio.to_thread(self.cancel, children=children)
 
-    def redrive(self) -> bool:
-        """Gives a dead job new attempts. Returns `False` if it is not dead, or if another job has its unique key."""
-        return bool(self._app._write("redrive", self._job))
+    def redrive(self, *, force: bool = False) -> bool:
+        """Gives a dead job new attempts. Returns `False` if it is not dead, or if another job has its unique key.
 
-    async def aredrive(self) -> bool:
-        return await asyncio.to_thread(self.redrive)
+        Without `force`, it raises `Error` if steps, such as a refund, have followed the failed one.
+        """
+        return bool(self._app._write("redrive", self._job | {"force": force}))
+
+    async def aredrive(self, *, force: bool = False) -> bool:
+        return await asyncio.to_thread(self.redrive, force=force)
 
     def signal(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
         """Answers the job's `wait`, now or later. Returns `False` if that is too late."""
@@ -333,16 +342,12 @@ class JobHandle:
     async def asend(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
         return bool(await self._app._ado(connection, *self._signalling("send", "send_to_job", name, value)))
 
-    def _status(self, *, with_payload: bool = False) -> Status | None:
-        found = self._app._channel().ask("status", self._job | {"progress": True, "payload": with_payload})
-        if not found:
-            return None
-        state, attempts, last_error, result = (found[name] for name in ("state", "attempts", "last_error", "result"))
-        return Status(state, attempts, last_error, result, found.get("progress"), payload_of(found))
+    def _outcome(self) -> Any:
+        return self._app._channel().ask("outcome", self._job)
 
     @contextlib.contextmanager
     def _waiting(self) -> Iterator[None]:
-        """Tells the worker that a task waits for this job, so that it can warn of a deadlock (WORK-44)."""
+        """Tells the worker that a task waits for this job, so that it can end a deadlock (WORK-44)."""
         if run := current.get(None):
             run.send(("result_wait_began", self._job))
         try:
@@ -355,17 +360,10 @@ class JobHandle:
         body = self._job | {"name": name, "value": value}
         return kind, body, _sql.signal(function, self.id, name, value, self._app._now)
 
-    def _decoded(self, result: Any) -> Any:
-        return self._arguments.decode_result(result) if self._arguments else result
-
-    def _unless_failed(self, status: Status | None) -> Status:
-        if status is None:
-            raise Error(
-                f"{self} is not stored: it is not committed, was cancelled, or its task needs `keep_done` to keep results"
-            )
-        if status.state == "dead":
-            raise JobFailed(status.last_error)
-        return status
+    def _result_of(self, outcome: Body) -> Any:
+        if "dead" in outcome:
+            raise JobFailed(outcome["dead"])
+        return self._arguments.decode_result(outcome["done"]) if self._arguments else outcome["done"]
 
 
 def _ids(answer: str | list[int]) -> list[int]:

@@ -54,7 +54,7 @@ class Worker(Runner):
 
     def __init__(self, app: "App", main_thread: int) -> None:
         super().__init__(app)
-        self.has_timed_out = False
+        self.has_cut_off_run = False
         self.has_stopped = threading.Event()
         self.wait_for_worker = app._wait_for_worker
         self._main_thread = main_thread
@@ -84,13 +84,13 @@ class Worker(Runner):
         """The task has raised it, because a worker's process ignores SIGINT."""
 
     def cancel(self, run: Run, reason: Interruption) -> None:
-        if reason != "timeout" or not run.task._has_own_process:
+        if reason == "sleep" or run.has_ended or not run.task._has_own_process:
             super().cancel(run, reason)
-            if reason == "timeout" and run.task._is_threaded and run.thread and not run.has_ended:
+            if reason != "sleep" and run.task._is_threaded and run.thread and not run.has_ended:
                 _queries.cancel(_queries.connections_of([run.thread]))
             return
         # Only the end of the process stops the task's threads.
-        self.has_timed_out = True
+        self.has_cut_off_run = True
         self._retire(run.channel)
         # The task's cleanup may end a child, which would hide the grandchildren.
         started = _processes.freeze_started_since(self._accepted_at)
@@ -217,7 +217,7 @@ def serve(target: str) -> None:
     gc.freeze()
     worker.run()
     worker.stop()
-    if worker.has_timed_out:
+    if worker.has_cut_off_run:
         _exit_without_threads()
 
 

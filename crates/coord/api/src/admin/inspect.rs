@@ -120,3 +120,16 @@ impl ConsumerInspection {
         }
     }
 }
+
+/// The serial keys of a queue that dead jobs hold (CJ-64).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BlockedKeys {
+    /// The queue's name.
+    pub queue: String,
+    /// The number of keys.
+    pub count: i64,
+    /// The oldest of those jobs.
+    pub job: i64,
+    /// That job's key.
+    pub key: String,
+}

@@ -122,7 +122,7 @@ impl Table {
             Self::DeadJobs => {
                 "id priority run_at attempts max_attempts visibility_timeout_s backoff_base_s dead_letter_retention_s \
                  created_at expires_at boundary last_error payload unique_key key_until_done serial_key serial_limit \
-                 in_journal died_at delete_at options"
+                 in_journal died_at delete_at options holds_key"
             }
             Self::DoneJobs => {
                 "id priority run_at attempts max_attempts visibility_timeout_s backoff_base_s created_at last_error payload \

@@ -1,8 +1,8 @@
 //! The calls of an engine for queues and their claims.
 
 use crate::{
-    BoxFuture, CheckedJob, Claim, Controls, DeadPage, Job, JobPage, LocalName, Name, NextTime, QueueSettings,
-    Result, StreamEvent,
+    Absence, BlockedKeys, BoxFuture, CheckedJob, Claim, Controls, DeadPage, Job, JobPage, LocalName, Name,
+    NextTime, QueueSettings, Result, StreamEvent,
     queues::{
         checked_job::JobExtras,
         claim_end::{ClaimEnd, Crash},
@@ -124,6 +124,12 @@ pub trait QueueEngine: Send + Sync {
 
     /// Returns whether a job was cancelled under this claim (CJ-23). The engine may forget that once the claim has expired.
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>>;
+
+    /// Returns why a job is not stored (CJ-63).
+    fn absence(&self, id: i64) -> BoxFuture<'_, Result<Absence>>;
+
+    /// Returns the queues in which dead jobs hold serial keys, ordered by name (CJ-64).
+    fn blocked_keys(&self) -> BoxFuture<'_, Result<Vec<BlockedKeys>>>;
 
     /// Like [`report`](Self::report), but does not store the value as the job's progress. The value goes only
     /// to the queue's journal (the stream of its jobs' changes) and to the job that has spawned this one. If neither

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use serde_json::Number;
 
-use super::{checked_job::JobExtras, idempotency::DEFAULT_TTL_S, options::positive};
+use super::{checked_job::JobExtras, declared::Explicit, idempotency::DEFAULT_TTL_S, options::positive};
 use crate::{CheckedJob, Error, JobKeys, Name, NewJob, Payload, QueueOptions, Repeat, Result, Start};
 
 /// The options of one job, with the names of the SQL interface (CJ-04). [`NewJob`] documents them.
@@ -68,7 +68,7 @@ impl JobOptions {
         };
     }
 
-    fn validate(&self) -> Result<()> {
+    pub(super) fn validate(&self) -> Result<()> {
         for (option, value) in [
             ("max_attempts", self.max_attempts),
             ("visibility_timeout_s", self.visibility_timeout_s),
@@ -110,7 +110,11 @@ impl JobOptions {
     /// Validates the options, and fills in the missing ones from the queue's and the defaults.
     pub(super) fn check(self, payload: Payload, queue: QueueOptions) -> Result<CheckedJob> {
         self.validate()?;
+        Ok(self.resolve(payload, queue))
+    }
 
+    pub(super) fn resolve(self, payload: Payload, queue: QueueOptions) -> CheckedJob {
+        let explicit = Explicit::of(&self);
         let start = match (self.delay, self.run_at) {
             (Some(delay), _) => Start::After(delay),
             (None, Some(time)) => Start::At(time),
@@ -122,7 +126,7 @@ impl JobOptions {
         let ttl_s = self.idempotency_ttl_s.unwrap_or(DEFAULT_TTL_S);
         let idempotency_ttl_s = self.idempotency_key.is_some().then_some(ttl_s);
 
-        Ok(CheckedJob {
+        CheckedJob {
             payload,
             priority: self.priority.unwrap_or(0),
             start,
@@ -148,35 +152,8 @@ impl JobOptions {
                 idempotency_key: self.idempotency_key,
                 idempotency_ttl_s,
             },
-        })
-    }
-}
-
-/// The options that give this job again, in any queue.
-impl From<&CheckedJob> for JobOptions {
-    fn from(job: &CheckedJob) -> Self {
-        let mut options = Self {
-            priority: Some(job.priority),
-            delay: None,
-            run_at: None,
-            expires_after: job.expires_after,
-            max_attempts: Some(job.options.max_attempts),
-            visibility_timeout_s: Some(job.options.visibility_timeout_s),
-            backoff_base_s: Some(job.options.backoff_base_s),
-            dead_letter_retention_s: job.options.dead_letter_retention_s,
-            unique_key: job.keys.unique_key.clone(),
-            on_repeat: Some(job.keys.on_repeat),
-            idempotency_key: job.extras.idempotency_key.clone(),
-            idempotency_ttl_s: job.extras.idempotency_ttl_s,
-            serial_key: job.keys.serial_key.clone(),
-            serial_limit: job.keys.serial().map(|(_, limit)| limit),
-            tenant: job.extras.tenant.clone(),
-            tenant_limit: job.extras.tenant_limit,
-            attempts_per_step: Some(job.extras.attempts_per_step),
-            trace_context: job.trace_context.clone(),
-        };
-        options.set_start(job.start);
-        options
+            explicit,
+        }
     }
 }
 
@@ -226,7 +203,7 @@ mod tests {
             json!({ "max_attempts": 7, "visibility_timeout_s": 8, "backoff_base_s": 6, "dead_letter_retention_s": 2 }),
         ] {
             let job = check(given.clone()).unwrap();
-            let sent = json!(JobOptions::from(&job));
+            let sent = json!(job.given(&crate::Name::trusted("q")));
             for (option, value) in given.as_object().unwrap() {
                 assert_eq!(&sent[option], value, "{option}");
             }

@@ -2,16 +2,16 @@
 //!
 //! An *app* is a named program whose code *declares* settings and schedules, and thereby becomes one of their *owners*.
 //! Owners let a worker warn of, and remove, the entries that its code no longer declares. An *operator* who changes a
-//! setting by hand *overrides* the declaration until the app declares it again.
+//! setting by hand *overrides* the declaration until the app declares another value.
 //!
-//! Engines store this in the queue's JSON column `options`, under the names `owners` and `overridden`.
+//! Engines store this in the queue's JSON column `options`, under the names `owners`, `overridden` and `job_options`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::{Gate, QueueSettings, SettingsChange, schedules::schedule::ScheduleOptions};
+use crate::{Gate, JobOptions, QueueSettings, SettingsChange, schedules::schedule::ScheduleOptions};
 
 /// The owner that represents all apps without a name. Such an app is warned of entries that it no longer declares, but
 /// cannot remove them.
@@ -78,6 +78,16 @@ impl Setting {
         }
     }
 
+    fn leave_out_of(self, change: &mut SettingsChange) {
+        match self {
+            Self::Concurrency => change.concurrency = None,
+            Self::Rate => change.rate = None,
+            Self::Fair => change.fair = None,
+            Self::KeepDone => change.keep_done_s = None,
+            Self::KeepDead => change.keep_dead_s = None,
+        }
+    }
+
     /// Its value, or null for the default.
     pub fn value(self, settings: &QueueSettings) -> Value {
         match self {
@@ -119,8 +129,8 @@ impl Setting {
 pub enum SettingsEdit {
     /// An operator's change. It overrides the declarations of the settings that it names, which then have no owner.
     Configure(SettingsChange),
-    /// This app becomes an owner of the settings that the change names.
-    Declare(String, SettingsChange),
+    /// This app becomes an owner of the settings that the change names, and replaces the options for the queue's jobs.
+    Declare(String, SettingsChange, Box<JobOptions>),
     /// This app gives a setting up. The setting is removed if the app was its only owner.
     Retract(String, Setting),
 }
@@ -130,8 +140,10 @@ pub enum SettingsEdit {
 pub struct SettingOwners {
     /// The declarations that are in effect.
     owned: BTreeMap<Setting, Ownership>,
-    /// The declarations that an operator has replaced. Their apps' next start restores them (WORK-32).
+    /// The declarations that an operator has replaced (WORK-32).
     overridden: BTreeMap<Setting, Ownership>,
+    /// The options of jobs that the worker with the latest start has declared (CQ-27).
+    pub job_options: Option<Box<JobOptions>>,
 }
 
 /// The declaration of one setting, and the apps that have made it.
@@ -146,6 +158,7 @@ impl SettingOwners {
     /// Reads the owners from a queue's stored options. If those are damaged, nothing has an owner.
     pub fn from_options(options: Option<&str>) -> Self {
         let mut stored = members(options);
+        let job_options = stored.remove("job_options").unwrap_or_default();
         let mut read = |name: &str| -> BTreeMap<Setting, Ownership> {
             serde_json::from_value(stored.remove(name).unwrap_or_default()).unwrap_or_default()
         };
@@ -153,15 +166,21 @@ impl SettingOwners {
         Self {
             owned: read("owners"),
             overridden: read("overridden"),
+            job_options: serde_json::from_value(job_options).unwrap_or_default(),
         }
     }
 
-    /// Returns the stored options `earlier` with `owners` and `overridden` replaced. An empty map is written as null.
+    /// Returns the stored options `earlier` with these owners. An empty map is written as null.
     pub fn to_options(&self, earlier: Option<&str>) -> String {
         let mut options = members(earlier);
         for (name, entries) in [("owners", &self.owned), ("overridden", &self.overridden)] {
             options.insert(name.to_owned(), json!((!entries.is_empty()).then_some(entries)));
         }
+        let mut job_options = json!(self.job_options);
+        if let Value::Object(members) = &mut job_options {
+            members.retain(|_, value| !value.is_null());
+        }
+        options.insert("job_options".to_owned(), job_options);
         Value::Object(options).to_string()
     }
 
@@ -174,23 +193,9 @@ impl SettingOwners {
                     self.overridden.extend(self.owned.remove_entry(&setting));
                 }
             }
-            SettingsEdit::Declare(app, change) => {
-                gate.change(change);
-
-                // The app leaves all overridden declarations. An entry goes if it has no app left, or is declared
-                // again.
-                self.overridden.retain(|setting, declared| {
-                    declared.apps.remove(app);
-                    !declared.apps.is_empty() && !setting.is_named_in(change)
-                });
-
-                for setting in Setting::named_in(change) {
-                    let owned = self.owned.entry(setting).or_default();
-                    owned.value = setting.value(&gate.settings);
-                    add_owner(&mut owned.apps, app);
-                }
-                // A setting that has its default value needs no owner.
-                self.owned.retain(|_, owned| !owned.value.is_null());
+            SettingsEdit::Declare(app, change, job_options) => {
+                self.job_options = (**job_options != JobOptions::default()).then(|| job_options.clone());
+                self.declare(gate, app, change);
             }
             SettingsEdit::Retract(app, setting) => {
                 if let Some(owned) = self.owned.get_mut(setting)
@@ -202,6 +207,35 @@ impl SettingOwners {
                 }
             }
         }
+    }
+
+    fn declare(&mut self, gate: &mut Gate, app: &str, change: &SettingsChange) {
+        let mut declared = *gate;
+        declared.change(change);
+
+        // An override lasts while the app declares the value that the operator has replaced.
+        let mut written = *change;
+        self.overridden.retain(|setting, replaced| {
+            if !setting.is_named_in(change) {
+                replaced.apps.remove(app);
+                return !replaced.apps.is_empty();
+            }
+            let lasts = replaced.value == setting.value(&declared.settings);
+            if lasts {
+                add_owner(&mut replaced.apps, app);
+                setting.leave_out_of(&mut written);
+            }
+            lasts
+        });
+
+        gate.change(&written);
+        for setting in Setting::named_in(&written) {
+            let owned = self.owned.entry(setting).or_default();
+            owned.value = setting.value(&gate.settings);
+            add_owner(&mut owned.apps, app);
+        }
+        // A setting that has its default value needs no owner.
+        self.owned.retain(|_, owned| !owned.value.is_null());
     }
 
     /// Returns `true` if an operator has overridden the setting, or if it has no owner and is not at its default.

@@ -43,7 +43,7 @@ pub struct QueueSettings {
     /// A job's last attempt runs alone in its worker if it follows an expired claim. A job that kills its process then
     /// cannot use up the last attempts of other jobs. Default `true`.
     pub isolate: bool,
-    /// The seconds for which done jobs are kept. By default, they are deleted at once.
+    /// The seconds for which done jobs are kept. By default, those with a result or steps are kept for a day.
     pub keep_done_s: Option<i64>,
     /// The seconds for which dead jobs without a retention of their own are kept. Forever by default.
     pub keep_dead_s: Option<i64>,
@@ -197,8 +197,8 @@ impl SettingsChange {
         }
     }
 
-    /// Keeps done jobs with their steps for this long, for the dashboard and `esker queue show` (CQ-17). `None`
-    /// deletes them at once.
+    /// Keeps done jobs with their steps for this long, for the dashboard and `esker queue show` (CQ-17). With `None`,
+    /// only those with a result or steps are kept, for a day.
     #[must_use]
     pub fn keep_done(self, retention: impl Into<Option<Duration>>) -> Self {
         Self {

@@ -17,10 +17,16 @@ pub trait ScheduleEngine: Send + Sync {
 
     /// Adds or changes a schedule (CD-01, CD-03), and returns its next boundary. Wakes
     /// [`channels::schedules`](crate::wakes::channels::schedules).
-    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>>;
+    /// Returns `None` and changes nothing if it would have to change the queue, and [may not](CheckedSchedule::may_change_queue).
+    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>>;
 
-    /// Removes an app from the owners of a schedule. If it was the only one, removes the schedule and returns `true`.
-    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>>;
+    /// [Retracts](crate::ScheduleOptions::retract) an owner of a schedule. If it was the only one, removes the schedule and returns `true`.
+    fn retract_schedule(
+        &self,
+        name: Name,
+        app: String,
+        declaration: Option<i64>,
+    ) -> BoxFuture<'_, Result<bool>>;
 
     /// Repairs the schedules after the clock was set back: each one that is more than a day too far ahead moves to its
     /// next boundary from now (CX-14).

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Budget, CatchUp, CheckedJob, Error, Name, NewJob, QueueOptions, Result, Spec,
+    Budget, CatchUp, CheckedJob, Error, Explicit, Name, NewJob, QueueOptions, Result, Spec,
     queues::checked_job::JobExtras,
 };
 
@@ -30,6 +30,8 @@ pub struct CheckedSchedule {
     pub job: CheckedJob,
     /// The options of the schedule itself.
     pub options: ScheduleOptions,
+    /// True if it may replace a schedule of another queue (CD-09).
+    pub may_change_queue: bool,
 }
 
 /// The options of a schedule itself. They share its column `options` with the [`JobExtras`] of its job.
@@ -42,6 +44,15 @@ pub struct ScheduleOptions {
     /// The apps whose code declares the schedule (CD-06). Writing it in any other way clears this set.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub declared_by: BTreeSet<String>,
+    /// A random number from the latest declaration, so that a removal notices one that comes in between.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub declaration: Option<i64>,
+    /// Some queues of the declaring app, by which an app without a name recognises its schedules.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub app_queues: BTreeSet<String>,
+    /// The job's [`explicit`](CheckedJob::explicit) options.
+    #[serde(skip_serializing_if = "Explicit::is_none")]
+    pub explicit: Explicit,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -53,6 +64,11 @@ struct OptionsColumn {
 }
 
 impl ScheduleOptions {
+    /// Removes an owner and returns `true`, unless the schedule has had another declaration than this one.
+    pub fn retract(&mut self, app: &str, declaration: Option<i64>) -> bool {
+        self.declaration == declaration && self.declared_by.remove(app)
+    }
+
     /// The text of the column, or `None` if no option is set.
     pub fn to_json(&self, job: &JobExtras) -> Option<String> {
         let column = OptionsColumn {
@@ -71,22 +87,18 @@ impl ScheduleOptions {
 }
 
 impl CheckedSchedule {
-    /// Validates a schedule for a queue with these options. `apps` are those whose code declares it (CD-06).
+    /// Validates a schedule for a queue with these options. It has no owner.
     pub fn new(
         name: &str,
         spec: &str,
         queue: Name,
         queue_options: QueueOptions,
         job: NewJob,
-        apps: BTreeSet<String>,
     ) -> Result<Self> {
         let name = Name::new(name)?;
         let spec = spec.parse()?;
 
-        let options = ScheduleOptions {
-            latest_only: job.latest_only,
-            declared_by: apps,
-        };
+        let latest_only = job.latest_only;
         let job = job.check(queue_options)?;
         if job.extras.idempotency_key.is_some() {
             let reason = "a schedule cannot have one, because its later jobs would be repeats";
@@ -97,8 +109,13 @@ impl CheckedSchedule {
             name,
             spec,
             queue,
+            options: ScheduleOptions {
+                latest_only,
+                explicit: job.explicit,
+                ..ScheduleOptions::default()
+            },
             job,
-            options,
+            may_change_queue: true,
         })
     }
 

@@ -67,11 +67,11 @@ struct JobToStore {
 }
 
 /// New jobs as a JSON array. Its objects have the names of the arguments in SQL (CJ-04).
-pub fn jobs_to_json(jobs: &[CheckedJob]) -> String {
+pub fn jobs_to_json(queue: &Name, jobs: &[CheckedJob]) -> String {
     let job = |job: &CheckedJob| JobToStore {
         payload: const_hex::encode(job.payload.as_bytes()),
-        named: job.into(),
-        options: job.extras.to_json(),
+        named: job.given(queue),
+        options: job.given_extras(queue),
     };
     json(&jobs.iter().map(job).collect::<Vec<_>>())
 }

@@ -11,6 +11,8 @@ pub const WORKER_TTL_S: i64 = 90;
 /// The most items of each kind (done jobs, dead jobs, journal entries) that one call of an engine deletes.
 pub const MAX_PRUNED: usize = 1000;
 
+/// The seconds for which results and finished workflows are kept in a queue without `keep_done` (CQ-17).
+pub const DEFAULT_KEEP_DONE_S: i64 = 86_400;
 /// The seconds from one complete application of the retention to the next.
 const PRUNE_INTERVAL_S: i64 = 60;
 

@@ -22,7 +22,7 @@ pub trait WorkflowEngine: Send + Sync {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Child>>>;
 
-    /// Makes a dead job pending again, unless another job has its unique key, and returns whether it did (CI-02). If so, the
+    /// Makes a dead job pending again, unless another job has its unique key or it needs force (CP-23), and returns whether it did (CI-02). If so, the
     /// same transaction deletes or reopens the steps that `reset` names, so that the job repeats them (CP-10).
     fn redrive(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>>;
 

@@ -12,6 +12,8 @@
 //! | `vat (patch) (retired)` | `true`, once the job has passed `retire_patch("vat")` |
 //! | `vat (patch missing)` | the warning of the first worker whose code lacked that patch |
 //! | `(changed)` | the warning of the first replay that did not match the saved steps |
+//! | `(compensated)` | `true`, while a redrive would retry a step whose failure the job has made up for |
+//! | `(may release locks)` | `true`, in a job that had begun before the upgrade to 0.2.0 |
 //!
 //! An ordinary step has an `answer_order`, which records when the workflow's code first got its value. A note has none.
 //! `Step::unasked_value` returns a step's value only if it has no such order.
@@ -23,6 +25,12 @@ pub const RESULT_STEP: &str = "(result)";
 
 /// The step that holds a job's first warning about changed code.
 pub const CHANGE_NOTE: &str = "(changed)";
+
+/// The note of a dead job that only a forced redrive revives (CP-23). The engines' SQL has this name too.
+pub const COMPENSATION_NOTE: &str = "(compensated)";
+
+/// The note of a job that may sleep or be interrupted under a lock (CP-24).
+pub const LOCKS_EXEMPTION_NOTE: &str = "(may release locks)";
 
 const PATCH_SUFFIX: &str = " (patch)";
 const MISSING_PATCH_SUFFIX: &str = " (patch missing)";
@@ -41,6 +49,12 @@ pub fn missing_patch_note(patch: &str) -> String {
 pub fn decode_patch(step: &Step) -> Option<(&str, bool)> {
     let patch = step.name.strip_suffix(PATCH_SUFFIX)?;
     Some((patch, step.unasked_value()?.decode().ok()?))
+}
+
+/// Returns `true` for a note about the whole job, which is not shown among its steps.
+pub(super) fn is_about_job(step: &Step) -> bool {
+    let is_flag = [COMPENSATION_NOTE, LOCKS_EXEMPTION_NOTE].contains(&step.name.as_str());
+    is_flag && step.unasked_value().is_some() || replay_warning(step).is_some()
 }
 
 /// If a step is a warning about a changed workflow, returns its text.

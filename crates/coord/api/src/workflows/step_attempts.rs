@@ -21,7 +21,7 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::replay_notes::replay_warning;
+use super::replay_notes::is_about_job;
 use crate::{Step, Timer};
 
 /// The longest name of a workflow's step. It leaves space for the suffixes.
@@ -167,6 +167,9 @@ impl ErrorRecord {
     /// The class of the error of a step that has crashed its process (CP-16).
     pub const OUTCOME_UNKNOWN: &str = "OutcomeUnknown";
 
+    /// The class of the error of a join with dead children (CP-05).
+    pub const DEAD_CHILDREN: &str = "DeadChildren";
+
     /// Parses a saved error. Workers in other languages may save any JSON value, and one of another shape becomes the
     /// message.
     pub fn decode(error: &RawValue) -> Self {
@@ -186,7 +189,7 @@ impl ErrorRecord {
     }
 }
 
-/// A step as its handler sees it, with all of its attempts. Waits and plain steps have no failures.
+/// A step as its handler sees it, with all of its attempts. Waits have no failures.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepHistory {
     /// The name that the handler has given it.
@@ -242,7 +245,7 @@ impl StepHistory {
         for name in shortest_first {
             if ungrouped
                 .get(name)
-                .is_some_and(|step| AttemptNote::decode(step).is_none() && replay_warning(step).is_none())
+                .is_some_and(|step| AttemptNote::decode(step).is_none() && !is_about_job(step))
             {
                 groups.insert(name, Self::collect(name, &mut ungrouped));
             }

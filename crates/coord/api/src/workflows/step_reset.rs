@@ -17,6 +17,7 @@
 //!   work, which is itself stored as a step.
 
 use super::{
+    replay_notes::COMPENSATION_NOTE,
     step_attempts::AttemptNote,
     steps::{Step, Timer},
 };
@@ -85,6 +86,18 @@ impl StepReset {
 
         reset.forget_notes(steps);
         reset
+    }
+
+    /// Lets the redrive revive a job that has compensated for its failure (CP-23).
+    #[must_use]
+    pub fn forced(mut self) -> Self {
+        self.forget.push(COMPENSATION_NOTE.to_owned());
+        self
+    }
+
+    /// Returns `true` after [`forced`](Self::forced).
+    pub fn is_forced(&self) -> bool {
+        self.forget.iter().any(|name| name == COMPENSATION_NOTE)
     }
 
     /// Adds the outdated notes to `forget`, so that a step that runs again does not find notes about its deleted

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 
 use esker_coord::{Controls, Inspection, Location, Name, Store, inspection::QueueInspection};
 use esker_coord_runtime::{
-    LiveWorker, WorkerWait, inspect_without_streams, is_unserved, live_workers, slowest_consumers,
-    worker_waits,
+    BlockedKeys, LiveWorker, WorkerWait, engine, inspect_without_streams, is_unserved, live_workers,
+    slowest_consumers, worker_waits,
 };
 use esker_db_api::versions::Need;
 
@@ -102,17 +102,19 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
         inspect_with_waits(&store),
         store.controls(),
         live_workers(&store),
-        slowest_consumers(&store)
+        slowest_consumers(&store),
+        engine(&store).blocked_keys()
     );
     store.close().await;
 
     // `controls` has the queues' settings and the paused schedules. `slowest` lists the consumers that most need
     // attention.
-    let ((found, waits), controls, live, slowest) = read?;
+    let ((found, waits), controls, live, slowest, blocked) = read?;
 
     let mut findings = vec![TABLES.ok("they are up to date")];
     let warnings = |queue: &QueueInspection| queue_warnings(queue, controls.of_queue(&queue.name).paused);
     findings.extend(found.queues.iter().flat_map(warnings));
+    findings.extend(blocked.iter().map(blocked_warning));
     findings.extend(waits.iter().map(|(queue, wait)| refusal_warning(queue, wait)));
     if !findings.iter().any(Finding::needs_attention) {
         let queues = counted(found.queues.len() as u64, "queue");
@@ -137,6 +139,24 @@ async fn inspect_with_waits(
         .map(|queue| Name::trusted(queue.name.as_str()));
     let waits = worker_waits(store, names.collect()).await?;
     Ok((found, waits))
+}
+
+fn blocked_warning(
+    BlockedKeys {
+        queue,
+        count,
+        job,
+        key,
+    }: &BlockedKeys,
+) -> Finding {
+    let keys = counted(count.unsigned_abs(), "serial key");
+    let found = format!(
+        "dead jobs block {keys} of `{queue}`; job {job} blocks `{}`",
+        printable(key)
+    );
+    QUEUES
+        .warning(found)
+        .remedy("later jobs with such a key wait until you redrive or delete the dead one")
 }
 
 /// The warning of a job that the workers keep giving back, because their code cannot run it (CI-21).

@@ -15,7 +15,7 @@ mod show;
 mod work;
 
 use esker_coord::{Phase, Queue, SettingsChange, Store};
-use esker_coord_runtime::{JobList, JobOptions, inspect_without_streams};
+use esker_coord_runtime::{JobList, JobOptions, engine_of, inspect_without_streams};
 use esker_db_api::parse_seconds;
 use esker_support::time::parse_time;
 use serde_json::json;
@@ -90,15 +90,21 @@ enum Command {
     Dead(jobs::PageArgs),
     /// Make dead jobs pending again and reset their attempts
     Redrive(repair::Redrive),
-    /// Delete all dead jobs
-    Purge(QueueName),
+    /// Delete dead jobs
+    Purge {
+        /// The queue
+        queue: String,
+        /// The jobs' ids [default: all dead jobs]
+        #[arg(value_name = "ID")]
+        ids: Vec<i64>,
+    },
     /// Delete jobs that are not dead, even if a worker has claimed them
     Cancel {
         #[command(flatten)]
         jobs: JobIds,
-        /// Also cancel their children, and the children of those
+        /// Let their children go on
         #[arg(long)]
-        children: bool,
+        keep_children: bool,
     },
     /// Mark expired jobs as dead, and delete dead jobs past their retention
     Sweep(QueueName),
@@ -192,10 +198,10 @@ pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exi
     // Bulk commands commit in several transactions, and stop between two of them to report their count.
     store::run(&context, access, async |store| match args.command {
         Command::Redrive(args) if args.is_for_all() => repair::redrive_all(store, &args, &context).await,
-        Command::Purge(args) => {
-            let queue = store.inspected_queue(&args.queue)?;
+        Command::Purge { queue: name, ids } if ids.is_empty() => {
+            let queue = store.inspected_queue(&name)?;
             let outcome = bulk::run(&context, "deleted", queue.purge_in_slices()).await?;
-            report(store, &args.queue, "deleted", outcome.changed, context.json).await?;
+            report(store, &name, "deleted", outcome.changed, context.json).await?;
             Ok(outcome.exit)
         }
         Command::Sweep(args) => {
@@ -242,18 +248,28 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
         Command::Show(args) => show::show(store, &args.queue, args.id, json).await?,
         Command::Dead(args) => jobs::list(store, args, Some(JobList::In(Phase::Dead)), json).await?,
         Command::Redrive(args) => repair::redrive(store, args, json).await?,
-        Command::Cancel { jobs: args, children } => {
+        Command::Cancel {
+            jobs: args,
+            keep_children,
+        } => {
             let queue = queue(&args.queue)?;
-            let changed = if children {
-                ChangedJobs::each(&args.ids, async |id| queue.cancel_with_children(id).await).await?
+            let changed = if keep_children {
+                ChangedJobs::each(&args.ids, async |id| queue.cancel_without_children(id).await).await?
             } else {
-                ChangedJobs::each(&args.ids, async |id| queue.cancel(id).await).await?
+                ChangedJobs::each(&args.ids, async |id| queue.cancel_with_children(id).await).await?
             };
             changed
                 .report(store, &args.queue, "cancelled", "pending or processing", json)
                 .await?;
         }
-        Command::Purge(_) | Command::Sweep(_) => unreachable!("bulk commands handle interrupts themselves"),
+        Command::Purge { queue: name, ids } => {
+            let queue = queue(&name)?;
+            let (engine, stored_name) = engine_of(&queue);
+            let changed =
+                ChangedJobs::each(&ids, async |id| engine.delete_dead(stored_name.clone(), id).await).await?;
+            changed.report(store, &name, "deleted", "dead", json).await?;
+        }
+        Command::Sweep(_) => unreachable!("bulk commands handle interrupts themselves"),
     }
     Ok(Exit::Done)
 }

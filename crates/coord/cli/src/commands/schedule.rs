@@ -20,7 +20,7 @@ use crate::{
 /// Arguments of `schedule`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Jobs are enqueued only while `esker schedule run`, a worker with --run-schedules or a scheduler in your own program is running. You can \
+Jobs are enqueued only while `esker schedule run`, a worker or a scheduler in your own program is running. You can \
 run several; one becomes the leader. After downtime, each schedule catches up on at most its 64 most recent \
 missed runs.
 

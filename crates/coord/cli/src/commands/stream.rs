@@ -69,7 +69,7 @@ enum Command {
     Seek(Seek),
     /// Let a consumer handle all events again
     ///
-    /// Unlike `seek --start`, this fails if the stream's first events were deleted.
+    /// This fails if the stream's first events were deleted.
     Rewind(ConsumerArgs),
     /// Move a consumer past the event at which it fails
     Skip(Skip),

@@ -36,9 +36,6 @@ pub struct Worker {
     /// Serve /metrics for Prometheus, /healthz and /readyz on this address and port
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
-    /// Run the store's schedules even if the program declares none
-    #[arg(long)]
-    run_schedules: bool,
     /// Stop when standard input ends, for a parent that may be killed
     #[arg(long)]
     stop_with_input: bool,
@@ -92,7 +89,6 @@ pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> 
                 only: &args.queue,
                 except: &args.exclude_queue,
             },
-            run_schedules: args.run_schedules,
             processes: args.processes.map(usize::from),
             grace: Duration::from_secs(args.grace),
             stop: &stop,

@@ -23,11 +23,7 @@ const MOMENT: Duration = Duration::from_millis(10);
 /// Logs the batch's offsets, and acts on the payloads of its events.
 async fn handle(batch: BatchContext<Log>) -> Result<(), JobError> {
     let offsets: Vec<_> = batch.events().iter().map(|event| event.offset).collect();
-    let missed = Some(batch.missed()).filter(|missed| *missed > 0);
-    let missed = missed
-        .map(|missed| format!(" missed {missed}"))
-        .unwrap_or_default();
-    batch.state().add(format!("{offsets:?}{missed}"));
+    batch.state().add(format!("{offsets:?}"));
 
     let has = |payload: &str| {
         batch
@@ -149,8 +145,9 @@ fn cs_13_a_batch_has_100_events_by_default_and_reports_a_trim() {
         stream.trim_to(3).await.unwrap();
 
         let hundred: Vec<_> = (4..=103).collect();
+        assert!(stream.skip("c", 3).await.unwrap());
         let log = Replica::start(&world.store).await.after(0).await;
-        assert_eq!(log, [format!("{hundred:?} missed 2"), "[104]".to_owned()]);
+        assert_eq!(log, [format!("{hundred:?}"), "[104]".to_owned()]);
     });
 }
 
@@ -167,7 +164,7 @@ fn cs_13_a_batch_ends_with_the_event_that_brings_it_to_4_mib() {
 }
 
 #[test]
-fn cs_13_a_new_consumer_begins_at_the_oldest_event_and_misses_the_others_only_after_a_seek() {
+fn cs_13_a_new_consumer_begins_at_the_oldest_event_and_stops_at_the_others_after_a_seek() {
     run(async {
         let (world, stream) = with_events(&["a", "a", "slow"]).await;
         stream.trim_to(2).await.unwrap();
@@ -177,7 +174,9 @@ fn cs_13_a_new_consumer_begins_at_the_oldest_event_and_misses_the_others_only_af
         assert_eq!(replica.after(2).await, ["[3]"]);
 
         stream.seek("c", 0).await.unwrap();
-        assert_eq!(replica.after(2).await, ["[3] missed 2"]);
+        assert!(replica.after(2).await.is_empty());
+        assert!(stream.skip("c", 2).await.unwrap());
+        assert_eq!(replica.after(2).await, ["[3]"]);
 
         // The deletion of the stream must not look like a rewind.
         stream.delete().await.unwrap();

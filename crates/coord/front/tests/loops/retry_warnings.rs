@@ -1,12 +1,7 @@
 //! The steps that cause a warning before a dead workflow is redriven (CI-16).
 
-use std::time::Duration;
-
-use esker_coord::{JobError, Joined, NewJob, Step, Task, Worker};
-use esker_coord_runtime::{RESULT_STEP, RetryWarning, RetryWarnings, StepHistory};
-use serde::{Deserialize, Serialize};
-
-use crate::world::{World, run};
+use esker_coord::{Joined, Step};
+use esker_coord_runtime::{COMPENSATION_NOTE, RESULT_STEP, RetryWarning};
 
 fn saved(name: &str, value: &'static str) -> Step {
     let mut step = Step::default();
@@ -34,7 +29,8 @@ fn warning(mut steps: Vec<Step>) -> Option<String> {
     for (order, step) in (1..).zip(&mut steps) {
         step.begin_order = Some(order);
     }
-    RetryWarning::of_steps(&StepHistory::group(steps), None).map(|warning| warning.to_string())
+    steps.push(saved(COMPENSATION_NOTE, "true"));
+    RetryWarning::of_steps(&steps, None).map(|warning| warning.to_string())
 }
 
 #[test]
@@ -87,37 +83,4 @@ fn ci_16_the_first_final_error_of_a_step_that_ended_the_job_counts() {
         warning(vec![retried, result("mail"), final_error(last), fatal(last)]),
         None
     );
-}
-
-#[derive(Serialize, Deserialize)]
-struct Order;
-
-impl Task for Order {
-    const QUEUE: &'static str = "q";
-}
-
-#[test]
-fn ci_16_the_first_thousand_dead_jobs_are_checked() {
-    run(async {
-        let world = World::new();
-        let queue = world.queue();
-        let expiring = NewJob::new("x").expires_in(Duration::from_secs(1));
-        queue.enqueue_batch(vec![expiring; 998]).await.unwrap();
-        world.clock.advance(1);
-        queue.sweep_expired().await.unwrap();
-
-        let orders = world.store.tasks::<Order>().unwrap();
-        let ids = orders.enqueue_batch([Order, Order, Order]).await.unwrap();
-        let worker = Worker::new(&world.store).workflow(async |Order, job| {
-            let ship = async || Err::<(), _>(JobError::fail("no truck"));
-            let shipped = job.step("ship", ship).await;
-            job.step("refund", async || Ok(())).await?;
-            Ok(shipped?)
-        });
-        worker.run_ready().await.unwrap();
-
-        let warnings = RetryWarnings::of_queue(&queue).await.unwrap();
-        let warned: Vec<i64> = warnings.jobs.iter().map(|(id, _)| *id).collect();
-        assert_eq!((&warned[..], warnings.has_unchecked_jobs), (&ids[..2], true));
-    });
 }

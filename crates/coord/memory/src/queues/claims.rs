@@ -322,7 +322,7 @@ impl Jobs {
             let Some(key) = &row.serial else { continue };
             let (started, open) = keys.entry(key).or_default();
             match row.job.state {
-                JobState::Dead => {}
+                JobState::Dead => *started += usize::from(row.holds_key()),
                 JobState::Pending
                     if row.job.attempts == 0 && row.fair_round == 0 && row.sleeps_on.is_none() =>
                 {

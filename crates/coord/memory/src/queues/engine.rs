@@ -1,9 +1,9 @@
 //! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued, Exchange, ExchangeReply,
-    Job, JobChange, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll,
-    QueueSettings, Result, SettingsEdit, StepReset, StreamEvent, channels,
+    Absence, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
+    Exchange, ExchangeReply, Job, JobChange, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime,
+    QueueEngine, QueuePoll, QueueSettings, Result, SettingsEdit, StepReset, StreamEvent, channels,
 };
 
 use crate::{
@@ -220,6 +220,14 @@ impl QueueEngine for MemoryEngine {
 
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
         self.view(|state, _| state.jobs.was_cancelled(&claim))
+    }
+
+    fn absence(&self, id: i64) -> BoxFuture<'_, Result<Absence>> {
+        self.view(move |state, _| state.jobs.absence(id))
+    }
+
+    fn blocked_keys(&self) -> BoxFuture<'_, Result<Vec<BlockedKeys>>> {
+        self.view(|state, _| state.jobs.blocked_keys())
     }
 
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {

@@ -12,9 +12,9 @@
 use std::cmp::Reverse;
 
 use esker_coord_api::{
-    ACTIVITY_MINUTES, Activity, ActivityByQueue, DECLINED_PREFIX, DeclinedJob, FoundJobs, JobDetails,
-    JobFacts, JobList, JobScan, JobState, MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_PRUNED, Name,
-    Parent, Phase,
+    ACTIVITY_MINUTES, Activity, ActivityByQueue, DECLINED_PREFIX, DEFAULT_KEEP_DONE_S, DeclinedJob,
+    FoundJobs, JobDetails, JobFacts, JobList, JobScan, JobState, MAX_DECLINE_DELAY_S, MAX_DECLINED,
+    MAX_FOUND, MAX_PRUNED, Name, Parent, Phase,
 };
 
 use super::{Jobs, Row};
@@ -67,23 +67,22 @@ impl Jobs {
         // `keep_done_s` and `keep_dead_s` in the queue's settings are the seconds for which it keeps such jobs.
         let settings = self.gate(queue).settings;
         let is_over = |ended: i64, kept: i64| ended.saturating_add(kept) <= now;
-        let is_old_done = |_: &i64, (row, done_at): &mut (Row, i64)| {
-            row.job.queue == *queue && settings.keep_done_s.is_none_or(|kept| is_over(*done_at, kept))
-        };
-        let is_old_dead = |_: &i64, Row { job, .. }: &mut Row| {
+        let is_old_dead = |Row { job, .. }: &Row| {
             // Dead jobs are pruned only if the queue has a retention. A job's own retention then overrides it.
             let kept = settings
                 .keep_dead_s
                 .map(|kept| job.options.dead_letter_retention_s.unwrap_or(kept));
-            job.queue == *queue
-                && job
-                    .died_at
-                    .zip(kept)
-                    .is_some_and(|(died_at, kept)| is_over(died_at, kept))
+            job.died_at
+                .zip(kept)
+                .is_some_and(|(died_at, kept)| is_over(died_at, kept))
         };
 
-        let done = self.done.extract_if(.., is_old_done).take(MAX_PRUNED).count();
-        let dead = self.rows.extract_if(.., is_old_dead).take(MAX_PRUNED).count();
+        let done = self.delete_done(
+            queue,
+            MAX_PRUNED,
+            now.saturating_sub(settings.keep_done_s.unwrap_or(DEFAULT_KEEP_DONE_S)),
+        );
+        let dead = self.delete_dead_if(queue, MAX_PRUNED, is_old_dead);
         let keys = self.idempotency_keys.sweep(queue, &self.rows, now);
         done.max(dead).max(keys)
     }
@@ -137,18 +136,20 @@ impl Jobs {
         let behind_key = self.behind_serial_key(queue);
         let behind_tenant = self.behind_tenant(queue, &behind_key);
         let holders = |is_holder: &dyn Fn(&Row) -> bool| {
-            let live = self
-                .rows
-                .values()
-                .filter(|other| other.job.queue == *queue && other.job.state != JobState::Dead);
+            let live = self.rows.values().filter(|other| other.job.queue == *queue);
             let holders = live.filter(|other| !behind_key.contains(&other.job.id) && is_holder(other));
             holders.map(|other| other.job.id).take(10).collect()
         };
-        facts.serial_holders = behind_key
-            .contains(&id)
-            .then(|| holders(&|other| other.serial == row.serial));
-        let of_tenant =
-            |other: &Row| other.extras.tenant == row.extras.tenant && !behind_tenant.contains(&other.job.id);
+        facts.serial_holders = behind_key.contains(&id).then(|| {
+            holders(&|other| {
+                other.serial == row.serial && (other.job.state != JobState::Dead || other.holds_key())
+            })
+        });
+        let of_tenant = |other: &Row| {
+            other.job.state != JobState::Dead
+                && other.extras.tenant == row.extras.tenant
+                && !behind_tenant.contains(&other.job.id)
+        };
         facts.tenant_holders = behind_tenant.contains(&id).then(|| holders(&of_tenant));
 
         // The parent is the job whose step has started this one.

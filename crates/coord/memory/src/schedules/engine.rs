@@ -35,16 +35,21 @@ impl ScheduleEngine for MemoryEngine {
         })
     }
 
-    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
+    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
         self.write(|state, now, wakes| {
             wakes.push(channels::schedules());
             state.schedules.set(schedule, now)
         })
     }
 
-    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {
+    fn retract_schedule(
+        &self,
+        name: Name,
+        app: String,
+        declaration: Option<i64>,
+    ) -> BoxFuture<'_, Result<bool>> {
         self.write(|state, _, wakes| {
-            let removed = state.schedules.retract(&name, &app);
+            let removed = state.schedules.retract(&name, &app, declaration);
             wakes.extend(removed.then(channels::schedules));
             removed
         })

@@ -66,6 +66,10 @@ impl Steps {
             .any(|step| step.begin_order.is_some() || step.signal_order.is_none())
     }
 
+    pub(crate) fn has(&self, job: i64, name: &str) -> bool {
+        self.rows.contains_key(&(job, name.to_owned()))
+    }
+
     /// The job and the step that have spawned a child.
     pub(crate) fn parent(&self, child: i64) -> Option<&(i64, String)> {
         Some(&self.children.get(&child)?.0)

@@ -23,7 +23,17 @@ CREATE OR REPLACE FUNCTION {schema}.advance_sequence(sequence regclass, used big
 LANGUAGE sql
 AS $$ SELECT setval(sequence, used) WHERE used > coalesce(pg_sequence_last_value(sequence), 0) $$;
 
--- Moves an unused sequence of job ids to the mark. The lock keeps a slow caller from setting it back.
+-- Whether the sequence of job ids is unused, or may have gone back with a restore or a fail-over (CX-12). The timeline is kept in
+-- a sequence too, so that serializable transactions do not conflict over it.
+CREATE OR REPLACE FUNCTION {schema}.job_ids_are_stale() RETURNS boolean LANGUAGE plpgsql
+AS $$
+BEGIN
+    -- A session that has marked ids has asked before.
+    RETURN pg_sequence_last_value('{schema}.job_id') IS NULL OR {schema}.remembered('esker.mark_' || '{schema}.jobs'::regclass::oid::text) = 0
+        AND pg_sequence_last_value('{schema}.job_id_timeline') <> {schema}.timeline();
+END $$;
+
+-- Moves a stale sequence of job ids to the mark, or past all lost ids. The lock keeps a slow caller from setting it back.
 -- The rollback of the block releases that lock at once, and does not undo the move.
 CREATE OR REPLACE FUNCTION {schema}.resume_job_ids() RETURNS void LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -31,6 +41,10 @@ AS $$
 BEGIN
     PERFORM pg_advisory_xact_lock(hashtextextended('{schema}.job_id', 1));
     PERFORM {schema}.advance_sequence('{schema}.job_id', {schema}.last_job_id());
+    IF pg_sequence_last_value('{schema}.job_id_timeline') <> {schema}.timeline() THEN
+        PERFORM setval('{schema}.job_id', {schema}.resumed({schema}.last_job_id()));
+        PERFORM setval('{schema}.job_id_timeline', {schema}.timeline());
+    END IF;
     RAISE SQLSTATE 'ESK01';
 EXCEPTION WHEN SQLSTATE 'ESK01' THEN
     RETURN;
@@ -72,7 +86,7 @@ END $$;
 CREATE OR REPLACE FUNCTION {schema}.before_new_jobs() RETURNS trigger LANGUAGE plpgsql
 AS $$
 BEGIN
-    IF pg_sequence_last_value('{schema}.job_id') IS NULL THEN
+    IF {schema}.job_ids_are_stale() THEN
         PERFORM {schema}.resume_job_ids();
     END IF;
     RETURN NULL;

@@ -13,7 +13,9 @@ BEGIN
                     'serial_limit', j.serial_limit, 'options', j.options::jsonb, 'in_journal', j.in_journal, 'sleeps_on', j.sleeps_on,
                     'crash', j.crash,
                     'serial_holders', CASE WHEN j.state = 'waiting' THEN (ARRAY(SELECT h.id FROM {schema}.jobs h WHERE h.queue = j.queue
-                        AND h.serial_key = j.serial_key AND h.serial_limit = j.serial_limit AND h.state <> 'waiting' ORDER BY h.id + 0))[:10] END,
+                        AND h.serial_key = j.serial_key AND h.serial_limit = j.serial_limit AND h.state <> 'waiting' ORDER BY h.id + 0)
+                        || ARRAY(SELECT h.id FROM {schema}.dead_jobs h
+                            WHERE h.holds_key AND h.queue = j.queue AND h.serial_key = j.serial_key AND j.serial_limit = 1))[:10] END,
                     'tenant_holders', CASE WHEN j.state = 'tenant_waiting' THEN (ARRAY(SELECT h.id
                         FROM unnest('{pending,processing,final_attempt,expired_claim}'::text[]) placed, LATERAL (SELECT p.id FROM {schema}.jobs p
                             WHERE p.queue = j.queue AND p.state = placed AND p.tenant = j.tenant OFFSET 0) h ORDER BY h.id))[:10] END)

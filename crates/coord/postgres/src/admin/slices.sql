@@ -25,7 +25,7 @@ BEGIN
         AND (d.queue = queue_name AND (due_at IS NULL OR d.delete_at <= due_at)) IS TRUE RETURNING d.id)
     SELECT array_agg(g.id) INTO deleted FROM gone g;
 
-    PERFORM {schema}.forget_steps(deleted);
+    PERFORM {schema}.forget_jobs(deleted);
     RETURN coalesce(cardinality(deleted), 0);
 END $$;
 

@@ -32,12 +32,13 @@ const IN_QUEUE: &str = "(EXISTS (SELECT FROM {schema}.jobs j WHERE j.id = job_id
     OR EXISTS (SELECT FROM {schema}.done_jobs d WHERE d.id = job_id AND d.queue = $1))";
 
 /// The columns of type `boolean`, which are 0 or 1 in the shared form.
-const FLAGS: [&str; 9] = [
+const FLAGS: [&str; 10] = [
     "keeps_journal",
     "paused",
     "fair",
     "isolate",
     "key_until_done",
+    "holds_key",
     "in_journal",
     "has_children",
     "has_ended",
@@ -131,7 +132,8 @@ fn insert(table: Table) -> &'static str {
         Table::Schedule => "INSERT INTO {schema}.schedules (name, {columns}) SELECT $1, * FROM r",
         // A row in `job_id_marks` records that the ids up to it are used. A trigger then advances the id sequence.
         Table::JobIds => {
-            "INSERT INTO {schema}.job_id_marks (id) SELECT * FROM r WHERE last_id > {schema}.last_job_id()"
+            "INSERT INTO {schema}.job_id_marks (id) SELECT last_id FROM r, {schema}.forget_ends(last_id) \
+             WHERE last_id > {schema}.last_job_id()"
         }
         // Only the fence is copied, so the lock arrives without a holder. An existing fence is never lowered.
         Table::Fences => {

@@ -19,7 +19,7 @@ END $$;
 CREATE OR REPLACE FUNCTION {schema}.other_options() RETURNS text[] LANGUAGE sql IMMUTABLE
 AS $$ SELECT '{unique_key,on_repeat,serial_key,tenant,idempotency_key,trace_context,attempts_per_step}'::text[] $$;
 
--- Checks the options of a job in JSON, and adds the defaults. `extras` is the text of the column `options`.
+-- Checks the options of a job in JSON. `extras` is the text of the column `options`.
 -- The checks are guarded, because their calls cost more than all the rest.
 CREATE OR REPLACE FUNCTION {schema}.checked_options(
     options jsonb, OUT priority bigint, OUT delay bigint, OUT run_at bigint, OUT expires_after bigint, OUT max_attempts bigint,
@@ -40,7 +40,7 @@ BEGIN
     END IF;
     others := options - '{priority,delay,run_at,expires_after,max_attempts,visibility_timeout_s,backoff_base_s,
         dead_letter_retention_s,serial_limit,tenant_limit,idempotency_ttl_s}'::text[];
-    on_repeat := coalesce(others ->> 'on_repeat', 'skip');
+    on_repeat := others ->> 'on_repeat';
 
     IF others <> '{}' THEN
         numbers := options - {schema}.other_options();
@@ -73,15 +73,15 @@ BEGIN
     IF numbers @? 'strict $.* ? (@.type() != "number" && @ != null)' THEN
         RAISE EXCEPTION 'the times, limits and priority of a job must be JSON numbers' USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    priority := coalesce({schema}.exact_number('priority', (numbers ->> 'priority')::numeric), 0);
+    priority := {schema}.exact_number('priority', (numbers ->> 'priority')::numeric);
     delay := {schema}.exact_seconds((numbers ->> 'delay')::numeric);
     run_at := {schema}.exact_seconds((numbers ->> 'run_at')::numeric);
     expires_after := {schema}.exact_seconds((numbers ->> 'expires_after')::numeric);
-    max_attempts := coalesce({schema}.exact_number('max_attempts', (numbers ->> 'max_attempts')::numeric), 3);
-    visibility_timeout_s := coalesce({schema}.exact_seconds((numbers ->> 'visibility_timeout_s')::numeric), 300);
-    backoff_base_s := coalesce({schema}.exact_seconds((numbers ->> 'backoff_base_s')::numeric), 5);
+    max_attempts := {schema}.exact_number('max_attempts', (numbers ->> 'max_attempts')::numeric);
+    visibility_timeout_s := {schema}.exact_seconds((numbers ->> 'visibility_timeout_s')::numeric);
+    backoff_base_s := {schema}.exact_seconds((numbers ->> 'backoff_base_s')::numeric);
     dead_letter_retention_s := {schema}.exact_seconds((numbers ->> 'dead_letter_retention_s')::numeric);
-    serial_limit := coalesce({schema}.exact_number('serial_limit', (numbers ->> 'serial_limit')::numeric), 1);
+    serial_limit := {schema}.exact_number('serial_limit', (numbers ->> 'serial_limit')::numeric);
     tenant_limit := {schema}.exact_number('tenant_limit', (numbers ->> 'tenant_limit')::numeric);
     IF delay IS NOT NULL AND run_at IS NOT NULL THEN
         RAISE EXCEPTION 'give delay or run_at, not both' USING ERRCODE = 'invalid_parameter_value';
@@ -117,6 +117,10 @@ BEGIN
     payloads := ARRAY(SELECT unnest(payloads));
     PERFORM {schema}.check_payload(p) FROM unnest(payloads) p WHERE p IS NULL;
     IF jsonb_typeof(options) IS DISTINCT FROM 'array' THEN
+        IF cardinality(payloads) > 1 AND coalesce(options ->> 'unique_key', options ->> 'idempotency_key') IS NOT NULL THEN
+            RAISE EXCEPTION 'with one key for all jobs, only one would remain; give a list of options, with a key for each job'
+                USING ERRCODE = 'invalid_parameter_value';
+        END IF;
         options := jsonb_build_array(coalesce(options, '{}'));
         copies := cardinality(payloads);
     ELSIF jsonb_array_length(options) <> cardinality(payloads) THEN

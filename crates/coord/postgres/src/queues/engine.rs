@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use esker_coord_api::{
-    BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued, Exchange, ExchangeReply,
-    Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll, QueueSettings,
-    Result, SettingsEdit, StreamEvent,
+    Absence, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
+    Exchange, ExchangeReply, Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine,
+    QueuePoll, QueueSettings, Result, SettingsEdit, StreamEvent,
 };
 use tokio_postgres::types::Type;
 
@@ -161,6 +161,14 @@ impl QueueEngine for PostgresEngine {
 
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
         self.run(move |database| async move { queues::was_cancelled(&database, &claim).await })
+    }
+
+    fn absence(&self, id: i64) -> BoxFuture<'_, Result<Absence>> {
+        self.run(move |database| async move { queues::ended::absence(&database, id).await })
+    }
+
+    fn blocked_keys(&self) -> BoxFuture<'_, Result<Vec<BlockedKeys>>> {
+        self.run(move |database| async move { queues::ended::blocked_keys(&database).await })
     }
 
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {

@@ -10,7 +10,7 @@ LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
     key text := options ->> 'idempotency_key';
-    ttl_s bigint := coalesce({schema}.exact_seconds((options ->> 'idempotency_ttl_s')::numeric), 86400);
+    ttl_s bigint := {schema}.exact_seconds((options ->> 'idempotency_ttl_s')::numeric);
 BEGIN
     IF ttl_s <= 0 THEN
         PERFORM {schema}.check_positive('idempotency_ttl_s', ttl_s);
@@ -23,7 +23,7 @@ BEGIN
 
     PERFORM {schema}.check_name('job''s idempotency key', key);
     RETURN coalesce(extras, '{}')::jsonb
-        || jsonb_build_object('idempotency_key', key, 'idempotency_ttl_s', ttl_s);
+        || jsonb_strip_nulls(jsonb_build_object('idempotency_key', key, 'idempotency_ttl_s', ttl_s));
 END $$;
 
 -- Takes the keys of a batch. All callers take them in the same order, so batches do not deadlock.
@@ -146,6 +146,11 @@ BEGIN
             serial_keys, serial_limits, trace_contexts, job_options);
     END IF;
 
+    job_options := ARRAY(SELECT CASE WHEN {schema}.may_have_idempotency_key(j.options) AND NOT j.options::jsonb ? 'idempotency_ttl_s'
+            THEN (j.options::jsonb || jsonb_build_object('idempotency_ttl_s',
+                coalesce({schema}.declared_options(queue_names[j.queue]) -> 'idempotency_ttl_s', '86400')))::text
+            ELSE j.options END
+        FROM unnest(job_queues, job_options) AS j (queue, options));
     taken := {schema}.take_idempotency_keys({schema}.clock(given_now), queue_names, job_queues, job_options);
     is_new := ARRAY(SELECT t.first_id IS NULL AND t.source = t.rank
         FROM unnest(taken.first_ids, taken.sources) WITH ORDINALITY AS t (first_id, source, rank));

@@ -9,7 +9,9 @@
 //! A job can have three kinds of keys. A *unique key* or an *idempotency key* keeps a duplicate of the job from being
 //! enqueued. Jobs with the same *serial key* run in order.
 
-use esker_coord_api::{CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Start};
+use esker_coord_api::{
+    CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Repeat, Start,
+};
 use esker_db_postgres::{Database, Error, Parameter};
 use tokio_postgres::{
     Row,
@@ -117,13 +119,13 @@ pub(crate) struct NewJobs<'a> {
     /// The seconds after which each job may start. A job has at most one of this and `run_ats`, an absolute time.
     delays: Vec<Option<i64>>,
     run_ats: Vec<Option<i64>>,
-    priorities: Vec<i64>,
+    priorities: Vec<Option<i64>>,
     /// The seconds after which each job expires.
     expiries: Vec<Option<i64>>,
     /// This column and the next three are the four fields of each job's `QueueOptions`.
-    attempts: Vec<i64>,
-    visibilities: Vec<i64>,
-    backoffs: Vec<i64>,
+    attempts: Vec<Option<i64>>,
+    visibilities: Vec<Option<i64>>,
+    backoffs: Vec<Option<i64>>,
     retentions: Vec<Option<i64>>,
     /// For a job of a schedule, the due time for which it was enqueued.
     boundaries: Vec<Option<i64>>,
@@ -176,18 +178,15 @@ impl<'a> NewJobs<'a> {
             });
 
         let before = self.queues.len();
+        let given = job.given_numbers(queue);
         let unique = job.keys.unique();
         let serial = job.keys.serial();
         add_optional(&mut self.unique_keys, before, unique.map(|(key, _)| key));
-        add_optional(
-            &mut self.repeats,
-            before,
-            unique.map(|_| job.keys.on_repeat.as_str()),
-        );
+        add_optional(&mut self.repeats, before, given.on_repeat.map(Repeat::as_str));
         add_optional(&mut self.serial_keys, before, serial.map(|(key, _)| key));
-        add_optional(&mut self.serial_limits, before, serial.map(|(_, limit)| limit));
+        add_optional(&mut self.serial_limits, before, given.serial_limit);
         add_optional(&mut self.trace_contexts, before, job.trace_context.as_deref());
-        add_optional(&mut self.options, before, job.extras.to_json());
+        add_optional(&mut self.options, before, job.given_extras(queue));
 
         self.queues
             .push(i32::try_from(index + 1).expect("a batch is bounded"));
@@ -198,11 +197,11 @@ impl<'a> NewJobs<'a> {
         };
         self.delays.push(delay);
         self.run_ats.push(run_at);
-        self.priorities.push(job.priority);
+        self.priorities.push(given.priority);
         self.expiries.push(job.expires_after);
-        self.attempts.push(job.options.max_attempts);
-        self.visibilities.push(job.options.visibility_timeout_s);
-        self.backoffs.push(job.options.backoff_base_s);
+        self.attempts.push(given.max_attempts);
+        self.visibilities.push(given.visibility_timeout_s);
+        self.backoffs.push(given.backoff_base_s);
         self.retentions.push(job.options.dead_letter_retention_s);
         self.boundaries.push(job.boundary);
         self.payloads.push(job.payload.as_bytes());

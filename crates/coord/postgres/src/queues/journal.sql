@@ -42,7 +42,8 @@ BEGIN
             SELECT job.id, job.queue, now_s, job.priority, job.run_at, job.attempts, job.max_attempts, job.visibility_timeout_s,
                 job.backoff_base_s, job.created_at, job.last_error, coalesce(job.unique_key, job.former_key), job.serial_key,
                 job.serial_limit, job.options, job.payload
-            FROM {schema}.queue_settings s WHERE state = 'done' AND s.queue = job.queue AND {schema}.keeps_done(s.options)
+            WHERE state = 'done' AND (EXISTS (SELECT FROM {schema}.queue_settings s WHERE s.queue = job.queue AND {schema}.keeps_done(s.options))
+                OR EXISTS (SELECT FROM {schema}.job_steps s WHERE s.job_id = job.id AND (s.begin_order IS NOT NULL OR s.signal_order IS NULL)))
             ON CONFLICT DO NOTHING;
         IF FOUND THEN
             PERFORM {schema}.tell_parent(job.id, state), {schema}.leave_gate(job.queue);

@@ -86,6 +86,7 @@ BEGIN
     ELSIF repeat = 'replace' THEN
         DELETE FROM {schema}.jobs j WHERE j.ctid = standing.ctid
             RETURNING {schema}.ended(j, 'cancelled') INTO standing.id;
+        PERFORM {schema}.note_cancelled(standing.id);
         RETURN NULL;
     ELSIF repeat = 'postpone' THEN
         -- Later repeats in this transaction would read each version that it has written.
@@ -138,7 +139,7 @@ BEGIN
 END $$;
 
 -- Decides which jobs with a serial key can be claimed: the first ones, as many as may run at the same time. A job that was started,
--- or has got its turn, keeps its place until it ends. If `most` is 0, the key is a tenant.
+-- or has got its turn, keeps its place until it ends, and so may a dead one (CJ-64). If `most` is 0, the key is a tenant.
 --
 -- It waits for nobody: if the key is locked, or a job that must gain or lose its place, the key stays unsettled. The keys of a queue
 -- share 256 locks, because the server has room for some thousand only.
@@ -160,6 +161,8 @@ BEGIN
                 SELECT k.*, row_number() OVER (ORDER BY k.is_new, k.run_at, k.id) AS place FROM (
                     SELECT j.id, j.run_at, j.attempts = 0 AND j.turn = 0 AND j.sleeps_on IS NULL AS is_new, false AS waits FROM {schema}.jobs j
                         WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state <> 'waiting'
+                    UNION ALL SELECT d.id, d.run_at, false, false FROM {schema}.dead_jobs d
+                        WHERE d.holds_key AND d.queue = queue_name AND d.serial_key = key AND most = 1
                     UNION ALL (SELECT j.id, j.run_at, true, true FROM {schema}.jobs j
                         WHERE j.queue = queue_name AND j.serial_key = key AND j.serial_limit = most AND j.state = 'waiting'
                         ORDER BY j.run_at, j.id LIMIT most)) k) r

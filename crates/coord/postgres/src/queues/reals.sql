@@ -37,11 +37,11 @@ BEGIN
     FOREACH payload_type IN ARRAY ARRAY['bytea', 'text', 'json', 'jsonb'] LOOP
         EXECUTE format($function$
             CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
-                queue {schema}.queue_name, payload %1$s, priority %2$s DEFAULT 0, delay %2$s DEFAULT NULL,
-                run_at %2$s DEFAULT NULL, expires_after %2$s DEFAULT NULL, max_attempts %2$s DEFAULT 3,
-                visibility_timeout_s %2$s DEFAULT 300, backoff_base_s %2$s DEFAULT 5,
+                queue {schema}.queue_name, payload %1$s, priority %2$s DEFAULT NULL, delay %2$s DEFAULT NULL,
+                run_at %2$s DEFAULT NULL, expires_after %2$s DEFAULT NULL, max_attempts %2$s DEFAULT NULL,
+                visibility_timeout_s %2$s DEFAULT NULL, backoff_base_s %2$s DEFAULT NULL,
                 dead_letter_retention_s %2$s DEFAULT NULL, unique_key text DEFAULT NULL,
-                on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit %2$s DEFAULT 1,
+                on_repeat text DEFAULT NULL, serial_key text DEFAULT NULL, serial_limit %2$s DEFAULT NULL,
                 given_now bigint DEFAULT NULL
             ) RETURNS bigint LANGUAGE sql VOLATILE
             AS $$ SELECT {schema}.enqueue_job(queue::text, payload,

@@ -17,12 +17,17 @@ impl ScheduleEngine for PostgresEngine {
         self.run(move |database| async move { schedules::fire(&database, &lock, fence).await })
     }
 
-    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
+    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
         self.run(move |database| async move { schedules::set(&database, &schedule).await })
     }
 
-    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { schedules::retract(&database, &name, &app).await })
+    fn retract_schedule(
+        &self,
+        name: Name,
+        app: String,
+        declaration: Option<i64>,
+    ) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { schedules::retract(&database, &name, &app, declaration).await })
     }
 
     fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {

@@ -42,6 +42,7 @@ CREATE OR REPLACE FUNCTION {schema}.first_state(serial_key text, options text) R
 AS $$ SELECT CASE WHEN serial_key IS NOT NULL THEN 'waiting' WHEN {schema}.tenant(options) IS NULL THEN 'pending' ELSE 'tenant_waiting' END $$;
 
 -- Stores jobs, and returns their ids in order. For a job whose unique key is taken, it is that of the job that has the key.
+-- A null stands for an omitted option.
 CREATE OR REPLACE FUNCTION {schema}.enqueue(
     given_now bigint, queue_names text[], job_queues int[], delays bigint[], run_ats bigint[], priorities bigint[],
     expiries bigint[], attempts_allowed bigint[], visibilities bigint[], backoffs bigint[], retentions bigint[],
@@ -61,7 +62,37 @@ DECLARE
     repeated boolean[];
     keeps_journal boolean;
     journals boolean[];
+    declared jsonb[];
 BEGIN
+    FOR i IN 1 .. cardinality(queue_names) LOOP
+        declared[i] := {schema}.declared_options(queue_names[i]);
+    END LOOP;
+    IF array_remove(declared, NULL) <> '{}' THEN
+        SELECT array_agg(CASE WHEN j.run_at IS NULL THEN coalesce(j.delay, (d ->> 'delay')::bigint) END),
+                array_agg(CASE WHEN j.delay IS NULL THEN coalesce(j.run_at, (d ->> 'run_at')::bigint) END),
+                array_agg(coalesce(j.priority, (d ->> 'priority')::bigint)),
+                array_agg(coalesce(j.expires, (d ->> 'expires_after')::bigint)),
+                array_agg(coalesce(j.attempts, (d ->> 'max_attempts')::bigint)),
+                array_agg(coalesce(j.visibility, (d ->> 'visibility_timeout_s')::bigint)),
+                array_agg(coalesce(j.backoff, (d ->> 'backoff_base_s')::bigint)),
+                array_agg(coalesce(j.retention, (d ->> 'dead_letter_retention_s')::bigint)),
+                CASE WHEN count(k.unique_key) > 0 THEN array_agg(k.unique_key) END, array_agg(coalesce(j.repeat, d ->> 'on_repeat')),
+                CASE WHEN count(k.serial_key) > 0 THEN array_agg(k.serial_key) END,
+                array_agg(coalesce(j.serial_limit, (d ->> 'serial_limit')::bigint)),
+                CASE WHEN count(k.options) > 0 THEN array_agg(k.options) END
+            INTO delays, run_ats, priorities, expiries, attempts_allowed, visibilities, backoffs, retentions, unique_keys, repeats,
+                serial_keys, serial_limits, job_options
+            FROM (SELECT declared[unnest(job_queues)], unnest(delays), unnest(run_ats), unnest(priorities), unnest(expiries),
+                    unnest(attempts_allowed), unnest(visibilities), unnest(backoffs), unnest(retentions), unnest(unique_keys),
+                    unnest(repeats), unnest(serial_keys), unnest(serial_limits), unnest(job_options))
+                AS j (d, delay, run_at, priority, expires, attempts, visibility, backoff, retention, unique_key, repeat,
+                    serial_key, serial_limit, options),
+                LATERAL (SELECT CASE WHEN {schema}.may_have_idempotency_key(j.options) THEN j.unique_key
+                        ELSE coalesce(j.unique_key, d ->> 'unique_key') END,
+                    coalesce(j.serial_key, d ->> 'serial_key'), {schema}.with_declared_extras(j.options, d))
+                AS k (unique_key, serial_key, options);
+    END IF;
+
     IF unique_keys IS NOT NULL THEN
         PERFORM {schema}.lock_keys(queue_names, job_queues, unique_keys, true);
     END IF;
@@ -118,10 +149,11 @@ BEGIN
                         trace_context, options, tenant, tenant_limit)
                     VALUES (nextval('{schema}.job_id'), queue_name,
                         {schema}.first_state(job.serial_key, job.options), start_s,
-                        {schema}.after(start_s, job.expires), job.priority, job.attempts, job.visibility,
-                        job.backoff, job.retention, now_s, job.boundary, job.payload, job.unique_key,
-                        CASE WHEN job.unique_key IS NOT NULL THEN job.repeat = 'skip_until_done' END,
-                        job.serial_key, job.serial_limit, journals[job.queue], job.trace_context,
+                        {schema}.after(start_s, job.expires), coalesce(job.priority, 0), coalesce(job.attempts, 3),
+                        coalesce(job.visibility, 300), coalesce(job.backoff, 5), job.retention, now_s, job.boundary, job.payload, job.unique_key,
+                        CASE WHEN job.unique_key IS NOT NULL THEN (job.repeat = 'skip_until_done') IS TRUE END,
+                        job.serial_key, CASE WHEN job.serial_key IS NOT NULL THEN coalesce(job.serial_limit, 1) END,
+                        journals[job.queue], job.trace_context,
                         job.options, {schema}.tenant(job.options), {schema}.tenant_limit(job.options))
                     ON CONFLICT (queue, unique_key) WHERE unique_key IS NOT NULL DO NOTHING
                     RETURNING {schema}.changed(j) INTO standing;
@@ -129,7 +161,7 @@ BEGIN
 
                 IF job.serial_key IS NOT NULL THEN
                     INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
-                        VALUES (queue_name, job.serial_key, job.serial_limit);
+                        VALUES (queue_name, job.serial_key, coalesce(job.serial_limit, 1));
                 END IF;
                 IF job.options IS NOT NULL THEN
                     PERFORM {schema}.note_tenant(queue_name, {schema}.tenant(job.options));
@@ -162,7 +194,7 @@ DECLARE
     ids bigint[];
 BEGIN
     -- These ids are drawn before the insert, so its trigger would come too late (see `counters.sql`).
-    IF pg_sequence_last_value('{schema}.job_id') IS NULL THEN
+    IF {schema}.job_ids_are_stale() THEN
         PERFORM {schema}.resume_job_ids();
     END IF;
     FOR i IN 1 .. cardinality(job_queues) LOOP
@@ -172,10 +204,11 @@ BEGIN
             backoff_base_s, dead_letter_retention_s, created_at, boundary, payload, serial_key, serial_limit, in_journal,
             trace_context, options, tenant, tenant_limit, unique_key, key_until_done)
         SELECT j.id, queue_names[j.queue], {schema}.first_state(j.serial_key, j.options), r.run_at,
-            {schema}.after(r.run_at, j.expires), j.priority, j.attempts, j.visibility, j.backoff, j.retention, now_s,
-            j.boundary, j.payload, j.serial_key, j.serial_limit,
+            {schema}.after(r.run_at, j.expires), coalesce(j.priority, 0), coalesce(j.attempts, 3), coalesce(j.visibility, 300),
+            coalesce(j.backoff, 5), j.retention, now_s, j.boundary, j.payload, j.serial_key,
+            CASE WHEN j.serial_key IS NOT NULL THEN coalesce(j.serial_limit, 1) END,
             journals[j.queue], j.trace_context, j.options, {schema}.tenant(j.options), {schema}.tenant_limit(j.options),
-            j.unique_key, CASE WHEN j.unique_key IS NOT NULL THEN j.repeat = 'skip_until_done' END
+            j.unique_key, CASE WHEN j.unique_key IS NOT NULL THEN (j.repeat = 'skip_until_done') IS TRUE END
         -- With `unnest` after FROM, the server would first copy each array into a table.
         FROM (SELECT unnest(ids), unnest(job_queues), unnest(delays), unnest(run_ats), unnest(priorities), unnest(expiries),
                 unnest(attempts_allowed), unnest(visibilities), unnest(backoffs), unnest(retentions), unnest(boundaries),
@@ -189,7 +222,7 @@ BEGIN
     END IF;
     IF serial_keys IS NOT NULL THEN
         INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
-            SELECT DISTINCT queue_names[k.queue], k.key, k.most
+            SELECT DISTINCT queue_names[k.queue], k.key, coalesce(k.most, 1)
             FROM unnest(job_queues, serial_keys, serial_limits) AS k (queue, key, most) WHERE k.key IS NOT NULL;
     END IF;
     IF job_options IS NOT NULL THEN
@@ -229,6 +262,9 @@ BEGIN
     DELETE FROM {schema}.jobs j WHERE j.id = job AND j.queue = queue_name
         RETURNING {schema}.ended(j, 'cancelled'), j.worker IS NOT NULL, j.token, j.claimed_at, j.claim_expires_at
         INTO job, was_claimed, claim, claimed_s, deadline;
+    IF FOUND THEN
+        PERFORM {schema}.note_cancelled(job);
+    END IF;
     IF was_claimed THEN
         INSERT INTO {schema}.cancelled_claims VALUES (job, claim, deadline) ON CONFLICT DO NOTHING;
         DELETE FROM {schema}.cancelled_claims c WHERE c.job_id = ANY (ARRAY(
@@ -249,12 +285,13 @@ BEGIN
         RETURNING j.*, {schema}.ended(j, 'dead', coalesce(reason, j.last_error, 'max attempts exceeded')))
     INSERT INTO {schema}.dead_jobs (id, queue, priority, run_at, attempts, max_attempts, visibility_timeout_s,
             backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, died_at, delete_at, last_error,
-            payload, serial_key, serial_limit, in_journal, unique_key, key_until_done, options)
+            payload, serial_key, serial_limit, in_journal, unique_key, key_until_done, options, holds_key)
         SELECT d.id, d.queue, d.priority, d.run_at, d.attempts, d.max_attempts, d.visibility_timeout_s,
             d.backoff_base_s, d.dead_letter_retention_s, d.created_at, d.expires_at, d.boundary, now_s,
             {schema}.after(now_s, d.dead_letter_retention_s),
             coalesce(reason, d.last_error, 'max attempts exceeded'), d.payload, d.serial_key, d.serial_limit, d.in_journal,
-            coalesce(d.unique_key, d.former_key), d.key_until_done, d.options
+            coalesce(d.unique_key, d.former_key), d.key_until_done, d.options,
+            nullif(d.serial_key IS NOT NULL AND d.serial_limit = 1 AND coalesce(d.expires_at > now_s, true), false)
         FROM dead d;
     GET DIAGNOSTICS moved = ROW_COUNT;
     RETURN moved;
@@ -322,7 +359,7 @@ BEGIN
     died := died + cardinality({schema}.expire_claims(now_s, queue_name, 9223372036854775807, 0));
     WITH gone AS (DELETE FROM {schema}.dead_jobs d WHERE d.queue = queue_name AND d.delete_at IS NOT NULL AND d.delete_at <= now_s
         RETURNING d.id) SELECT array_agg(g.id) INTO ids FROM gone g;
-    PERFORM {schema}.forget_steps(ids);
+    PERFORM {schema}.forget_jobs(ids);
     RETURN died;
 END $$;
 
@@ -364,9 +401,10 @@ BEGIN
 END $$;
 
 -- Makes a dead job pending again, or all of a queue if `job` is null. Returns their ids. A job stays dead while another has
--- its unique key. `among` restricts the jobs to these ascending ids.
+-- its unique key, and if it needs force (CP-23). One that has kept its serial key counts as begun, and goes first (CJ-64).
+-- `among` restricts the jobs to these ascending ids.
 CREATE OR REPLACE FUNCTION {schema}.revive(given_now bigint, queue_name text, job bigint,
-    among bigint[] DEFAULT NULL) RETURNS bigint[]
+    among bigint[] DEFAULT NULL, is_forced boolean DEFAULT false) RETURNS bigint[]
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
@@ -381,17 +419,18 @@ BEGIN
     -- A job that dies after this statement stays dead, because its key is not locked.
     SELECT coalesce(array_agg(d.id), '{}'), array_agg(d.unique_key) FILTER (WHERE d.unique_key IS NOT NULL)
         INTO among, keys FROM {schema}.dead_jobs d
-        WHERE d.queue = queue_name AND d.id BETWEEN lowest AND highest AND (among IS NULL OR d.id = ANY (among));
+        WHERE d.queue = queue_name AND d.id BETWEEN lowest AND highest AND (among IS NULL OR d.id = ANY (among))
+            AND (is_forced OR NOT EXISTS (SELECT FROM {schema}.job_steps s WHERE s.job_id = d.id AND s.name = '(compensated)' OFFSET 0));
     PERFORM {schema}.lock_queue_keys(queue_name, keys);
     PERFORM {schema}.free_key(now_s, queue_name, key) FROM unnest(keys) key;
 
     WITH pending AS (INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, priority, max_attempts, visibility_timeout_s,
                 backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, payload, serial_key, serial_limit,
-                in_journal, unique_key, key_until_done, options, tenant, tenant_limit, notes_end)
-            SELECT r.id, r.queue, {schema}.first_state(r.serial_key, r.options), now_s, r.priority,
+                in_journal, unique_key, key_until_done, options, tenant, tenant_limit, sleeps_on, notes_end)
+            SELECT r.id, r.queue, {schema}.first_state(CASE WHEN r.holds_key IS NOT TRUE THEN r.serial_key END, r.options), now_s, r.priority,
                 r.max_attempts, r.visibility_timeout_s, r.backoff_base_s, r.dead_letter_retention_s, r.created_at, r.boundary,
                 r.last_error, r.payload, r.serial_key, r.serial_limit, r.in_journal, r.unique_key, r.key_until_done,
-                r.options, {schema}.tenant(r.options), {schema}.tenant_limit(r.options),
+                r.options, {schema}.tenant(r.options), {schema}.tenant_limit(r.options), CASE WHEN r.holds_key THEN '' END,
                 coalesce((SELECT true FROM {schema}.job_steps s WHERE s.job_id = r.id LIMIT 1),
                     (SELECT true FROM {schema}.job_children c WHERE c.child_id = r.id))
             FROM {schema}.dead_jobs r WHERE r.id = ANY (among) ORDER BY r.id FOR UPDATE OF r
@@ -406,14 +445,14 @@ BEGIN
 END $$;
 
 -- Redriven jobs with steps treat their unique keys as running jobs do (CI-02). With a serial key, `sleeps_on` would also
--- say that a job has its place, so it stays null there.
+-- say that a job has its place, so it stays as it is there.
 CREATE OR REPLACE FUNCTION {schema}.mark_begun(ids bigint[]) RETURNS void LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 BEGIN
     UPDATE {schema}.jobs j SET former_key = j.unique_key, unique_key = CASE WHEN j.key_until_done THEN j.unique_key END,
-            sleeps_on = CASE WHEN j.serial_key IS NULL THEN '' END
-        WHERE j.id = ANY (ids) AND CASE WHEN j.unique_key IS NOT NULL THEN EXISTS (SELECT FROM {schema}.job_steps s
+            sleeps_on = CASE WHEN j.serial_key IS NULL THEN '' ELSE j.sleeps_on END
+        WHERE j.id = ANY (ids) AND CASE WHEN j.unique_key IS NOT NULL THEN j.sleeps_on IS NOT NULL OR EXISTS (SELECT FROM {schema}.job_steps s
             WHERE s.job_id = j.id AND (s.begin_order IS NOT NULL OR s.signal_order IS NULL) OFFSET 0) END;
 END $$;
 

@@ -95,11 +95,11 @@ BEGIN
         RAISE EXCEPTION 'on_repeat is invalid: it must be skip, skip_until_done, replace or postpone, not %', on_repeat
             USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    ids := {schema}.enqueue(given_now, ARRAY[queue], ARRAY[1], ARRAY[delay], ARRAY[run_at], ARRAY[coalesce(priority, 0)],
-        ARRAY[expires_after], ARRAY[coalesce(max_attempts, 3)], ARRAY[coalesce(visibility_timeout_s, 300)],
-        ARRAY[coalesce(backoff_base_s, 5)], ARRAY[dead_letter_retention_s], ARRAY[NULL::bigint], ARRAY[payload],
-        CASE WHEN unique_key IS NOT NULL THEN ARRAY[unique_key] END, ARRAY[coalesce(on_repeat, 'skip')],
-        CASE WHEN serial_key IS NOT NULL THEN ARRAY[serial_key] END, ARRAY[coalesce(serial_limit, 1)], NULL,
+    ids := {schema}.enqueue(given_now, ARRAY[queue], ARRAY[1], ARRAY[delay], ARRAY[run_at], ARRAY[priority],
+        ARRAY[expires_after], ARRAY[max_attempts], ARRAY[visibility_timeout_s],
+        ARRAY[backoff_base_s], ARRAY[dead_letter_retention_s], ARRAY[NULL::bigint], ARRAY[payload],
+        CASE WHEN unique_key IS NOT NULL THEN ARRAY[unique_key] END, ARRAY[on_repeat],
+        CASE WHEN serial_key IS NOT NULL THEN ARRAY[serial_key] END, ARRAY[serial_limit], NULL,
         CASE WHEN options IS NOT NULL THEN ARRAY[options] END);
     PERFORM {schema}.wake_own('queue:' || queue);
     RETURN ids[1];
@@ -135,37 +135,37 @@ RETURNS bigint LANGUAGE sql VOLATILE AS $$ SELECT {schema}.enqueue_job_with(queu
 
 -- Stores a job and returns its id. Times and durations are in seconds.
 CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
-    queue text, payload bytea, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
-    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT 3, visibility_timeout_s bigint DEFAULT 300,
-    backoff_base_s bigint DEFAULT 5, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
-    on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit bigint DEFAULT 1, given_now bigint DEFAULT NULL
+    queue text, payload bytea, priority bigint DEFAULT NULL, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
+    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT NULL, visibility_timeout_s bigint DEFAULT NULL,
+    backoff_base_s bigint DEFAULT NULL, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
+    on_repeat text DEFAULT NULL, serial_key text DEFAULT NULL, serial_limit bigint DEFAULT NULL, given_now bigint DEFAULT NULL
 ) RETURNS bigint LANGUAGE sql VOLATILE
 AS $$ SELECT {schema}.add_job(queue, payload, priority, delay, run_at, expires_after, max_attempts, visibility_timeout_s,
     backoff_base_s, dead_letter_retention_s, unique_key, on_repeat, serial_key, serial_limit, given_now, NULL) $$;
 
 CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
-    queue text, payload text, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
-    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT 3, visibility_timeout_s bigint DEFAULT 300,
-    backoff_base_s bigint DEFAULT 5, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
-    on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit bigint DEFAULT 1, given_now bigint DEFAULT NULL
+    queue text, payload text, priority bigint DEFAULT NULL, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
+    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT NULL, visibility_timeout_s bigint DEFAULT NULL,
+    backoff_base_s bigint DEFAULT NULL, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
+    on_repeat text DEFAULT NULL, serial_key text DEFAULT NULL, serial_limit bigint DEFAULT NULL, given_now bigint DEFAULT NULL
 ) RETURNS bigint LANGUAGE sql VOLATILE
 AS $$ SELECT {schema}.enqueue_job(queue, convert_to(payload, 'UTF8'), priority, delay, run_at, expires_after, max_attempts,
     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, unique_key, on_repeat, serial_key, serial_limit, given_now) $$;
 
 CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
-    queue text, payload jsonb, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
-    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT 3, visibility_timeout_s bigint DEFAULT 300,
-    backoff_base_s bigint DEFAULT 5, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
-    on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit bigint DEFAULT 1, given_now bigint DEFAULT NULL
+    queue text, payload jsonb, priority bigint DEFAULT NULL, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
+    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT NULL, visibility_timeout_s bigint DEFAULT NULL,
+    backoff_base_s bigint DEFAULT NULL, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
+    on_repeat text DEFAULT NULL, serial_key text DEFAULT NULL, serial_limit bigint DEFAULT NULL, given_now bigint DEFAULT NULL
 ) RETURNS bigint LANGUAGE sql VOLATILE
 AS $$ SELECT {schema}.enqueue_job(queue, payload::text, priority, delay, run_at, expires_after, max_attempts,
     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, unique_key, on_repeat, serial_key, serial_limit, given_now) $$;
 
 CREATE OR REPLACE FUNCTION {schema}.enqueue_job(
-    queue text, payload json, priority bigint DEFAULT 0, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
-    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT 3, visibility_timeout_s bigint DEFAULT 300,
-    backoff_base_s bigint DEFAULT 5, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
-    on_repeat text DEFAULT 'skip', serial_key text DEFAULT NULL, serial_limit bigint DEFAULT 1, given_now bigint DEFAULT NULL
+    queue text, payload json, priority bigint DEFAULT NULL, delay bigint DEFAULT NULL, run_at bigint DEFAULT NULL,
+    expires_after bigint DEFAULT NULL, max_attempts bigint DEFAULT NULL, visibility_timeout_s bigint DEFAULT NULL,
+    backoff_base_s bigint DEFAULT NULL, dead_letter_retention_s bigint DEFAULT NULL, unique_key text DEFAULT NULL,
+    on_repeat text DEFAULT NULL, serial_key text DEFAULT NULL, serial_limit bigint DEFAULT NULL, given_now bigint DEFAULT NULL
 ) RETURNS bigint LANGUAGE sql VOLATILE
 AS $$ SELECT {schema}.enqueue_job(queue, payload::text, priority, delay, run_at, expires_after, max_attempts,
     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, unique_key, on_repeat, serial_key, serial_limit, given_now) $$;
@@ -174,15 +174,14 @@ AS $$ SELECT {schema}.enqueue_job(queue, payload::text, priority, delay, run_at,
 CREATE OR REPLACE FUNCTION {schema}.enqueue_delivery(
     outbox text, payload text, delay bigint DEFAULT NULL, given_now bigint DEFAULT NULL
 ) RETURNS bigint LANGUAGE sql VOLATILE
-AS $$ SELECT {schema}.enqueue_job('__alkstore_outbox:' || outbox, payload, delay => delay, max_attempts => 5,
-    visibility_timeout_s => 60, given_now => given_now) $$;
+AS $$ SELECT {schema}.enqueue_job('__alkstore_outbox:' || outbox, payload, delay => delay, given_now => given_now) $$;
 
 -- Ends a claimed job with the transaction, or raises an error if the claim is not valid (CJ-11).
 CREATE OR REPLACE FUNCTION {schema}.ack_job(id bigint, token bigint, given_now bigint DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql VOLATILE
 AS $$
 BEGIN
-    PERFORM {schema}.watch_client();
+    PERFORM {schema}.watch_acknowledger(ARRAY[id]);
     IF (SELECT {schema}.ack_one(given_now, j.queue, j.id, ack_job.token, j.worker) FROM {schema}.live_job(ack_job.id) j)
         IS NOT TRUE
     THEN

@@ -133,6 +133,10 @@ CREATE TABLE {schema}.workers (
 
 CREATE SEQUENCE {schema}.job_id;
 
+-- The timeline on which job ids were last drawn (CX-12).
+CREATE SEQUENCE {schema}.job_id_timeline MINVALUE -2147483648;
+GRANT SELECT ON {schema}.job_id_timeline TO PUBLIC;
+
 -- High-water marks of the job ids (see `admin/counters.sql`). Only the greatest `id` matters. `writer` lets two
 -- transactions add the same mark without waiting for each other.
 CREATE TABLE {schema}.job_id_marks (
@@ -326,11 +330,21 @@ CREATE TABLE {schema}.dead_jobs (
     in_journal boolean,
     unique_key text COLLATE "C",
     key_until_done boolean,
-    options text
+    options text,
+    -- True if the job blocks its serial key (CJ-64).
+    holds_key boolean
 ) WITH (vacuum_truncate = off, toast.vacuum_truncate = off);
 CREATE INDEX dead_jobs_queue ON {schema}.dead_jobs (queue, id);
+CREATE INDEX dead_jobs_holding ON {schema}.dead_jobs (queue, serial_key) WHERE holds_key;
 
--- The done jobs of queues that keep them (CQ-17).
+-- The notes about removed jobs (CJ-63). The cause is `cancelled`, `deleted` for a dead or kept job, or `unknown` for all ids up to this.
+CREATE TABLE {schema}.removed_jobs (
+    cause text COLLATE "C" NOT NULL,
+    job_id bigint NOT NULL,
+    PRIMARY KEY (cause, job_id)
+) WITH (vacuum_truncate = off, toast.vacuum_truncate = off);
+
+-- The done jobs that are kept (CQ-17).
 CREATE TABLE {schema}.done_jobs (
     id bigint PRIMARY KEY,
     queue text COLLATE "C" NOT NULL,
@@ -412,6 +426,7 @@ DECLARE
 BEGIN
     EXECUTE 'ALTER TABLE {schema}.streams ALTER timeline SET DEFAULT ' || first_timeline;
     EXECUTE 'ALTER TABLE {schema}.locks ALTER timeline SET DEFAULT ' || first_timeline;
+    PERFORM setval('{schema}.job_id_timeline', first_timeline);
 END $$;
 
 -- The lines in which the waiters for locks take turns (see `locks/line.sql`).

@@ -44,8 +44,8 @@ const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2
 const ACK: &str = "SELECT coalesce(json_agg(a.rank), '[]')::text FROM (SELECT array_agg($2) AS queues, \
         array_agg(c.id) AS ids, array_agg(c.token) AS tokens, \
         array_agg(convert_from(decode(c.worker, 'hex'), 'UTF8')) AS workers \
-        FROM json_to_recordset($3::json) AS c (id bigint, token bigint, worker text)) c, {schema}.watch_client(), \
-    {schema}.ack($1::bigint, c.queues, c.ids, c.tokens, c.workers) AS a (rank)";
+        FROM json_to_recordset($3::json) AS c (id bigint, token bigint, worker text)) c, \
+    {schema}.ack($1::bigint, c.queues, {schema}.watch_acknowledger(c.ids), c.tokens, c.workers) AS a (rank)";
 
 /// Appends a `FROM` clause that decodes the JSON events in `$3` into the arrays `e.keys` and `e.payloads`.
 macro_rules! with_events {
@@ -123,7 +123,7 @@ impl<'t> Joined<'t> {
     }
 
     /// Stores a job without times, keys or further options, by a simpler statement with the same result as `ENQUEUE`.
-    /// Returns `None` if its queue does not exist yet.
+    /// Returns `None` if its queue does not exist yet, or declares such options.
     async fn enqueue_plain(
         &mut self,
         queue: &Name,
@@ -131,13 +131,14 @@ impl<'t> Joined<'t> {
         notifies: bool,
     ) -> Result<Option<String>> {
         let number = |number: i64| Some(number.to_string());
+        let given = job.given_numbers(queue);
         let parameters = [
             self.now(),
             Some(queue.to_string()),
-            number(job.priority),
-            number(job.options.max_attempts),
-            number(job.options.visibility_timeout_s),
-            number(job.options.backoff_base_s),
+            given.priority.and_then(number),
+            given.max_attempts.and_then(number),
+            given.visibility_timeout_s.and_then(number),
+            given.backoff_base_s.and_then(number),
             job.options.dead_letter_retention_s.and_then(number),
             Some(const_hex::encode(job.payload.as_bytes())),
             job.trace_context.clone(),
@@ -173,7 +174,7 @@ impl EngineEffects for Joined<'_> {
             };
             if stored.is_none() {
                 let now = self.now();
-                let jobs = jobs_to_json(&jobs);
+                let jobs = jobs_to_json(&queue, &jobs);
                 let notifies = notifies.to_string();
                 stored = self
                     .query(

@@ -16,3 +16,17 @@ BEGIN
         SET LOCAL tcp_user_timeout = 30000;
     END IF;
 END $$;
+
+-- Like `watch_client`, before these jobs are acknowledged. A frozen worker then blocks them no longer than a claim would. Returns
+-- its argument.
+CREATE OR REPLACE FUNCTION {schema}.watch_acknowledger(jobs bigint[]) RETURNS bigint[] LANGUAGE plpgsql VOLATILE
+AS $$
+DECLARE
+    limit_s bigint := (SELECT least(j.visibility_timeout_s, 2147483) FROM {schema}.live_job(jobs[1]) j WHERE j.id IS NOT NULL);
+BEGIN
+    PERFORM {schema}.watch_client();
+    IF date_part('epoch', current_setting('idle_in_transaction_session_timeout')::interval) NOT BETWEEN 0.001 AND limit_s AND limit_s > 0 THEN
+        PERFORM set_config('idle_in_transaction_session_timeout', limit_s || 's', true);
+    END IF;
+    RETURN jobs;
+END $$;

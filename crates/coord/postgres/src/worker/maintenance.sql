@@ -13,7 +13,7 @@ DECLARE
 BEGIN
     now_s := {schema}.clock(given_now);
     done := ARRAY(SELECT d.id FROM {schema}.done_jobs d
-        WHERE d.queue = queue_name AND d.done_at <= coalesce(now_s - (kept ->> 'keep_done_s')::bigint, 9223372036854775807)
+        WHERE d.queue = queue_name AND d.done_at <= now_s - coalesce((kept ->> 'keep_done_s')::bigint, 86400)
         ORDER BY d.done_at LIMIT most FOR UPDATE SKIP LOCKED);
     IF done <> '{}' THEN
         DELETE FROM {schema}.done_jobs d WHERE d.id = ANY (done);
@@ -26,7 +26,7 @@ BEGIN
                 ORDER BY d.delete_at LIMIT most FOR UPDATE SKIP LOCKED);
         DELETE FROM {schema}.dead_jobs d WHERE d.id = ANY (dead);
     END IF;
-    PERFORM {schema}.forget_steps(done || dead) WHERE done || dead <> '{}';
+    PERFORM {schema}.forget_jobs(done || dead) WHERE done || dead <> '{}';
     IF kept ->> 'keep_journal_s' IS NOT NULL THEN
         -- A journal is trimmed only up to the first change that is not old.
         changes := ARRAY(SELECT o.event_offset FROM (SELECT e.event_offset, max(e.created_at) OVER (ORDER BY e.event_offset) AS newest
@@ -35,7 +35,7 @@ BEGIN
         DELETE FROM {schema}.stream_events e WHERE e.stream = journal AND e.event_offset = ANY (changes);
     END IF;
     pruned := greatest(cardinality(done), cardinality(dead), cardinality(changes));
-    pruned := greatest(pruned, {schema}.sweep_idempotency_keys(now_s, queue_name, most));
+    pruned := greatest(pruned, {schema}.sweep_idempotency_keys(now_s, queue_name, most), {schema}.prune_removals(most));
 END $$;
 
 -- As `redrive` for one job, whose steps change as `StepReset` in Rust says.
@@ -43,7 +43,7 @@ CREATE OR REPLACE FUNCTION {schema}.redrive_from(given_now bigint, queue_name te
 LANGUAGE plpgsql SET enable_seqscan = off
 AS $$
 BEGIN
-    IF {schema}.revive(given_now, queue_name, job) IS NULL THEN
+    IF {schema}.revive(given_now, queue_name, job, is_forced => '(compensated)' = ANY (forget)) IS NULL THEN
         RETURN false;
     END IF;
     DELETE FROM {schema}.job_steps s WHERE s.job_id = job AND s.name = ANY (forget);

@@ -14,6 +14,7 @@ const NOTES: Schema = Schema {
     indexes: &[],
     unrecorded: None,
     workers: None,
+    upgrade_report: None,
 };
 
 #[tokio::test(flavor = "multi_thread")]

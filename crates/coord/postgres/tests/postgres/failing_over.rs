@@ -33,7 +33,7 @@ async fn fence(store: &Store, name: &str) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL; slow"]
-async fn db_12_no_offset_or_fence_is_used_again_after_two_fail_overs() {
+async fn db_12_no_offset_fence_or_job_id_is_used_again_after_two_fail_overs() {
     let first = Server::start();
     let before = open(&first.admin()).await;
     publish(&before, "old", "kept", 5).await;
@@ -53,6 +53,7 @@ async fn db_12_no_offset_or_fence_is_used_again_after_two_fail_overs() {
     ];
     assert_eq!(receive(&mut receivers[0], 5).await, ["kept"; 5]);
     let mut fences = [0; 2];
+    let mut last_job = 0;
     for (round, server, next) in [
         ("first", &first, Some(&second)),
         ("second", &second, Some(&third)),
@@ -67,6 +68,17 @@ async fn db_12_no_offset_or_fence_is_used_again_after_two_fail_overs() {
                 assert!(fence > *last, "{round}, {name}: {fence} after {last}");
                 *last = fence;
             }
+        }
+        let jobs = store
+            .queue("q", esker_coord_runtime::QueueOptions::default())
+            .unwrap();
+        for count in [3, 1, 50] {
+            let ids = jobs.enqueue_batch(vec!["x"; count]).await.unwrap();
+            assert!(
+                (last_job + 1..1 << 53).contains(&ids[0]),
+                "{round}: {ids:?} after {last_job}"
+            );
+            last_job = ids[count - 1];
         }
         if let Some(next) = next {
             server.fail_over_to(next);

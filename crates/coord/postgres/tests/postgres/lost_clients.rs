@@ -35,7 +35,17 @@ async fn cj_61_a_transaction_that_locks_its_job_gets_keepalives_until_it_ends() 
     let before = limits(&client).await;
 
     for (settings, call, expected) in [
-        ("", format!("ack_job({id}, {token})"), "10 2 30000 0"),
+        ("", format!("ack_job({id}, {token})"), "10 2 30000 5min"),
+        (
+            "SET LOCAL idle_in_transaction_session_timeout = '1min'",
+            format!("ack_job({id}, {token})"),
+            "10 2 30000 1min",
+        ),
+        (
+            "SET LOCAL idle_in_transaction_session_timeout = '1h'",
+            format!("ack_job({id}, {token})"),
+            "10 2 30000 5min",
+        ),
         (
             "",
             "advance_offset('orders', 'totals', 0, 1)".to_owned(),
@@ -49,12 +59,12 @@ async fn cj_61_a_transaction_that_locks_its_job_gets_keepalives_until_it_ends() 
         (
             "SET LOCAL tcp_keepalives_idle = 9; SET LOCAL tcp_keepalives_interval = 1; SET LOCAL tcp_user_timeout = 99000",
             format!("ack_job({id}, {token})"),
-            "9 1 99000 0",
+            "9 1 99000 5min",
         ),
         (
             "SET LOCAL tcp_keepalives_idle = 11; SET LOCAL tcp_keepalives_interval = 3",
             format!("ack_job({id}, {token})"),
-            "10 2 30000 0",
+            "10 2 30000 5min",
         ),
     ] {
         let transaction = client.transaction().await.unwrap();

@@ -1,51 +1,102 @@
-//! The settings and schedules that an app's code declares, and those that it has stopped declaring (CD-06).
+//! What an app's code declares: the settings of queues, the options of their jobs, and schedules (CD-06, CQ-27).
 //!
-//! An app's workers *declare* the queue settings and schedules in its code when they start. The store records the app
-//! as an *owner* of each such *entry*, and several apps can own the same one. An entry that the code has dropped stays
-//! in effect until `remove_undeclared` gives it up. An operator may override a declared setting, but the next
-//! declaration resets it.
+//! An app's workers store these when they start. The store records the app as an *owner* of each setting and schedule, and
+//! several apps can own the same one. A setting that the code has dropped stays in effect until `remove_undeclared` gives it up.
+//! `schedules/declared.rs` ends dropped schedules.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
+
+use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, Gate, Name, NewJob, Owners, Queue, QueueSettings, Result, Setting, SettingsChange, SettingsEdit,
-    Store, UNNAMED, add_owner,
+    CheckedSchedule, Error, Gate, JobOptions, Name, NewJob, Owners, Queue, Result, Setting, SettingsChange,
+    SettingsEdit, Store, UNNAMED, schedules::declared::DeclaredSchedules,
 };
 
-/// What an app's code says about one queue.
-pub struct QueueDeclaration {
+/// The queues and schedules in an app's code.
+#[derive(Default)]
+pub struct AppCode {
+    queues: BTreeMap<String, QueueDeclaration>,
+    schedules: Vec<CheckedSchedule>,
+}
+
+struct QueueDeclaration {
     queue: Queue,
     settings: SettingsChange,
-    schedules: Vec<DeclaredSchedule>,
+    job_options: JobOptions,
 }
 
-/// A schedule in an app's code, which enqueues `job` at the times of `spec`: an interval or a cron expression.
-struct DeclaredSchedule {
-    /// The queue with the options of the schedule's jobs.
-    queue: Queue,
-    name: String,
-    spec: String,
-    job: NewJob,
-}
-
-impl QueueDeclaration {
-    /// Declares a queue without schedules.
-    pub fn new(queue: Queue, settings: SettingsChange) -> Self {
-        Self {
-            queue,
+impl AppCode {
+    /// Adds a queue, with the options that its jobs get if their enqueuer omits them.
+    pub fn add_queue(
+        &mut self,
+        queue: Queue,
+        settings: SettingsChange,
+        job_options: JobOptions,
+    ) -> Result<()> {
+        settings.check()?;
+        let declaration = QueueDeclaration {
+            job_options: job_options.into_declared()?,
             settings,
-            schedules: Vec::new(),
-        }
+            queue,
+        };
+        self.queues
+            .insert(declaration.queue.name().to_owned(), declaration);
+        Ok(())
     }
 
     /// Adds a schedule, whose jobs get the options of `queue`.
-    pub fn add_schedule(&mut self, queue: Queue, name: &str, spec: &str, job: NewJob) {
-        self.schedules.push(DeclaredSchedule {
-            queue,
-            name: name.to_owned(),
-            spec: spec.to_owned(),
-            job,
-        });
+    pub fn add_schedule(&mut self, queue: &Queue, name: &str, spec: &str, job: NewJob) -> Result<()> {
+        self.schedules.push(queue.check_schedule(name, spec, job)?);
+        Ok(())
+    }
+
+    /// Returns the app's stored settings that this code lacks.
+    fn undeclared_settings(&self, app: &str, stored: &Owners) -> Vec<Undeclared> {
+        let mut entries = Vec::new();
+        for (name, (_, owners)) in &stored.queues {
+            for setting in owners.of_app(app) {
+                if (self.queues.get(name)).is_none_or(|declared| !setting.is_named_in(&declared.settings)) {
+                    entries.push(Undeclared::Setting(Name::trusted(name.as_str()), setting));
+                }
+            }
+        }
+        entries
+    }
+
+    /// Gives up the app's settings and schedules that this code lacks, and returns those that were removed because they had
+    /// no other owner.
+    pub async fn remove_undeclared(&self, store: &Store, app: Option<&str>) -> Result<Vec<Undeclared>> {
+        let reason = "it needs a name, to tell its entries from those of other apps";
+        let app = Name::new(app.ok_or_else(|| Error::option("the app", reason))?)?.to_string();
+        let engine = &store.0;
+        let stored = engine.owners().await?;
+
+        let mut removed = Vec::new();
+        for (name, options) in &stored.schedules {
+            let name = Name::trusted(name.as_str());
+            if options.declared_by.contains(&app)
+                && self.schedules.iter().all(|schedule| schedule.name != name)
+                && engine
+                    .retract_schedule(name.clone(), app.clone(), options.declaration)
+                    .await?
+            {
+                removed.push(Undeclared::Schedule(name));
+            }
+        }
+        for entry in self.undeclared_settings(&app, &stored) {
+            if let Undeclared::Setting(queue, setting) = &entry {
+                // A setting is deleted when its last owner retracts it, and then has the value null.
+                let edit = SettingsEdit::Retract(app.clone(), *setting);
+                if setting
+                    .value(&engine.edit_settings(queue.clone(), edit).await?)
+                    .is_null()
+                {
+                    removed.push(entry);
+                }
+            }
+        }
+        Ok(removed)
     }
 }
 
@@ -68,7 +119,7 @@ impl fmt::Display for Undeclared {
     }
 }
 
-/// Returns a warning for each setting of the queue that a worker's start will reset (WORK-32).
+/// Returns a note for each setting of the queue in which an operator's value overrides the declared one (WORK-32).
 pub async fn override_warnings(queue: &Queue) -> Result<Vec<String>> {
     let mut stored = queue.engine.owners().await?;
     let (settings, owners) = stored.queues.remove(queue.name()).unwrap_or_default();
@@ -78,7 +129,7 @@ pub async fn override_warnings(queue: &Queue) -> Result<Vec<String>> {
         .filter(|(setting, declared)| setting.value(&settings) != **declared)
         .map(|(setting, declared)| {
             format!(
-                "the next start of a worker resets {} to {}; to keep your value, change the app's code too",
+                "the app's code sets {} to {}; your value applies until the code declares another",
                 setting.as_str(),
                 setting.format(declared)
             )
@@ -86,47 +137,58 @@ pub async fn override_warnings(queue: &Queue) -> Result<Vec<String>> {
     Ok(warnings.collect())
 }
 
-/// Declares and retracts the entries of one app.
+/// What one worker has declared.
 pub struct Declarations {
-    store: Store,
-    /// The app's name, or `UNNAMED`, which all apps without a name share.
-    app: String,
-    /// All settings and schedules with their owners, as `read` has found them. Later writes do not update this.
-    stored: Owners,
+    schedules: DeclaredSchedules,
+    /// The app's stored settings that its code lacks.
+    pub undeclared: Vec<Undeclared>,
 }
 
 impl Declarations {
-    /// Reads the entries of all queues at once.
-    pub async fn read(store: &Store, app: Option<&str>) -> Result<Self> {
-        // Only validates the name.
+    /// Stores what the code declares as the app's, and ends the schedules that it has dropped. Unchanged queues cost no write.
+    pub async fn store(store: &Store, app: Option<&str>, code: AppCode) -> Result<Self> {
         app.map(Name::new).transpose()?;
+        let app = app.unwrap_or(UNNAMED);
+        let stored = store.0.owners().await?;
+        for declared in code.queues.values() {
+            declared.store(app, &stored).await?;
+        }
+
+        let undeclared = code.undeclared_settings(app, &stored);
+        let queues = code.queues.into_keys().collect();
+        let mut schedules = DeclaredSchedules::new(store, app, queues, code.schedules, &stored);
+        schedules.store(&stored).await?;
+        schedules.end_dropped().await?;
         Ok(Self {
-            store: store.clone(),
-            app: app.unwrap_or(UNNAMED).to_owned(),
-            stored: store.0.owners().await?,
+            schedules,
+            undeclared,
         })
     }
 
-    /// Stores a queue's settings and schedules as the app's, and returns all its settings. Unchanged settings cost no write.
-    pub async fn declare(&self, declared: &QueueDeclaration) -> Result<QueueSettings> {
-        let queue = &declared.queue;
-        declared.settings.check()?;
-        let edit = SettingsEdit::Declare(self.app.clone(), declared.settings);
+    /// Runs all schedules of the store until `stop` is cancelled, and keeps the app's up to date meanwhile (CD-07).
+    pub async fn run_schedules(self, stop: &CancellationToken) -> Result<()> {
+        Box::pin(self.schedules.run(stop)).await
+    }
+}
 
-        // Apply the edit to a copy first, to learn what it changes. `before` and `after` are the owners of the
-        // settings. `apply` edits settings inside a `Gate`, whose other fields do not matter here.
-        let (mut settings, before) = self.stored.queues.get(queue.name()).cloned().unwrap_or_default();
+impl QueueDeclaration {
+    async fn store(&self, app: &str, stored: &Owners) -> Result<()> {
+        let queue = &self.queue;
+        let edit = SettingsEdit::Declare(app.to_owned(), self.settings, Box::new(self.job_options.clone()));
+
+        // Apply the edit to a copy first, to learn what it changes.
+        let (settings, owners) = stored.queues.get(queue.name()).cloned().unwrap_or_default();
         let mut gate = Gate {
             settings,
             ..Gate::default()
         };
-        let mut after = before.clone();
-        after.apply(&mut gate, &edit);
+        let mut new_owners = owners.clone();
+        new_owners.apply(&mut gate, &edit);
 
-        for setting in Setting::named_in(&declared.settings) {
+        for setting in Setting::named_in(&self.settings) {
             let old = setting.value(&settings);
             let new = setting.value(&gate.settings);
-            if old != new && before.is_set_by_operator(setting, &settings) {
+            if old != new && owners.is_set_by_operator(setting, &settings) {
                 tracing::warn!(
                     queue = queue.name(),
                     "the app's code resets {} to {}, which an operator had set to {}",
@@ -137,76 +199,9 @@ impl Declarations {
             }
         }
 
-        // `store.0` is the storage engine.
-        if gate.settings != settings || after != before {
-            settings = self.store.0.edit_settings(queue.name.clone(), edit).await?;
+        if gate.settings != settings || new_owners != owners {
+            queue.engine.edit_settings(queue.name.clone(), edit).await?;
         }
-
-        for DeclaredSchedule {
-            queue,
-            name,
-            spec,
-            job,
-        } in &declared.schedules
-        {
-            let stored = self.stored.schedules.get(name);
-            let mut apps = stored
-                .map(|options| options.declared_by.clone())
-                .unwrap_or_default();
-            add_owner(&mut apps, &self.app);
-            queue.schedule_for(apps, name, spec, job.clone()).await?;
-        }
-        Ok(settings)
-    }
-
-    /// Returns the app's entries that are missing from its code. `code` must have all of its queues.
-    pub fn undeclared(&self, code: &[QueueDeclaration]) -> Vec<Undeclared> {
-        let find = |name: &str| code.iter().find(|declared| declared.queue.name() == name);
-        let mut entries = Vec::new();
-
-        for (name, options) in &self.stored.schedules {
-            if options.declared_by.contains(&self.app)
-                && code
-                    .iter()
-                    .flat_map(|declared| &declared.schedules)
-                    .all(|schedule| schedule.name != *name)
-            {
-                entries.push(Undeclared::Schedule(Name::trusted(name.as_str())));
-            }
-        }
-
-        for (name, (_, owners)) in &self.stored.queues {
-            for setting in owners.of_app(&self.app) {
-                if find(name).is_none_or(|declared| !setting.is_named_in(&declared.settings)) {
-                    entries.push(Undeclared::Setting(Name::trusted(name.as_str()), setting));
-                }
-            }
-        }
-        entries
-    }
-
-    /// Gives up the [undeclared](Self::undeclared) entries, and returns those that were removed because they had no other owner.
-    pub async fn remove_undeclared(&self, code: &[QueueDeclaration]) -> Result<Vec<Undeclared>> {
-        if self.app == UNNAMED {
-            return Err(Error::option(
-                "the app",
-                "it needs a name, to tell its entries from those of other apps",
-            ));
-        }
-
-        let engine = &self.store.0;
-        let mut removed = Vec::new();
-        for entry in self.undeclared(code) {
-            // The engine deletes an entry when its last owner retracts it. A deleted setting has the value null.
-            let is_removed = match entry.clone() {
-                Undeclared::Schedule(name) => engine.retract_schedule(name, self.app.clone()).await?,
-                Undeclared::Setting(queue, setting) => {
-                    let edit = SettingsEdit::Retract(self.app.clone(), setting);
-                    setting.value(&engine.edit_settings(queue, edit).await?).is_null()
-                }
-            };
-            removed.extend(is_removed.then_some(entry));
-        }
-        Ok(removed)
+        Ok(())
     }
 }

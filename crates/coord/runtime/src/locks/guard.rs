@@ -33,7 +33,7 @@ use super::{
     lock::unique_owner,
     waiter::Waiter,
 };
-use crate::{Error, LocalName, Lock, LockRequest, Name, Result, Store, ceil_seconds, positive};
+use crate::{Error, LocalName, Lock, LockHold, LockRequest, Name, Result, Store, ceil_seconds, positive};
 
 /// The shortest ttl that can be renewed. Times are whole seconds, so a ttl of 1 may expire at once.
 const MIN_TTL: i64 = 2;
@@ -163,6 +163,8 @@ pub struct LockGuard {
     runtime: Handle,
     /// The task that renews the lock. `None` once the release has begun.
     renewal: Option<AbortHandle>,
+    /// Set if a job's handler has taken the lock.
+    _hold: Option<LockHold>,
 }
 
 /// The state that a guard shares with its renewal task.
@@ -223,6 +225,7 @@ impl LockGuard {
             request: waiter.request.clone(),
             is_in_doubt: waiter.is_in_doubt,
             runtime,
+            _hold: LockHold::begin_here(waiter.request.name.as_str()),
         }
     }
 

@@ -127,9 +127,14 @@ impl Queue {
         Ok(acked.into_iter().filter(|acked| *acked).count())
     }
 
-    /// Deletes a job that is not dead, even if a worker has claimed it, and returns whether the job existed
-    /// (CQ-06). The worker's next call for this job returns `false`.
+    /// Deletes a job that is not dead, even if a worker has claimed it, and its live descendants. Returns whether it has
+    /// deleted any (CQ-06, CP-12). The worker's next call for such a job returns `false`.
     pub async fn cancel(&self, id: i64) -> Result<bool> {
+        Ok(self.cancel_with_children(id).await? > 0)
+    }
+
+    /// Like [`cancel`](Self::cancel), but the job's children go on.
+    pub async fn cancel_without_children(&self, id: i64) -> Result<bool> {
         self.engine.cancel(self.name.clone(), id).await
     }
 
@@ -181,13 +186,18 @@ impl Queue {
 
     /// Makes a dead job pending again, and returns whether it did (CI-02). Its attempts are reset, it can be claimed
     /// immediately, and it never expires. It stays dead while another job has its unique key.
+    ///
+    /// Fails with [`Error::RedriveRefused`](crate::Error::RedriveRefused) if steps, such as a refund, have followed the failed one.
     pub async fn redrive(&self, id: i64) -> Result<bool> {
-        self.engine
-            .redrive(self.name.clone(), id, StepReset::default())
-            .await
+        let reset = StepReset::default();
+        if self.engine.redrive(self.name.clone(), id, reset).await? {
+            return Ok(true);
+        }
+        self.refuse_risky_redrive(id, None).await.map(|()| false)
     }
 
-    /// [Redrives](Self::redrive) all dead jobs and returns how many are pending again (CI-02).
+    /// [Redrives](Self::redrive) all dead jobs and returns how many are pending again (CI-02). Those that need
+    /// [force](Self::force_redrive) stay dead.
     ///
     /// This is one transaction. For many jobs, use [`redrive_in_slices`](Self::redrive_in_slices).
     pub async fn redrive_all(&self) -> Result<u64> {

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Attempt, Effects, Enqueued, JobError, NewJob, Payload, Queue, QueueOptions, Result, Schedule, Store,
-    WorkOptions, WorkReport,
+    WorkOptions, WorkReport, schedule_task,
 };
 
 /// A typed job. The value is the payload, encoded as JSON, and the type declares the queue and its options.
@@ -60,8 +60,8 @@ pub trait Task: Serialize + DeserializeOwned {
         None
     }
 
-    /// Return `true` to retry a job whose payload or step cannot be decoded, which otherwise becomes dead at once.
-    /// During a deploy, a worker of the new version can then take the jobs that an old one cannot decode.
+    /// Return `true` to retry a job whose saved step cannot be decoded, which otherwise becomes dead at once. During a deploy, a
+    /// worker of the new version can then take it. A payload that cannot be decoded is always retried.
     fn retry_undecodable() -> bool {
         false
     }
@@ -165,17 +165,17 @@ impl<T: Task> Tasks<T> {
     }
 
     /// Creates or updates the named schedule, which enqueues this job at the times in `spec`. See [`Store::schedule`].
+    /// Fails if another task has a schedule with this name (CD-09).
     pub async fn schedule(&self, name: &str, spec: &str, task: impl Borrow<T>) -> Result<Schedule> {
         let job = self.job_of(task)?;
-        self.queue.schedule(name, spec, job).await
+        schedule_task(&self.queue, name, spec, job).await
     }
 
     /// Claims jobs and runs `handler` for each until `stop` is cancelled, like [`Queue::work`].
     ///
     /// Prefer [`Worker::task`](crate::Worker::task). Use this if the handler borrows or is not `Send`.
     ///
-    /// A job whose payload cannot be decoded becomes dead, with the reason as its last error, unless the type
-    /// [wants a retry](Task::retry_undecodable).
+    /// A job whose payload cannot be decoded fails its attempt, so that a worker with newer code can get the retry.
     pub async fn work(
         &self,
         options: WorkOptions,
@@ -228,8 +228,7 @@ impl Attempt {
             self.set_timeout(timeout);
         }
         self.retries_undecodable.store(T::retry_undecodable(), Relaxed);
-        self.payload_as()
-            .map_err(|error| self.undecodable(error.report()))
+        self.payload_as().map_err(|error| JobError::retry(error.report()))
     }
 }
 

@@ -1,8 +1,6 @@
 //! The handle of a schedule, and the call that stores one (CD-01, CD-03).
 
-use std::collections::BTreeSet;
-
-use crate::{CheckedSchedule, Name, NewJob, Queue, Result, Store};
+use crate::{CheckedSchedule, Error, Name, NewJob, Queue, Result, Store};
 
 /// A handle to a schedule, returned by [`Store::schedule`]. Dropping it has no effect on the schedule.
 #[derive(Clone)]
@@ -38,21 +36,36 @@ impl Queue {
     /// Creates or updates the named schedule, which enqueues jobs in this queue with the queue's options. See
     /// [`Store::schedule`].
     pub async fn schedule(&self, name: &str, spec: &str, job: impl Into<NewJob>) -> Result<Schedule> {
-        self.schedule_for(BTreeSet::new(), name, spec, job.into()).await
+        self.store_schedule(self.check_schedule(name, spec, job.into())?)
+            .await
     }
 
-    /// Like [`schedule`](Self::schedule), and records the names of the apps whose code declares the schedule, as its
-    /// owners (CD-06).
-    pub(crate) async fn schedule_for(
-        &self,
-        apps: BTreeSet<String>,
-        name: &str,
-        spec: &str,
-        job: NewJob,
-    ) -> Result<Schedule> {
-        let schedule = CheckedSchedule::new(name, spec, self.name.clone(), self.options(), job, apps)?;
-        let name = schedule.name.clone();
-        let next = self.engine.schedule(schedule).await?;
-        Ok(Schedule::new(Store::on(self.engine.clone()), name, next))
+    pub(crate) fn check_schedule(&self, name: &str, spec: &str, job: NewJob) -> Result<CheckedSchedule> {
+        CheckedSchedule::new(name, spec, self.name.clone(), self.options(), job)
     }
+
+    pub(crate) async fn store_schedule(&self, schedule: CheckedSchedule) -> Result<Schedule> {
+        Store::on(self.engine.clone()).store_schedule(schedule).await
+    }
+}
+
+impl Store {
+    pub(crate) async fn store_schedule(&self, schedule: CheckedSchedule) -> Result<Schedule> {
+        let name = schedule.name.clone();
+        let Some(next) = self.0.schedule(schedule).await? else {
+            let reason = format!(
+                "another task has a schedule with the name {:?}; choose another, or remove that one",
+                name.as_str()
+            );
+            return Err(Error::option("the schedule's name", reason));
+        };
+        Ok(Schedule::new(self.clone(), name, next))
+    }
+}
+
+/// Like [`Queue::schedule`], but fails if the name is that of another queue's schedule (CD-09).
+pub async fn schedule_task(queue: &Queue, name: &str, spec: &str, job: NewJob) -> Result<Schedule> {
+    let mut schedule = queue.check_schedule(name, spec, job)?;
+    schedule.may_change_queue = false;
+    queue.store_schedule(schedule).await
 }

@@ -31,11 +31,6 @@ impl EventBatch {
         self.saved_offset
     }
 
-    /// The number of events right before this batch that were trimmed before the consumer had saved them (CS-10).
-    pub fn missed(&self) -> u64 {
-        self.missed
-    }
-
     /// Counts the handler's calls since the consumer has last moved, from 1.
     pub fn attempt(&self) -> i64 {
         self.attempt

@@ -6,7 +6,7 @@
 
 use crate::{
     ConsumerDeletion, ConsumerQuery, ConsumerStatus, Error, LocalName, MAX_LISTED_CONSUMERS, Name, ReadFrom,
-    Result, Store, Stream, StreamInspection,
+    Result, Store, Stream, StreamEvent, StreamInspection,
     admin::slices::{Trim, prepare_trim},
     channels,
 };
@@ -39,7 +39,9 @@ impl Stream {
         let reason = match (stored, self.start_offset().await?) {
             (Some(_), 0) => return self.seek(consumer, 0).await,
             (Some(_), start) => {
-                format!("the stream has no events up to offset {start}; to replay only the rest, seek to 0")
+                format!(
+                    "the stream has no events up to offset {start}; to replay only the rest, seek to {start}"
+                )
             }
             (None, _) => "it has no saved offset".to_owned(),
         };
@@ -66,7 +68,10 @@ impl Stream {
         let next = transaction
             .read(self.name.clone(), ReadFrom::After(saved), 1)
             .await?;
-        if next.first().is_none_or(|event| event.offset != offset) {
+        // Deleted events are skipped together, by the offset of the last.
+        let is_next =
+            |event: &StreamEvent| event.offset == offset || event.offset - 1 == offset && offset > saved;
+        if !next.first().is_some_and(is_next) {
             transaction.rollback().await?;
             return Ok(false);
         }

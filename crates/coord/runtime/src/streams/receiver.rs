@@ -244,7 +244,7 @@ pub async fn count_missed(
 }
 
 /// Warns of trimmed events, if there are any, and returns their number.
-pub(crate) fn log_missed(stream: &Stream, consumer: Option<&str>, missed: u64) -> u64 {
+fn log_missed(stream: &Stream, consumer: Option<&str>, missed: u64) -> u64 {
     if missed > 0 {
         tracing::warn!(
             stream = stream.name(),

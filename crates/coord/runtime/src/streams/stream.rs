@@ -135,9 +135,19 @@ impl Stream {
     /// Subscribes to the stream after an offset that the caller tracks, such as that of the last event shown in a
     /// browser (CS-07). 0 starts at the beginning. There is no consumer, so [`EventReceiver::save_offset`] does
     /// nothing.
+    ///
+    /// Fails with [`Error::OffsetBeyondNewest`](crate::Error::OffsetBeyondNewest) if the stream has not reached the offset.
     pub async fn subscribe_after(&self, offset: i64) -> Result<EventReceiver> {
-        let feed = FeedReader::join(self).await?;
-        Ok(EventReceiver::new(self, None, feed, offset))
+        if offset > 0 && offset > self.newest_offset().await? {
+            // A restore may have lost the offset. Only a save knows whether the stream will jump past it (CX-12).
+            let mut trial = self.engine.begin().await?;
+            let saved = trial
+                .save_offset(self.name.clone(), LocalName::new("trial")?, offset, 0..=0)
+                .await?;
+            trial.rollback().await?;
+            saved.check(&self.name, offset)?;
+        }
+        follow_after(self, offset).await
     }
 
     /// Saves an offset if the one that was saved before is in `from`. Returns the one that is saved now.
@@ -158,4 +168,10 @@ impl Stream {
             limit => self.engine.read(self.name.clone(), from, limit).await,
         }
     }
+}
+
+/// Like [`Stream::subscribe_after`], without the read that checks the offset.
+pub async fn follow_after(stream: &Stream, offset: i64) -> Result<EventReceiver> {
+    let feed = FeedReader::join(stream).await?;
+    Ok(EventReceiver::new(stream, None, feed, offset))
 }

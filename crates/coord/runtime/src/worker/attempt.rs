@@ -46,10 +46,7 @@ use super::{error::JobError, executors::ExecutorSlot, served_queue::ServedQueue}
 use crate::{
     Crash, Effects, Error, Job, JobExtras, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
     locks::lease::Lease,
-    workflows::{
-        replay::{Replay, probes::Probes, sequencer::Sequencer},
-        run_state::TypedRun,
-    },
+    workflows::replay::{Replay, probes::Probes, sequencer::Sequencer},
 };
 
 /// The timeout for a request to the store that may be blocked by the handler's own open transaction.
@@ -87,9 +84,7 @@ pub struct Attempt {
     pub(crate) replay: Mutex<Replay>,
     /// Decides in which order the handler's concurrent steps continue, and when the job is suspended.
     pub(crate) sequencer: Sequencer,
-    /// Set if the handler is a workflow in Rust.
-    pub(crate) workflow: OnceLock<Weak<TypedRun>>,
-    /// True if a payload or step that cannot be decoded retries the job instead of making it dead.
+    /// True if a step that cannot be decoded retries the job instead of making it dead.
     pub(crate) retries_undecodable: AtomicBool,
     /// When the handler times out, if it has a timeout.
     timeout_at: Mutex<Option<Instant>>,
@@ -112,7 +107,7 @@ pub struct Attempt {
     served_queue: Option<Arc<ServedQueue>>,
     /// The handler's slot. A job that is isolated in a process of its own has none.
     pub(super) slot: OnceLock<Weak<ExecutorSlot>>,
-    /// The dispatcher's record of handlers that wait for other jobs' results, which it uses to warn of a deadlock. It
+    /// The dispatcher's record of handlers that wait for other jobs' results, with which it ends a deadlock. It
     /// is set once the job has a slot.
     pub(super) result_waits: OnceLock<Arc<ResultWaits>>,
     /// The crash because of which this attempt is isolated (CJ-21).
@@ -159,7 +154,6 @@ impl Attempt {
             stopping_child: OnceLock::new(),
             replay: Mutex::default(),
             sequencer: Sequencer::default(),
-            workflow: OnceLock::new(),
             retries_undecodable: AtomicBool::new(false),
             timeout_at: Mutex::default(),
             sleep: OnceLock::new(),
@@ -182,7 +176,7 @@ impl Attempt {
     }
 
     /// Returns a reference that another task can own.
-    pub(super) fn shared(&self) -> Arc<Self> {
+    pub(crate) fn shared(&self) -> Arc<Self> {
         self.this
             .upgrade()
             .expect("an attempt exists only inside its `Arc`")
@@ -401,7 +395,7 @@ impl Attempt {
         Ok(is_gone && !engine.was_cancelled(self.handle.claim.clone()).await?)
     }
 
-    /// The error for a payload or a step that cannot be decoded (CJ-10).
+    /// The error for a step that cannot be decoded (CJ-10).
     pub(crate) fn undecodable(&self, text: String) -> JobError {
         if self.retries_undecodable.load(Relaxed) {
             JobError::retry(text)

@@ -103,6 +103,7 @@ impl Consumer {
             };
 
             backoff.reset();
+            progress.has_started = false;
             self.lead(lock, &mut progress, handler, until).await?;
         }
     }
@@ -219,7 +220,11 @@ impl Consumer {
                 return Ok(());
             };
 
-            after_batch = progress.handle(batch?, handler).await?;
+            let batch = batch?;
+            if matches!(after_batch, AfterBatch::BackOff { .. }) && progress.should_hand_over() {
+                return Ok(());
+            }
+            after_batch = progress.handle(batch, handler).await?;
             backoff.reset();
         }
     }

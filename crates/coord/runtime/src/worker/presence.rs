@@ -1,6 +1,7 @@
 //! The registry of live workers (CI-12). It only informs operators: no claim depends on it.
 
 use std::{
+    collections::BTreeSet,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -13,9 +14,9 @@ use futures_util::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{BoxFuture, Engine, Name, Result, Store};
+use crate::{BoxFuture, Engine, Error, Name, Outcome, Result, Store, WorkOptions};
 
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long a stopping worker waits for the removal of its entry.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,10 +36,28 @@ pub struct LiveWorker {
     /// When it registered, in unix seconds.
     #[serde(skip)]
     pub started_at: i64,
+    /// The schedules that its code declares. A worker has a second entry for these, without queues (CD-06).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    schedules: Vec<String>,
 }
 
 /// Returns the live workers, ordered by name.
 pub async fn live_workers(store: &Store) -> Result<Vec<LiveWorker>> {
+    let mut workers = entries(store).await?;
+    workers.retain(|worker| worker.schedules.is_empty());
+    Ok(workers)
+}
+
+/// Returns the names of the schedules that live workers declare.
+pub(crate) async fn declared_schedules(store: &Store) -> Result<BTreeSet<String>> {
+    Ok(entries(store)
+        .await?
+        .into_iter()
+        .flat_map(|worker| worker.schedules)
+        .collect())
+}
+
+async fn entries(store: &Store) -> Result<Vec<LiveWorker>> {
     let mut workers = Vec::new();
     for (description, started_at) in store.0.registered_workers().await? {
         if let Ok(worker) = serde_json::from_str::<LiveWorker>(&description) {
@@ -62,7 +81,7 @@ fn is_tracked(queue: &str) -> bool {
 }
 
 /// One write of the entry. It is shared, so that `leave` can await a write that `keep` has begun.
-type Renewal = Shared<BoxFuture<'static, ()>>;
+type Renewal = Shared<BoxFuture<'static, Result<(), Arc<Error>>>>;
 
 /// One worker's entry in the registry.
 pub(crate) struct Presence {
@@ -87,9 +106,26 @@ impl Presence {
                 queues: queues.filter(|queue| is_tracked(queue)).collect(),
                 slots,
                 started_at: 0,
+                schedules: Vec::new(),
             },
             last_renewal: Mutex::default(),
         }
+    }
+
+    /// The entry that names the schedules of a worker's code.
+    pub(crate) fn of_schedules(engine: Arc<dyn Engine>, schedules: Vec<String>) -> Self {
+        let mut presence = Self::new(engine, &WorkOptions::default().worker, Vec::new(), 0);
+        presence.worker.schedules = schedules;
+        presence
+    }
+
+    /// Adds or renews the entry.
+    pub(crate) async fn renew(&self) -> Result<()> {
+        let renewal = self.renewal();
+        *self.last_renewal() = Some(renewal.clone());
+        renewal
+            .await
+            .map_err(|error| Error::database(error, Outcome::Unknown))
     }
 
     /// Adds the entry, and keeps renewing it. Never resolves.
@@ -98,9 +134,9 @@ impl Presence {
             pending::<()>().await;
         }
         loop {
-            let renewal = self.renewal();
-            *self.last_renewal() = Some(renewal.clone());
-            renewal.await;
+            if let Err(error) = self.renew().await {
+                tracing::debug!(error = error.report(), "could not register the worker");
+            }
             sleep(RENEWAL_INTERVAL).await;
         }
     }
@@ -110,7 +146,7 @@ impl Presence {
         let renewal = self.last_renewal().take();
         let Some(renewal) = renewal else { return };
         let removal = async {
-            renewal.await;
+            let _may_have_failed = renewal.await;
             if let Err(error) = self.engine.unregister_worker(self.id).await {
                 tracing::debug!(error = error.report(), "could not unregister the worker");
             }
@@ -122,11 +158,7 @@ impl Presence {
         let engine = Arc::clone(&self.engine);
         let id = self.id;
         let description = serde_json::json!(self.worker).to_string();
-        let renewal = async move {
-            if let Err(error) = engine.register_worker(id, description).await {
-                tracing::debug!(error = error.report(), "could not register the worker");
-            }
-        };
+        let renewal = async move { engine.register_worker(id, description).await.map_err(Arc::new) };
         renewal.boxed().shared()
     }
 

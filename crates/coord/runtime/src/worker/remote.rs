@@ -17,15 +17,19 @@ use std::{
     task::{Context, Waker},
 };
 
+use serde_json::value::RawValue;
+
 use super::{
     attempt::{Attempt, facts::FailureObserver},
     error::{FailureAction, JobError},
     executors::ExecutorSlot,
 };
-use crate::workflows::{
-    calls::step_name,
-    replay::{catch_up::OnChange, sequencer::Call},
+use crate::{
+    JoinOptions, Joined, StepAttempt, StepOutcome, StepPolicy,
+    workflows::{calls::step_name, replay::sequencer::Call},
 };
+
+type Json = Box<RawValue>;
 
 /// Represents the other process during one run. The functions without `self` need only the attempt.
 pub struct Remote<'a> {
@@ -37,11 +41,6 @@ pub struct Remote<'a> {
 impl<'a> Remote<'a> {
     /// Prepares the attempt for a handler in another process. The process counts as idle at first.
     pub fn new(attempt: &'a Attempt) -> Self {
-        // A replay skips the steps that are nested in a saved step, but the other process cannot nest steps. So tell
-        // the sequencer to expect that the replay asks for every saved result.
-        attempt
-            .sequencer
-            .catch_up(|state| state.unreached.needs_all_results = true);
         Self { attempt, busy: None }
     }
 
@@ -92,16 +91,38 @@ impl<'a> Remote<'a> {
         attempt.sequencer.expect_hidden_work(is_possible);
     }
 
-    /// Makes a workflow's run check that its replay matches the saved steps (CP-17, CP-18). A mismatch fails the run if
-    /// `is_strict`, and is otherwise a warning.
-    pub fn detect_changes(attempt: &Attempt, is_strict: bool) {
-        attempt.detect_changes(if is_strict { OnChange::Fail } else { OnChange::Warn });
+    /// Runs or replays the attempts of a step, and returns its value, or as the inner error that of its last attempt.
+    /// The outer error is not saved, so it must end the run without reaching the handler.
+    pub async fn step<F>(
+        attempt: &Attempt,
+        name: &str,
+        policy: StepPolicy,
+        work: impl FnMut(StepAttempt) -> F,
+    ) -> Result<Result<Json, Json>, JobError>
+    where
+        F: Future<Output = Result<StepOutcome, JobError>>,
+    {
+        attempt.retry_step(name, policy, work).await
     }
 
-    /// Checks that the job may complete, after its handler has returned successfully. Fails if the handler has missed
-    /// steps that a newer version of its code has saved, so that the job must run again (CP-20).
-    pub async fn admit_completion(attempt: &Attempt) -> Result<(), JobError> {
-        attempt.admit_completion().await
+    /// Like [`Attempt::join_with`]. The errors are those of [`step`](Self::step).
+    pub async fn join(
+        attempt: &Attempt,
+        name: &str,
+        options: JoinOptions,
+    ) -> Result<Result<Option<Joined>, Json>, JobError> {
+        attempt.join_children(name, options).await
+    }
+
+    /// Prepares the redrive of a job that dies of this error, and returns the error to store. The worker does that anyway,
+    /// so this is for a caller that needs the result.
+    pub async fn conclude(attempt: &Attempt, error: JobError) -> JobError {
+        attempt.conclude(error).await
+    }
+
+    /// Sets the job's result, or the reason why it could not be sent. It is stored once the run has succeeded.
+    pub fn set_result(attempt: &Attempt, result: Result<Json, String>) {
+        attempt.set_result(result);
     }
 
     /// True if the run ends because its job falls asleep.

@@ -43,8 +43,8 @@ use super::{
     report::{RunOutcome, WorkReport},
 };
 use crate::{
-    BoxFuture, Error, JobFailure, NewJob, Outbox, Queue, QueueOptions, Result, Store, Task,
-    schedules::scheduler::fire_due_schedules, workflows::replay::catch_up::OnChange,
+    AppCode, BoxFuture, Declarations, Error, JobFailure, JobOptions, NewJob, Outbox, Queue, QueueOptions,
+    Result, SettingsChange, Store, Task, schedules::scheduler::fire_due_schedules,
 };
 
 pub use self::{
@@ -97,6 +97,7 @@ pub struct Worker<S = ()> {
     options: WorkOptions,
     /// The handlers, by the names of their queues.
     handlers: BTreeMap<String, Handler<S>>,
+    task_options: BTreeMap<String, QueueOptions>,
     consumers: Vec<ConsumerSetup>,
     middleware: Vec<Middleware<S>>,
     /// The callbacks for failed jobs and consumers.
@@ -132,6 +133,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
             shared: Arc::new(Shared { store, state }),
             options: WorkOptions::default(),
             handlers: BTreeMap::new(),
+            task_options: BTreeMap::new(),
             consumers: Vec::new(),
             middleware: Vec::new(),
             hooks: ErrorHooks::default(),
@@ -148,8 +150,9 @@ impl<S: Send + Sync + 'static> Worker<S> {
 
     /// Registers the handler of a task. The type of its first argument selects the queue.
     ///
-    /// The handler's value is the job's result. It goes to the parent job that has spawned this one, and to the queue's
-    /// journal of changes, if those exist. It stays with a done job if the queue keeps done jobs.
+    /// The handler's value is the job's result. [`Queue::outcome`] returns it for a day, and a parent job gets it too.
+    ///
+    /// The worker declares the task's [options](Task::options) at its start, so that they apply whoever enqueues (CQ-27).
     pub fn task<T, R, F>(self, handler: impl Fn(T, JobContext<S>) -> F + Send + Sync + 'static) -> Self
     where
         T: Task + 'static,
@@ -164,14 +167,11 @@ impl<S: Send + Sync + 'static> Worker<S> {
 
                 // The result is kept in memory, and stored only if the middleware succeeds too.
                 job.hold_result(&running.await?);
-
-                // This fails if newer code has saved steps of the job that this handler has not reached. Such a job
-                // must not complete here (CP-20).
-                job.admit_completion().await
+                Ok(())
             }
             .boxed()
         };
-        self.add_handler(T::QUEUE, Arc::new(untyped))
+        self.add_handler(T::QUEUE, T::options(), Arc::new(untyped))
     }
 
     /// Registers the handler of an [outbox](Store::outbox)'s deliveries (CO-03). They share the worker's slots,
@@ -193,7 +193,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         };
 
         match Outbox::queue_name(name) {
-            Ok(queue) => self.add_handler(queue.as_str(), Arc::new(lazy)),
+            Ok(queue) => self.add_handler(queue.as_str(), QueueOptions::default(), Arc::new(lazy)),
             Err(error) => {
                 self.setup_error = Some(format!("it cannot serve an outbox: {error}"));
                 self
@@ -201,18 +201,18 @@ impl<S: Send + Sync + 'static> Worker<S> {
         }
     }
 
-    fn add_handler(mut self, queue: &str, handler: Handler<S>) -> Self {
+    fn add_handler(mut self, queue: &str, options: QueueOptions, handler: Handler<S>) -> Self {
+        self.task_options.insert(queue.to_owned(), options);
         if self.handlers.insert(queue.to_owned(), handler).is_some() {
             self.setup_error = Some(format!("the queue {queue:?} has two handlers"));
         }
         self
     }
 
-    /// Registers the handler of a task with [steps](WorkflowContext::step) that are retried one by one.
-    /// Each saved step gives the job its attempts back (CP-11).
+    /// Like [`task`](Self::task), for a handler whose [steps](WorkflowContext::step) have options and typed errors.
     ///
-    /// If the code no longer matches a job's saved steps, the job continues with a warning (CP-17).
-    /// [`strict_workflow`](Self::strict_workflow) stops it instead.
+    /// If the code no longer matches a job's saved steps, the job becomes dead before a new step runs (CP-18). Guard the
+    /// change with [`patched`](Attempt::patched), and redrive the job.
     pub fn workflow<T, R, F>(
         self,
         handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
@@ -222,12 +222,10 @@ impl<S: Send + Sync + 'static> Worker<S> {
         R: Serialize + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
     {
-        self.add_workflow(handler, OnChange::Warn)
+        self.task(move |task: T, job| handler(task, WorkflowContext { job }))
     }
 
-    /// Like [`workflow`](Self::workflow), with strict replay: if the code no longer matches a job's saved
-    /// steps, the job becomes dead before a new step runs (CP-18). Guard the change with
-    /// [`patched`](Attempt::patched), and redrive the job.
+    /// The same as [`workflow`](Self::workflow), whose replay is strict too.
     pub fn strict_workflow<T, R, F>(
         self,
         handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
@@ -237,26 +235,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         R: Serialize + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
     {
-        self.add_workflow(handler, OnChange::Fail)
-    }
-
-    /// Registers a workflow as a task. `on_change` is the reaction to code that does not match a job's saved steps.
-    fn add_workflow<T, R, F>(
-        self,
-        handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
-        on_change: OnChange,
-    ) -> Self
-    where
-        T: Task + 'static,
-        R: Serialize + 'static,
-        F: Future<Output = Result<R, JobError>> + Send + 'static,
-    {
-        self.task(move |task: T, job: JobContext<S>| {
-            job.detect_changes(on_change);
-            let workflow = WorkflowContext::new(job);
-            let running = handler(task, workflow.share());
-            workflow.run(running)
-        })
+        self.workflow(handler)
     }
 
     /// Wraps each run of a handler. The first middleware is the outermost.
@@ -306,8 +285,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
 
     /// Enqueues `task` each time that a [schedule](Store::schedule) is due, once across all workers.
     ///
-    /// The worker stores the schedule when it starts, and then runs all schedules of the store. A schedule
-    /// that you remove from the code stays in effect until you call [`Store::unschedule`].
+    /// The worker stores the schedule when it starts. If you remove it from the code, it ends once a worker with the new code
+    /// has started, and none with the old code is left (CD-06).
     #[expect(clippy::needless_pass_by_value, reason = "callers build the task in place")]
     pub fn schedule<T: Task>(mut self, name: &str, spec: &str, task: T) -> Self {
         if self.schedules.iter().any(|schedule| schedule.name == name) {
@@ -374,7 +353,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
     /// This is meant for tests with a manual [`Clock`](crate::Clock). Middleware and error hooks run too.
     /// The first call stores the schedules, so make it before you advance the clock.
     pub async fn run_ready(&self) -> Result<WorkReport> {
-        let mut queues = self.set_up().await?;
+        let (mut queues, _) = self.set_up().await?;
         fire_due_schedules(&self.shared.store).await?;
 
         let failures = FailureReporter::new(self.hooks.clone());
@@ -428,8 +407,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
         Box::pin(queue.work_one(&self.options.worker, observers, handler))
     }
 
-    /// Checks the setup, stores the schedules, and returns the queues.
-    async fn set_up(&self) -> Result<Vec<Queue>> {
+    /// Checks the setup, stores what the code declares, and returns the queues.
+    async fn set_up(&self) -> Result<(Vec<Queue>, Declarations)> {
         self.options.check()?;
         if let Some(reason) = &self.setup_error {
             return Err(Error::option("the worker", reason.clone()));
@@ -443,27 +422,29 @@ impl<S: Send + Sync + 'static> Worker<S> {
 
         let store = &self.shared.store;
         let mut queues = Vec::new();
-        for name in self.handlers.keys() {
+        let mut code = AppCode::default();
+        for (name, options) in &self.task_options {
             // Unlike `Store::queue`, this also accepts the name of an outbox's queue.
-            queues.push(store.inspected_queue(name)?);
+            let queue = store.inspected_queue(name)?;
+            let job_options = JobOptions::of_queue(*options);
+            code.add_queue(queue.clone(), SettingsChange::new(), job_options)?;
+            queues.push(queue);
         }
         for schedule in &self.schedules {
             let queue = store.queue(schedule.queue, schedule.options)?;
-            queue
-                .schedule(&schedule.name, &schedule.spec, schedule.job.clone())
-                .await?;
+            code.add_schedule(&queue, &schedule.name, &schedule.spec, schedule.job.clone())?;
         }
-        Ok(queues)
+        Ok((queues, Declarations::store(store, None, code).await?))
     }
 
     /// Repeats the setup while the database fails.
-    async fn set_up_when_available(&self) -> Result<Vec<Queue>> {
+    async fn set_up_when_available(&self) -> Result<(Vec<Queue>, Declarations)> {
         let mut backoff = Backoff::default();
         loop {
             match self.set_up().await {
                 Err(error) if error.is_transient() => tracing::warn!(
                     error = error.report(),
-                    "could not store the worker's schedules; retrying"
+                    "could not store the worker's options and schedules; retrying"
                 ),
                 result => return result,
             }
@@ -481,7 +462,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         Box::pin(async move {
             let failures = FailureReporter::new(self.hooks.clone());
             let consumers = self.consumers(&failures)?;
-            let Some(queues) = stop
+            let Some((queues, declarations)) = stop
                 .run_until_cancelled(self.set_up_when_available())
                 .await
                 .transpose()?
@@ -509,11 +490,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
                     .await
             };
             let scheduling = async {
-                if self.schedules.is_empty() {
-                    return Ok(());
-                }
                 let _stop = stop.drop_guard_ref();
-                self.shared.store.run_schedules(stop.clone()).await
+                declarations.run_schedules(stop).await
             };
             let (report, scheduled, consumed) = join3(dispatching, scheduling, consuming).await;
 

@@ -8,7 +8,6 @@
 //!   `StepCall` is something else: one request to the store about a step.
 //! - An *order* is a number from a counter of the job. A step stores one for its start, and one for its answer.
 //! - A *signal* is a value that was sent to the job from outside, and is stored as a step.
-//! - A *workflow* (`TypedRun`) is a handler that retries each step by itself, and saves every try under its own name.
 //! - `self.replay()` is the run's cache of the saved steps.
 //! - `self.sequencer` lets concurrent calls continue one at a time, by giving a *permit* to the lowest `Rank`.
 //!
@@ -18,7 +17,7 @@
 //! `Failure` to return an error, and `Start` to begin new work.
 
 mod changes;
-mod children;
+pub(crate) mod children;
 mod patches;
 mod waits;
 
@@ -36,7 +35,7 @@ use crate::{
 };
 
 impl Attempt {
-    /// Like [`step`](Self::step), but without the special case for workflows, and without `count_call`.
+    /// Runs `work` and saves its value, unless one is saved under this name. This is one attempt of a step.
     pub(super) async fn run_step<T, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, JobError>
     where
         T: Serialize + DeserializeOwned,
@@ -60,8 +59,9 @@ impl Attempt {
                     // This ends the run if the new step shows that the code no longer fits the job's saved steps.
                     self.admit_new_step(&call, &name).await?;
                     call.wait_for_permit(Rank::Start).await;
-                    // A worker that is shutting down starts no new work, and gives the job back to its queue.
-                    if self.stopping.is_cancelled() {
+                    // A worker that is shutting down starts no new work, and gives the job back to its queue. That would
+                    // release its locks, so a job with one uses the grace period.
+                    if self.stopping.is_cancelled() && !self.holds_lock() {
                         return Err(JobError::release());
                     }
 
@@ -191,7 +191,7 @@ impl Attempt {
 
             // Tell the sequencer which saved steps the handler should *reach*, which means ask for.
             if !is_loaded {
-                self.sequencer.expect(&steps);
+                self.expect_steps(&steps);
 
                 // This run has saved these steps in a transaction before its first read, so they count as reached.
                 let written = self.replay().unconfirmed_names();
@@ -214,7 +214,7 @@ impl Attempt {
         })
     }
 
-    async fn stored_steps(&self) -> Result<Vec<Step>, JobError> {
+    pub(super) async fn stored_steps(&self) -> Result<Vec<Step>, JobError> {
         let read = || read_all(&*self.handle.engine, &self.queue, self.id);
         self.retrying(read).await?.ok_or_else(lost_claim)
     }
@@ -306,6 +306,22 @@ impl Attempt {
         };
         (name, reserved)
     }
+}
+
+impl Call<'_> {
+    /// Fails inside the work of another step. A replay skips the work of a saved step, so it would never reach this call.
+    fn refuse_nesting(&self, name: &Name) -> Result<(), JobError> {
+        if self.is_nested() {
+            return Err(nested(name.as_str()));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn nested(step: &str) -> JobError {
+    JobError::fail(format!(
+        "the step {step:?} is inside another, but steps cannot be nested"
+    ))
 }
 
 /// The step name that a running call has reserved. It is free again if the call fails or is dropped, so that the

@@ -2,17 +2,26 @@
 
 use std::{
     future::{pending, poll_fn},
-    pin::Pin,
+    pin::{Pin, pin},
     time::Duration,
 };
 
 use super::replay::sequencer::{Driver, Suspension};
-use crate::worker::attempt::Attempt;
+use crate::{Attempt, JobError};
 
 impl Attempt {
     /// Polls the handler through the sequencer. If the job is suspended, this never resolves: `interrupted` resolves
     /// instead, and the worker drops this future.
-    pub(crate) async fn drive<F: Future>(&self, mut handler: Pin<&mut F>) -> F::Output {
+    pub(crate) async fn drive(
+        &self,
+        handler: Pin<&mut impl Future<Output = Result<(), JobError>>>,
+    ) -> Result<(), JobError> {
+        let mut handler = pin!(async {
+            match handler.await {
+                Ok(()) => self.admit_completion().await,
+                Err(error) => Err(Box::pin(self.conclude(error)).await),
+            }
+        });
         let mut driver = Driver::new(
             &self.sequencer,
             Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs()),
@@ -24,7 +33,10 @@ impl Attempt {
             Err(Suspension::Sleep {
                 steps,
                 drops_other_work,
-            }) => self.fall_asleep(steps, drops_other_work),
+            }) => match self.sleep_under_lock() {
+                Some(error) => self.abort(error),
+                None => self.fall_asleep(steps, drops_other_work),
+            },
             // This worker's code may lack a patch that the job has used. `depart` builds the error that returns the job
             // to its queue, so that the run does not keep waiting in its slot (CP-22).
             Err(Suspension::Depart(departure)) => self.abort(Box::pin(self.depart(departure)).await),

@@ -26,6 +26,7 @@ pub(crate) mod unreached;
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
+use super::{held_locks::HeldLocks, run_state::RunState};
 use crate::{AttemptNote, Name, Step, numbered_name, worker::error::JobError};
 
 /// The saved steps as one run knows them, and the step names that its calls have used.
@@ -46,6 +47,10 @@ pub(crate) struct Replay {
     pub(crate) has_retried: bool,
     /// True if the run has warned that the handler's code does not match the saved steps (CP-17).
     pub(super) has_warned: bool,
+    /// True once the run has asked the store to count attempts for each step (CP-11).
+    pub(super) counts_per_step: bool,
+    pub(super) run: RunState,
+    pub(crate) locks: HeldLocks,
     /// The highest order that was loaded or handed out.
     last_order: i64,
     /// The answered steps whose calls the handler has dropped, as the losers of a `select!`. Each stays here until a

@@ -17,7 +17,8 @@
 //! A job that has failed permanently is *dead*, and a *redrive* makes it pending again. A redrive must retry the step that
 //! has ended the job, but never one whose error the handler has dealt with, for example by paying in another way. So a
 //! run that is about to die saves the note `Fatal` for each step that should be retried. The redrive adds the note
-//! `Redriven` to those steps, and a replay gives new attempts to each step that has both notes.
+//! `Redriven` to those steps, and a replay gives new attempts to each step that has both notes. If the handler has done
+//! further work after the error that it returns, that may be a refund, so the job gets a note that only force overrides (CP-23).
 //!
 //! # Crashes (CP-16)
 //!
@@ -25,16 +26,19 @@
 //! then record during which attempt that crash happens, so that the step can fail instead of crashing again.
 //! `begin_alone` describes those notes.
 
-use std::{
-    mem::take,
-    sync::{MutexGuard, PoisonError, atomic::Ordering::Relaxed},
-};
+use std::{mem::take, sync::atomic::Ordering::Relaxed, time::Duration};
 
+use esker_db_api::sleep;
 use serde_json::value::RawValue;
 
-use super::run_state::{Failures, FinalFailure, WorkflowRun};
+use super::{
+    replay::rank::Rank,
+    retry_warning::RetryWarning,
+    run_state::{Failures, FinalFailure},
+};
 use crate::{
-    AttemptNote, Crash, ErrorRecord, FailedAttempt, MAX_NAME_BYTES, attempt_name, backoff, backoff_name,
+    AttemptNote, COMPENSATION_NOTE, Crash, ErrorRecord, FailedAttempt, MAX_NAME_BYTES, StepHistory,
+    attempt_name, backoff, backoff_name,
     worker::{
         attempt::Attempt,
         error::{FailureAction, JobError},
@@ -93,12 +97,11 @@ impl FinalFailure {
     }
 }
 
-impl WorkflowRun {
+impl Attempt {
     /// Runs or replays the attempts of a step, and returns its value, or as the inner error that of its last attempt.
     /// The outer error is not saved, so it must end the run without reaching the handler.
-    pub async fn step<F>(
+    pub(crate) async fn retry_step<F>(
         &self,
-        job: &Attempt,
         name: &str,
         policy: StepPolicy,
         mut work: impl FnMut(StepAttempt) -> F,
@@ -106,13 +109,8 @@ impl WorkflowRun {
     where
         F: Future<Output = Result<StepOutcome, JobError>>,
     {
-        let call = job.count_call();
-        let max_attempts = policy.max_attempts.unwrap_or(job.options.max_attempts);
-        if name.len() > MAX_NAME_BYTES || max_attempts < 1 {
-            return Err(JobError::fail(format!(
-                "the step {name:?} needs a name of at most {MAX_NAME_BYTES} bytes, and at least one attempt"
-            )));
-        }
+        let call = self.count_call();
+        let max_attempts = policy.max_attempts.unwrap_or(self.options.max_attempts);
 
         // `attempts` counts all attempts, and gives each its stored name. Only those since the last redrive count
         // towards `max_attempts`.
@@ -126,50 +124,62 @@ impl WorkflowRun {
                 max_attempts,
                 stored_name: stored_name.clone(),
             };
-            let running = run_attempt(job, attempt, policy, &mut work);
-
-            // `run_step` awaits `running` only if the attempt has no saved value.
-            let value: Json = job.run_step(&stored_name, || running).await?;
+            let mut is_replayed = true;
+            let running = || {
+                is_replayed = false;
+                run_attempt(self, name, attempt, policy, &mut work)
+            };
+            let value: Json = self.run_step(&stored_name, running).await?;
 
             // A value that does not encode a failure is the step's result. A failure with `retry_in` is retried after
             // that many seconds.
             let Some(failed) = FailedAttempt::decode(value.get().as_bytes()) else {
+                if is_replayed {
+                    self.note_replayed_result(name);
+                }
                 return Ok(Ok(value));
             };
             if let Some(delay) = failed.retry_in {
                 if delay > 0 {
-                    job.run_sleep(&backoff_name(name, attempts), delay).await?;
+                    self.run_sleep(&backoff_name(name, attempts), delay).await?;
                 }
                 continue;
             }
 
             // The last attempt has failed. The handler gets its error, unless a redrive has granted new attempts.
-            let redrive = redrive_order(job, &stored_name);
+            let redrive = redrive_order(self, &stored_name);
             let failure = FinalFailure {
                 last_attempt: stored_name,
                 call,
-                latest_call: job.latest_call(),
+                latest_call: self.latest_call(),
             };
             let Some(redrive) = redrive else {
-                self.failures().received.insert(name.to_owned(), failure);
+                self.replay()
+                    .run
+                    .failures
+                    .received
+                    .insert(name.to_owned(), failure);
+                self.wait_for_running_steps().await;
                 return Ok(Err(failed.error));
             };
-            self.failures().redriven.push((failure, redrive));
+            self.replay().run.failures.redriven.push((failure, redrive));
             attempts_before_redrive = attempts;
         }
     }
 
     /// Returns the value of the attempt that has succeeded, if one has.
-    pub async fn saved(job: &Attempt, name: &str) -> Result<Option<Json>, JobError> {
+    pub(crate) async fn saved_result(&self, name: &str) -> Result<Option<Json>, JobError> {
         let mut number = 1;
         loop {
-            match job.saved_as_stored::<Json>(&attempt_name(name, number)).await? {
+            match self.saved_as_stored::<Json>(&attempt_name(name, number)).await? {
                 Some(value) if FailedAttempt::decode(value.get().as_bytes()).is_some() => {
                     // Mark the sleep after this attempt as reached. The replay would otherwise wait for the handler to
                     // ask for that saved step.
-                    job.sequencer.reach(&backoff_name(name, number));
+                    self.sequencer.reach(&backoff_name(name, number));
                     number += 1;
                 }
+                // The handler asks because it is about to do the work.
+                None if let Some(error) = self.lost_lock(name) => return self.interrupt(error).await,
                 value => return Ok(value),
             }
         }
@@ -177,14 +187,24 @@ impl WorkflowRun {
 
     /// Takes the error that has ended the handler, and returns the one to store. If the job dies, this saves `Fatal`
     /// for the steps that a redrive should retry: the one that the error is about, and the unhandled ones.
-    pub async fn conclude(&self, job: &Attempt, error: JobError) -> JobError {
-        let failures = take(&mut *self.failures());
-        let (Ok(error) | Err(error)) = failures.prepare_redrive(job, error).await;
+    pub(crate) async fn conclude(&self, error: JobError) -> JobError {
+        let failures = take(&mut self.replay().run.failures);
+        let (Ok(error) | Err(error)) = failures.prepare_redrive(self, error).await;
         error
     }
 
-    fn failures(&self) -> MutexGuard<'_, Failures> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Ends the run with an error that the handler must not see, because a replay would not. It never returns.
+    pub(super) async fn interrupt<T>(&self, error: JobError) -> T {
+        let call = self.sequencer.enter();
+        call.run(Box::pin(self.end_run(&call, error))).await
+    }
+
+    /// Waits until no step's work is running. This precedes each error, so that the handler neither drops such work nor
+    /// compensates before it. No other step returns meanwhile, so a replay sees the results in the same order.
+    pub(super) async fn wait_for_running_steps(&self) {
+        let call = self.sequencer.enter();
+        // The order 0 goes before all results.
+        call.run(call.wait_to_fail(Rank::Recorded(0))).await;
     }
 }
 
@@ -202,6 +222,8 @@ impl Failures {
             }
             _ => false,
         };
+        // With `step` set, the worker would mark that step's value as undecodable.
+        error.step.take_if(|step| self.joins.contains(step.as_str()));
         if !is_fatal {
             return Ok(error);
         }
@@ -214,16 +236,23 @@ impl Failures {
         let culprit = error
             .step
             .as_ref()
-            .and_then(|step| self.received.remove(step.as_str()));
-        if let Some(culprit) = culprit {
-            // With `step` set, the worker would mark that step's value as undecodable, which it is not.
+            .and_then(|step| self.received.remove_entry(step.as_str()));
+        if let Some((name, culprit)) = culprit {
             error.step = None;
+            let covering_redrive = self.redrive_that_covers(job, &culprit);
+            // This note comes first, so that no crash leaves `Fatal` without it.
+            if covering_redrive.is_none() && culprit.is_handled(job) {
+                let steps = StepHistory::group(job.stored_steps().await?);
+                if RetryWarning::about(&steps, |step| step.name == name).is_some() {
+                    job.save_note(COMPENSATION_NOTE, Some(0)).await?;
+                }
+            }
             job.save_note(&AttemptNote::Fatal.name(&culprit.last_attempt), None)
                 .await?;
 
             // If an earlier redrive covers the culprit, the job does not die. It runs again at once, and the culprit
             // gets new attempts.
-            if let Some(redrive) = self.redrive_that_covers(job, &culprit) {
+            if let Some(redrive) = covering_redrive {
                 job.save_note(&AttemptNote::Redriven.name(&culprit.last_attempt), Some(redrive))
                     .await?;
                 return Ok(JobError::replay());
@@ -264,6 +293,7 @@ fn redrive_order(job: &Attempt, attempt: &str) -> Option<i64> {
 /// Does the work of an attempt that has no saved value, and returns the value to save.
 async fn run_attempt<F>(
     job: &Attempt,
+    step: &str,
     attempt: StepAttempt,
     policy: StepPolicy,
     work: impl FnOnce(StepAttempt) -> F,
@@ -271,7 +301,16 @@ async fn run_attempt<F>(
 where
     F: Future<Output = Result<StepOutcome, JobError>>,
 {
+    if step.len() > MAX_NAME_BYTES || attempt.max_attempts < 1 {
+        return Err(JobError::fail(format!(
+            "the step {step:?} needs a name of at most {MAX_NAME_BYTES} bytes, and at least one attempt"
+        )));
+    }
     let name = &attempt.stored_name;
+    job.replay()
+        .run
+        .stored_names
+        .insert(step.to_owned(), name.clone());
     if policy.fails_on_crash && has_crashed_alone(job, name) {
         let message =
             "outcome unknown: the process crashed during this step, so its work may or may not have happened";
@@ -304,7 +343,12 @@ where
                 base => backoff(attempt.number, base),
             };
             let is_retried = attempt.number < attempt.max_attempts && !is_permanent;
-            let retry_in = is_retried.then_some(delay.unwrap_or(usual_delay));
+            let mut retry_in = is_retried.then_some(delay.unwrap_or(usual_delay));
+            // A saved back-off would suspend the job, and so release its locks (CP-24).
+            if let Some(delay @ 1..) = retry_in.filter(|_| job.holds_lock()) {
+                sleep(Duration::from_secs(delay.unsigned_abs())).await;
+                retry_in = Some(0);
+            }
             Ok(FailedAttempt { error, retry_in }.encode())
         }
     }

@@ -7,10 +7,7 @@
 
 use std::fmt;
 
-use crate::{JobList, Phase, Queue, RESULT_STEP, Result, Step, StepHistory, decode_patch};
-
-/// The most dead jobs that are checked before a redrive of a whole queue. Each check costs a query.
-pub const MAX_CHECKED_JOBS: usize = 1000;
+use crate::{COMPENSATION_NOTE, Queue, RESULT_STEP, Result, Step, StepHistory, decode_patch};
 
 /// The most later steps that a warning names.
 const MAX_NAMED_STEPS: usize = 5;
@@ -25,10 +22,30 @@ pub struct RetryWarning {
 impl RetryWarning {
     /// Returns the warning for a dead job with these steps, if it needs one. `from` is the step from which the job is
     /// to run again, if the operator has chosen one.
-    pub fn of_steps(steps: &[StepHistory], from: Option<&str>) -> Option<Self> {
-        let retried = steps
-            .iter()
-            .filter(|step| step.is_retried_by_redrive() || from == Some(step.name.as_str()));
+    pub fn of_steps(steps: &[Step], from: Option<&str>) -> Option<Self> {
+        let is_compensated = steps.iter().any(|step| step.name == COMPENSATION_NOTE);
+        let histories = StepHistory::group(steps.to_vec());
+
+        // A job that starts over relies on nothing that a compensation could have undone.
+        let work = histories.iter().filter_map(|step| step.outcome.as_ref());
+        let first_work = work
+            .filter(|step| is_work(step))
+            .map(|step| step.begin_order)
+            .min();
+        let start = histories.iter().find(|step| from == Some(step.name.as_str()));
+        let is_repeated = |start: &StepHistory| start.first().children.is_none();
+        if start.is_some_and(|start| is_repeated(start) && Some(start.first().begin_order) <= first_work) {
+            return None;
+        }
+
+        Self::about(&histories, |step| {
+            is_compensated && step.is_retried_by_redrive() || from == Some(step.name.as_str())
+        })
+    }
+
+    /// Returns the warning for a retry of the steps that `is_retried` selects.
+    pub(super) fn about(steps: &[StepHistory], is_retried: impl Fn(&StepHistory) -> bool) -> Option<Self> {
+        let retried = steps.iter().filter(|step| is_retried(step));
 
         // A failure `is_final` if the step had no attempt left, so that the workflow got the error. Each redrive can
         // add such a failure, but the compensation ran only after the first. So the first one counts.
@@ -56,8 +73,7 @@ impl RetryWarning {
 
     /// Reads the steps of a dead job, and returns its warning.
     pub async fn of_job(queue: &Queue, id: i64, from: Option<&str>) -> Result<Option<Self>> {
-        let steps = StepHistory::group(queue.steps(id).await?);
-        Ok(Self::of_steps(&steps, from))
+        Ok(Self::of_steps(&queue.steps(id).await?, from))
     }
 }
 
@@ -82,34 +98,4 @@ fn is_work(step: &Step) -> bool {
     // Two kinds of saved values are only bookkeeping: the job's own result, and a patch, which records whether the
     // job follows a change of the workflow's code.
     step.children.is_some() || is_result && step.name != RESULT_STEP && decode_patch(step).is_none()
-}
-
-/// The warnings for the dead jobs of a queue.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct RetryWarnings {
-    /// The jobs that have a warning, ordered by id.
-    pub jobs: Vec<(i64, RetryWarning)>,
-    /// True if the queue has more than [`MAX_CHECKED_JOBS`] dead jobs.
-    pub has_unchecked_jobs: bool,
-}
-
-impl RetryWarnings {
-    /// Checks up to [`MAX_CHECKED_JOBS`] dead jobs.
-    pub async fn of_queue(queue: &Queue) -> Result<Self> {
-        let list = JobList::In(Phase::Dead);
-        let scan = queue.engine.scan_jobs(queue.name.clone(), list).await?;
-
-        let mut jobs = Vec::new();
-        // `after(list, 0)` returns all ids that the scan has found, in ascending order.
-        for id in scan.after(list, 0).into_iter().take(MAX_CHECKED_JOBS) {
-            if let Some(warning) = RetryWarning::of_job(queue, id, None).await? {
-                jobs.push((id, warning));
-            }
-        }
-        Ok(Self {
-            jobs,
-            has_unchecked_jobs: scan.ids.len() > MAX_CHECKED_JOBS,
-        })
-    }
 }

@@ -1,13 +1,13 @@
-//! What one run of a workflow remembers about its steps' attempts. The job's `Attempt` points to this state, and
-//! `retries.rs` and `typed_run.rs` act on it.
+//! What one run remembers about its steps' attempts. Its `Replay` holds this state, and `retries.rs` acts on it.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::worker::error::JobError;
-
-/// The state of one run of a workflow.
 #[derive(Default)]
-pub struct WorkflowRun(pub(super) Mutex<Failures>);
+pub(crate) struct RunState {
+    pub(super) failures: Failures,
+    /// The stored name of each step's latest attempt, by the step's name. It has only the attempts begun in this run.
+    pub(super) stored_names: BTreeMap<String, String>,
+}
 
 /// The steps that have run out of attempts, as one run has met them.
 #[derive(Default)]
@@ -17,6 +17,8 @@ pub(super) struct Failures {
     /// The saved failures that the handler did not get, because a redrive has given their steps new attempts. Each
     /// comes with the order of that redrive.
     pub(super) redriven: Vec<(FinalFailure, i64)>,
+    /// The joins that have failed because of dead children.
+    pub(super) joins: BTreeSet<String>,
 }
 
 /// A step that has run out of attempts.
@@ -28,15 +30,4 @@ pub(super) struct FinalFailure {
     /// The number of the handler's latest call at the moment when this run reached the failure. It is higher than
     /// `call` if the handler has begun other steps meanwhile.
     pub(super) latest_call: u64,
-}
-
-/// Wraps `WorkflowRun`, which handles only JSON, for a handler with typed values.
-#[derive(Default)]
-pub(crate) struct TypedRun {
-    /// Retries the steps, and saves their values and errors.
-    pub(super) steps: WorkflowRun,
-    /// The stored name of each step's latest attempt, by the step's name. It has only the attempts begun in this run.
-    pub(super) stored_names: Mutex<BTreeMap<String, String>>,
-    /// An error that ends the run. The handler must not see it, because a replay would not.
-    pub(super) interruption: Mutex<Option<JobError>>,
 }

@@ -1,11 +1,10 @@
-//! The methods with which a handler saves and reads the results of its steps. In a workflow, they go through the
-//! step's attempts (`typed_run.rs`).
+//! The methods with which a handler saves and reads the results of its steps.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{calls::lasting, run_state::TypedRun};
+use super::{calls::lasting, retries::StepPolicy};
 use crate::{
     Effects, StepAction, StepReply, encode,
     worker::{attempt::Attempt, error::JobError},
@@ -14,14 +13,14 @@ use crate::{
 impl Attempt {
     /// Runs `work` and saves its result, unless an earlier run of the job has saved one under this name (CP-01).
     ///
-    /// Each run starts the handler from the top, and saved steps return at once. `work` runs again if it fails, or if the process dies
-    /// before its result is saved. For writes to your own database that must happen once, use [`save_in`](Self::save_in). A result has
-    /// at most 1 MiB of JSON. In a loop, number the names.
+    /// Each run starts the handler from the top, and saved steps return at once. If `work` fails, the step is retried with the job's
+    /// attempts and back-off. Its final error is saved, and makes the job dead if the handler returns it (WORK-13).
     ///
-    /// Steps, sleeps and waits can be combined with `join!` and `select!`, and each run takes the same branch (CP-07).
+    /// `work` also runs again if the process dies before its result is saved. For writes to your own database that must happen once,
+    /// use [`save_in`](Self::save_in). A result has at most 1 MiB of JSON. In a loop, number the names.
     ///
-    /// In a [workflow](crate::Worker::workflow), this is that workflow's [step](crate::WorkflowContext::step): it is retried, and its
-    /// final error is saved.
+    /// Steps, sleeps and waits can be combined with `join!` and `select!`, and each run takes the same branch (CP-07). They cannot be
+    /// nested. [`WorkflowContext::step`](crate::WorkflowContext::step) is the same step, with options and a typed error.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -41,27 +40,26 @@ impl Attempt {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        if let Some(workflow) = TypedRun::of(self) {
-            return Ok(Box::pin(workflow.step_once(self, name, work)).await?);
-        }
-
-        self.count_call();
-        self.run_step(name, work).await
+        // A second attempt in the same run starts the handler from the top, which supplies a new closure.
+        let mut unused = Some(work);
+        let attempt = move || {
+            let work = unused.take();
+            async move { work.ok_or_else(JobError::replay)?().await }
+        };
+        Ok(Box::pin(self.typed_step(name, StepPolicy::default(), attempt)).await?)
     }
 
     /// Returns the value that is saved under a name, if there is one. That includes a signal with this name (CP-14).
-    /// The failed attempts of a workflow's step do not count.
+    /// The failed attempts of a step do not count.
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
-        if TypedRun::of(self).is_some() {
-            return Box::pin(TypedRun::saved(self, name)).await;
-        }
-        self.saved_as_stored(name).await
+        let value = Box::pin(self.saved_result(name)).await?;
+        value.map(|value| self.decode_step(name, &value)).transpose()
     }
 
     /// Saves a step inside the handler's transaction, which therefore commits at most once for this job (CP-02). Call it right before
     /// the commit. It fails if the step is saved already or the claim was lost; roll the transaction back then.
     ///
-    /// In a workflow, the name of the running step saves that step's current attempt.
+    /// The name of the running step saves that step's current attempt.
     ///
     /// ```
     /// # use esker_coord_runtime::{Attempt, JobError, Store};
@@ -81,8 +79,7 @@ impl Attempt {
         name: &str,
         value: &T,
     ) -> Result<(), JobError> {
-        // A workflow saves each try of a step under its own name.
-        let stored_name = TypedRun::of(self).and_then(|workflow| workflow.stored_name(name));
+        let stored_name = self.replay().run.stored_names.get(name).cloned();
         let (call, name) = self.begin_call(stored_name.as_deref().unwrap_or(name))?;
         let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(lasting)?);
         match call.run(self.write_in(effects, &name, save)).await? {

@@ -1,5 +1,7 @@
 //! The error that a workflow in Rust gets from a step.
 
+use serde_json::value::RawValue;
+
 use crate::{ErrorRecord, Name};
 
 /// The final error of a [step](crate::WorkflowContext::step). Its source has the message of the last attempt.
@@ -10,6 +12,13 @@ use crate::{ErrorRecord, Name};
 pub struct StepError(#[source] pub(crate) SavedError);
 
 impl StepError {
+    pub(crate) fn saved(step: &str, error: &RawValue) -> Self {
+        Self(SavedError {
+            step: Name::trusted(step),
+            record: ErrorRecord::decode(error),
+        })
+    }
+
     /// Returns the name of the step.
     pub fn step(&self) -> &str {
         self.0.step.as_str()

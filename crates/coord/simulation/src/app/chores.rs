@@ -19,6 +19,7 @@ pub(crate) struct Chore {
     pub(crate) serial: Option<u8>,
     /// Its tenant, which is also that tenant's limit.
     pub(crate) tenant: Option<u8>,
+    pub(crate) expires: bool,
 }
 
 impl Task for Chore {

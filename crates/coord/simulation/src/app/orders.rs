@@ -27,6 +27,8 @@ pub(crate) enum Flow {
     Children,
     /// A helper's step fails, and another step makes up for it.
     Fallback,
+    /// A step fails, another undoes the first one, and the job dies.
+    Refund,
 
     // The new release changes these.
     Renamed,
@@ -41,7 +43,7 @@ pub(crate) enum Flow {
 }
 
 impl Flow {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Sequence,
         Self::Join,
         Self::Race,
@@ -50,6 +52,7 @@ impl Flow {
         Self::SignalOrDeadline,
         Self::Children,
         Self::Fallback,
+        Self::Refund,
         Self::Renamed,
         Self::MovedAndRenamed,
         Self::Inserted,
@@ -78,6 +81,14 @@ pub(crate) struct Strict(pub(crate) Order);
 
 impl Task for Strict {
     const QUEUE: &'static str = "strict";
+
+    /// The client does not know these.
+    fn options() -> QueueOptions {
+        QueueOptions {
+            max_attempts: 4,
+            ..QueueOptions::default()
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -133,6 +144,7 @@ impl OrderRun<'_> {
             (Flow::SignalOrDeadline, _) => self.await_approval().await?,
             (Flow::Children, _) => self.pack_parcels().await?,
             (Flow::Fallback, _) => self.fall_back().await?,
+            (Flow::Refund, _) => return self.refund().await,
 
             (Flow::Renamed, Release::New) => self.steps(&["pay", "book"]).await?,
             (Flow::MovedAndRenamed, Release::New) => {
@@ -192,6 +204,12 @@ impl OrderRun<'_> {
         };
         helper.step("card", declined).await.unwrap_err();
         self.step("wallet").await
+    }
+
+    async fn refund(&self) -> HandlerResult {
+        let shipped = self.step_that("ship", || Err(JobError::fail("sold out"))).await;
+        self.step("refund").await?;
+        shipped
     }
 
     async fn await_approval(&self) -> HandlerResult {

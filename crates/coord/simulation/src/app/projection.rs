@@ -23,7 +23,6 @@ pub(crate) enum ProjectionEvent {
     BatchBegan {
         saved_offset: i64,
         first_offset: i64,
-        missed: u64,
     },
     BatchEnded,
     /// A transaction has saved this offset, with the effects of these events. Without effects, it is a seek or
@@ -49,7 +48,6 @@ impl App {
         self.record(Event::Projection(ProjectionEvent::BatchBegan {
             saved_offset: batch.saved_offset(),
             first_offset: batch.events()[0].offset,
-            missed: batch.missed(),
         }));
         let _end = RecordOnDrop(self, Event::Projection(ProjectionEvent::BatchEnded));
 

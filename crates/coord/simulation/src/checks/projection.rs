@@ -1,4 +1,4 @@
-//! The promises of a consumer (CS-10, CS-12 to CS-17).
+//! The promises of a consumer (CS-12 to CS-17, CS-27).
 
 use std::collections::BTreeSet;
 
@@ -44,11 +44,9 @@ pub(super) fn check_effects(entries: &[Entry]) -> Result<(), Breach> {
             ProjectionEvent::BatchBegan {
                 saved_offset,
                 first_offset,
-                missed,
             } => {
-                // At offset 0, the count comes from a later read, when the consumer may have moved.
-                if saved_offset > 0 && missed.cast_signed() != first_offset - saved_offset - 1 {
-                    return breach("CS-10: a batch has miscounted the trimmed events");
+                if first_offset != saved_offset + 1 {
+                    return breach("CS-27: a consumer passes over deleted events");
                 }
             }
             ProjectionEvent::Stalled => return breach("CS-15: the consumer has not caught up"),

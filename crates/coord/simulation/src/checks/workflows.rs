@@ -46,6 +46,28 @@ pub(super) fn check_steps(entries: &[Entry]) -> Result<(), Breach> {
     Ok(())
 }
 
+/// No compensation overtakes a step that has begun, and no redrive ships a refunded order.
+pub(super) fn check_compensations(entries: &[Entry]) -> Result<(), Breach> {
+    let mut saved = BTreeSet::new();
+    let mut begun = BTreeSet::new();
+    for (position, entry) in entries.iter().enumerate() {
+        match &entry.event {
+            Event::StepSaved(job, step) => drop(saved.insert((*job, step.as_str()))),
+            Event::StepBegan(run, "ship") if saved.contains(&(run.job, "refund")) => {
+                Breach::at(position, "CP-23: a refunded order is shipped", "")?;
+            }
+            Event::StepBegan(run, "cancel")
+                if begun.contains(&(*run, "hotel")) && !saved.contains(&(run.job, "hotel")) =>
+            {
+                Breach::at(position, "WORK-13: a compensation overtakes a running step", "")?;
+            }
+            Event::StepBegan(run, step) => drop(begun.insert((*run, *step))),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// A job reports a change only if both releases have run it, and they differ without a patch. It is handed over only
 /// for a patch that one release lacks.
 pub(super) fn check_reports(entries: &[Entry]) -> Result<(), Breach> {

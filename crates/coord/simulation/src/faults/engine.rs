@@ -3,14 +3,14 @@
 use std::{any::Any, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_runtime::{
-    Activity, ActivityByQueue, AdminEngine, BoxFuture, BulkAction, Channel, CheckedJob, CheckedSchedule,
-    Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus, Controls, Crash, DeadPage,
-    DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange, ExchangeReply, Firing,
-    ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job, JobCount, JobDetails, JobExtras,
-    JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName, LockAttempt, LockEngine, LockReply, LockRequest,
-    Name, NewEvent, NextTime, Owners, Payload, QueueEngine, QueuePoll, QueueSettings, ReadFrom, Result,
-    SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts, SliceEngine, Step, StepCall, StepReply,
-    StepReset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection, Tables,
+    Absence, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel, CheckedJob,
+    CheckedSchedule, Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus, Controls,
+    Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange,
+    ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job, JobCount,
+    JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName, LockAttempt, LockEngine,
+    LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine, QueuePoll, QueueSettings,
+    ReadFrom, Result, SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts, SliceEngine, Step, StepCall,
+    StepReply, StepReset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection, Tables,
     TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine, engine,
 };
 
@@ -124,6 +124,8 @@ impl QueueEngine for FaultyEngine {
         set_attempts(queue: Name, claim: Claim, attempts: i64) -> ();
         add_options(queue: Name, claim: Claim, options: JobExtras) -> ();
         was_cancelled(claim: Claim) -> bool;
+        absence(id: i64) -> Absence;
+        blocked_keys() -> Vec<BlockedKeys>;
         report_result(queue: Name, claim: Claim, result: String) -> ();
         cut_leases(queue: Name) -> ();
         run_now(queue: Name, id: i64) -> bool;
@@ -227,8 +229,8 @@ impl ScheduleEngine for FaultyEngine {
         unschedule(name: Name) -> bool;
         fire_schedules(lock: Name, fence: i64) -> Firing;
         pause_schedule(name: Name, paused: bool) -> bool;
-        schedule(schedule: CheckedSchedule) -> i64;
-        retract_schedule(name: Name, app: String) -> bool;
+        schedule(schedule: CheckedSchedule) -> Option<i64>;
+        retract_schedule(name: Name, app: String, declaration: Option<i64>) -> bool;
         rewind_schedules() -> ();
     }
 }

@@ -37,7 +37,7 @@ impl Scenario<'_> {
     }
 }
 
-/// Skips an event only if the stored failure names it alone. Returns whether the consumer has caught up.
+/// Skips a gap, and an event only if the stored failure names it alone. Returns whether the consumer has caught up.
 async fn skip_poison(store: &Store) -> Result<bool> {
     let Some(status) = slowest_consumers(store).await?.pop() else {
         return Ok(false);
@@ -49,10 +49,9 @@ async fn skip_poison(store: &Store) -> Result<bool> {
         .filter(|failure| failure.first_offset == failure.last_offset)
     {
         let events = stream.read_since(failure.first_offset - 1, 1).await?;
-        if events
-            .first()
-            .is_some_and(|event| event.payload.as_bytes() == POISON.as_bytes())
-        {
+        if events.first().is_some_and(|event| {
+            event.offset > failure.first_offset || event.payload.as_bytes() == POISON.as_bytes()
+        }) {
             stream.skip(CONSUMER, failure.first_offset).await?;
         }
     }

@@ -51,8 +51,10 @@ macro_rules! facts {
 const LIVE_FACTS: &str = facts!(
     "'unique_key', ifnull(unique_key, former_key), 'in_journal', json(iif(in_journal, 'true', 'false')), 'sleeps_on', sleeps_on, \
      'crash', crash, \
-     'serial_holders', json(iif(waits, (SELECT json_group_array(job_id) FROM (SELECT job_id FROM esker_job_keys WHERE queue_id = k.queue_id \
-        AND serial_key = k.serial_key AND serial_limit = k.serial_limit AND waits = 0 ORDER BY +job_id LIMIT 10)), NULL)), \
+     'serial_holders', json(iif(waits, (SELECT json_group_array(job_id) FROM (SELECT +job_id AS job_id FROM esker_job_keys WHERE queue_id = k.queue_id \
+        AND serial_key = k.serial_key AND serial_limit = k.serial_limit AND waits = 0 \
+        UNION ALL SELECT d.id FROM esker_dead_jobs d WHERE d.holds_key AND d.queue_id = k.queue_id AND d.serial_key = k.serial_key \
+        AND k.serial_limit = 1 ORDER BY 1 LIMIT 10)), NULL)), \
      'tenant_holders', json(iif(tenant_waits, (SELECT json_group_array(job_id) FROM (SELECT job_id FROM esker_job_keys \
         WHERE queue_id = k.queue_id AND tenant_waits = 0 AND tenant = k.tenant ORDER BY +job_id LIMIT 10)), NULL))",
     "esker_jobs LEFT JOIN esker_job_keys k ON job_id = id"

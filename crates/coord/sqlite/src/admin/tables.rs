@@ -173,7 +173,9 @@ fn inserts(table: Table) -> &'static [&'static str] {
         Table::Consumers => &["INSERT INTO esker_consumers VALUES ({stream}, {:columns})"],
         Table::StreamDeletion => &["INSERT OR IGNORE INTO esker_deleted_streams VALUES ({stream})"],
         Table::Schedule => &["INSERT INTO esker_schedules (name, {columns}) VALUES (:object, {:columns})"],
-        Table::JobIds => &["UPDATE esker_job_ids SET last_id = :last_id WHERE last_id < :last_id"],
+        Table::JobIds => &[
+            "UPDATE esker_job_ids SET last_id = :last_id, unknown_up_to = :last_id WHERE last_id < :last_id",
+        ],
         // A fence only grows. Raising it also takes the lock from its owner.
         Table::Fences => &[
             "INSERT INTO esker_locks (name, fence, expires_at) VALUES (:name, :fence, 0) \

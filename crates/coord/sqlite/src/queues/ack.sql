@@ -12,8 +12,9 @@ BEGIN
         FROM esker_jobs j JOIN esker_queue_settings s USING (queue_id) JOIN esker_queues q ON q.id = j.queue_id
         WHERE j.id = NEW.id AND json_extract(s.gate, '$.settings.concurrency') IS NOT NULL;
     INSERT INTO esker_keep_done SELECT NEW.id, ifnull(NEW.acked_at, CAST(strftime('%s', 'now') AS INTEGER))
-        FROM esker_jobs JOIN esker_queue_settings USING (queue_id)
-        WHERE id = NEW.id AND json_extract(gate, '$.settings.keep_done_s') IS NOT NULL;
+        FROM esker_jobs LEFT JOIN esker_queue_settings USING (queue_id)
+        WHERE id = NEW.id AND (json_extract(gate, '$.settings.keep_done_s') IS NOT NULL
+            OR EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = NEW.id AND (begin_order IS NOT NULL OR signal_order IS NULL)));
     INSERT INTO esker_end_steps
         SELECT NEW.id, 'done', ifnull(NEW.acked_at, CAST(strftime('%s', 'now') AS INTEGER))
         WHERE EXISTS (SELECT 1 FROM esker_job_steps);

@@ -8,6 +8,9 @@ BEGIN
             OR EXISTS (SELECT 1 FROM json_each(NEW.payloads) WHERE type NOT IN ('text', 'object', 'array'));
     SELECT RAISE(ABORT, 'a list of options must have one entry for each payload')
         WHERE json_type(NEW.options) = 'array' AND json_array_length(NEW.options) <> json_array_length(NEW.payloads);
+    SELECT RAISE(ABORT, 'with one key for all jobs, only one would remain; give a list of options, with a key for each job')
+        WHERE json_array_length(NEW.payloads) > 1
+            AND ifnull(json_extract(NEW.options, '$.unique_key'), json_extract(NEW.options, '$.idempotency_key')) IS NOT NULL;
     -- Older versions of SQLite would cut the string there.
     SELECT RAISE(ABORT, 'the strings in payloads and options must not contain NUL')
         WHERE instr(replace(NEW.payloads || ifnull(NEW.options, ''), '\\', ''), '\u0000');

@@ -15,7 +15,7 @@ use esker_coord_api::{Budget, DeadPage, Job, Name, StepReset, channels, clamp_li
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
-    HAS_BEGUN,
+    has_begun,
     jobs::{
         MAX_INLINE_BYTES, dead_jobs, find_queue, live_jobs_without_payload, move_if_dead, payload_bytes,
         read_dead, read_live, take_key,
@@ -65,9 +65,17 @@ pub(crate) const REDRIVE_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue
 /// Settles each tenant of the dead jobs with ids from `?2` to `?3`.
 const SETTLE_TENANTS: &str = "INSERT INTO esker_settle_tenant SELECT DISTINCT queue_id, options ->> 'tenant' FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND options ->> 'tenant' IS NOT NULL";
-/// Selects the first dead job with a unique key among the ids from `?2` to `?3`.
-const NEXT_WITH_KEY: &str = "SELECT id, unique_key FROM esker_dead_jobs \
-     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND unique_key IS NOT NULL ORDER BY id LIMIT 1";
+/// Selects the first dead job with an id from `?2` to `?3` that may have to stay dead: it has a unique key, or needs force (CP-23).
+const NEXT_IN_DOUBT: &str = "SELECT id, unique_key, holds_key IS TRUE, job_id IS NOT NULL FROM esker_dead_jobs \
+     LEFT JOIN esker_job_steps ON job_id = id AND name = '(compensated)' \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND ifnull(unique_key, job_id) IS NOT NULL ORDER BY id LIMIT 1";
+/// The jobs with ids from `?2` to `?3` that have kept their serial keys count as begun, and go first (CJ-64).
+const RESUME_HOLDERS: [&str; 2] = [
+    "UPDATE esker_jobs SET sleeps_on = '' \
+     WHERE id IN (SELECT id FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND +holds_key)",
+    "UPDATE esker_job_keys SET waits = 0 \
+     WHERE job_id IN (SELECT id FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND +holds_key)",
+];
 /// Settles each serial key of the dead jobs with ids from `?2` to `?3`.
 pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
      SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_dead_jobs \
@@ -157,35 +165,32 @@ pub(crate) fn redrive(
     let mut first = *ids.start();
     let last = *ids.end();
     let mut redriven = 0;
-    let mut with_keys: Vec<i64> = Vec::new();
-    let mut find = conn.prepare_cached(NEXT_WITH_KEY)?;
-    while let Some((job, key)) = find
+    let mut begun: Vec<i64> = Vec::new();
+    let mut find = conn.prepare_cached(NEXT_IN_DOUBT)?;
+    while let Some((job, key, holds_key, needs_force)) = find
         .query_one([queue_id, first, last], |row| {
-            Ok((row.get(0)?, row.get::<_, String>(1)?))
+            <(i64, Option<String>, bool, bool)>::try_from(row)
         })
         .optional()?
     {
-        // `take_key` returns the live job that has the key, if there is one.
-        let is_free = take_key(conn, queue_id, &key, None, now)?.is_none();
-        let part_end: i64 = if is_free { job } else { job - 1 };
+        let mut is_revived = !needs_force || reset.is_some_and(StepReset::is_forced);
+        if is_revived && let Some(key) = &key {
+            // `take_key` returns the live job that has the key, if there is one.
+            is_revived = take_key(conn, queue_id, key, None, now)?.is_none();
+        }
+        let part_end = if is_revived { job } else { job - 1 };
         redriven += revive(conn, queue_id, &(first..=part_end), reset, now)?;
-        if is_free {
-            with_keys.push(job);
+        if is_revived && key.is_some() && (holds_key || has_begun(conn, job)?) {
+            begun.push(job);
         }
         first = job + 1;
     }
     drop(find);
     redriven += revive(conn, queue_id, &(first..=last), reset, now)?;
 
-    // A revived job with a unique key may have saved steps before it died.
-    for job in with_keys {
-        let has_begun: bool = conn
-            .prepare_cached(HAS_BEGUN)?
-            .query_one([job], |row| row.get(0))?;
-        if has_begun {
-            for statement in MARK_BEGUN {
-                conn.prepare_cached(statement)?.execute([job])?;
-            }
+    for job in begun {
+        for statement in MARK_BEGUN {
+            conn.prepare_cached(statement)?.execute([job])?;
         }
     }
 
@@ -214,8 +219,9 @@ fn revive(
     conn.prepare_cached(REDRIVE_KEYS)?
         .execute([queue_id, *first, *last, now])?;
 
-    for settle in [SETTLE, SETTLE_TENANTS] {
-        conn.prepare_cached(settle)?.execute([queue_id, *first, *last])?;
+    for statement in RESUME_HOLDERS.into_iter().chain([SETTLE, SETTLE_TENANTS]) {
+        conn.prepare_cached(statement)?
+            .execute([queue_id, *first, *last])?;
     }
     if let Some(reset) = reset.filter(|_| revived > 0) {
         steps::reset(conn, *last, reset)?;

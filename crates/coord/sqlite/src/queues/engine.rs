@@ -1,9 +1,9 @@
 //! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued, Exchange, ExchangeReply,
-    Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll, QueueSettings,
-    Result, SettingsEdit, StreamEvent, channels,
+    Absence, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
+    Exchange, ExchangeReply, Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine,
+    QueuePoll, QueueSettings, Result, SettingsEdit, StreamEvent, channels,
 };
 
 use crate::{
@@ -146,6 +146,14 @@ impl QueueEngine for SqliteEngine {
 
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
         self.read_at(move |snapshot, _| queues::was_cancelled(snapshot.connection(), &claim))
+    }
+
+    fn absence(&self, id: i64) -> BoxFuture<'_, Result<Absence>> {
+        self.read_at(move |snapshot, _| queues::ended::absence(snapshot.connection(), id))
+    }
+
+    fn blocked_keys(&self) -> BoxFuture<'_, Result<Vec<BlockedKeys>>> {
+        self.read_at(|snapshot, _| queues::ended::blocked_keys(snapshot.connection()))
     }
 
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {

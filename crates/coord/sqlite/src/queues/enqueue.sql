@@ -1,14 +1,43 @@
 -- The views that enqueue a job (CJ-04).
 
--- Checks a job, and rounds its numbers. idempotency.sql has the view's other trigger.
+-- Takes the omitted options from those that are declared for the queue (CQ-27), or from the defaults of outboxes.
 CREATE VIEW esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts,
     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat,
-    serial_key, serial_limit, trace_context, tenant, tenant_limit, attempts_per_step, options,
-    idempotency_key, idempotency_ttl_s)
+    serial_key, serial_limit, trace_context, tenant, tenant_limit, attempts_per_step, idempotency_key, idempotency_ttl_s)
     AS SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL,
-        NULL, NULL, NULL, NULL, NULL, NULL
+        NULL, NULL, NULL, NULL, NULL
     WHERE false;
 CREATE TRIGGER esker_enqueue_job_insert INSTEAD OF INSERT ON esker_enqueue_job
+BEGIN
+    INSERT INTO esker_check_job SELECT NEW.queue, NEW.payload, ifnull(NEW.priority, json_extract(declared, '$.priority')),
+            ifnull(NEW.delay, iif(NEW.run_at IS NULL, json_extract(declared, '$.delay'), NULL)),
+            ifnull(NEW.run_at, iif(NEW.delay IS NULL, json_extract(declared, '$.run_at'), NULL)),
+            ifnull(NEW.expires_after, json_extract(declared, '$.expires_after')),
+            coalesce(NEW.max_attempts, json_extract(declared, '$.max_attempts'), iif(is_outbox, 5, NULL)),
+            coalesce(NEW.visibility_timeout_s, json_extract(declared, '$.visibility_timeout_s'), iif(is_outbox, 60, NULL)),
+            ifnull(NEW.backoff_base_s, json_extract(declared, '$.backoff_base_s')),
+            ifnull(NEW.dead_letter_retention_s, json_extract(declared, '$.dead_letter_retention_s')), NEW.created_at,
+            ifnull(NEW.unique_key, iif(NEW.idempotency_key IS NULL, json_extract(declared, '$.unique_key'), NULL)),
+            ifnull(NEW.on_repeat, json_extract(declared, '$.on_repeat')),
+            ifnull(NEW.serial_key, json_extract(declared, '$.serial_key')),
+            ifnull(NEW.serial_limit, json_extract(declared, '$.serial_limit')), NEW.trace_context,
+            ifnull(NEW.tenant, iif(NEW.tenant_limit IS NULL, json_extract(declared, '$.tenant'), NULL)),
+            ifnull(NEW.tenant_limit, iif(NEW.tenant IS NULL, json_extract(declared, '$.tenant_limit'), NULL)),
+            ifnull(nullif(NEW.attempts_per_step, false), json_extract(declared, '$.attempts_per_step')), NEW.idempotency_key,
+            ifnull(NEW.idempotency_ttl_s, json_extract(declared, '$.idempotency_ttl_s'))
+        FROM (SELECT substr(NEW.queue, 1, 18) = '__alkstore_outbox:' AS is_outbox,
+            (SELECT json_extract(gate, '$.settings.job_options') FROM esker_queue_settings
+                WHERE queue_id = (SELECT id FROM esker_queues WHERE name = NEW.queue)) AS declared);
+END;
+
+-- Checks a job, and rounds its numbers. idempotency.sql has the view's other trigger.
+CREATE VIEW esker_check_job (queue, payload, priority, delay, run_at, expires_after, max_attempts,
+    visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat,
+    serial_key, serial_limit, trace_context, tenant, tenant_limit, attempts_per_step, idempotency_key, idempotency_ttl_s)
+    AS SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL,
+        NULL, NULL, NULL, NULL, NULL
+    WHERE false;
+CREATE TRIGGER esker_check_job_insert INSTEAD OF INSERT ON esker_check_job
 WHEN NEW.idempotency_key IS NULL
 BEGIN
     -- Outboxes are queues with a reserved name.
@@ -54,15 +83,14 @@ BEGIN
         ifnull(NEW.created_at | 0, CAST(strftime('%s', 'now') AS INTEGER)),
         NEW.unique_key, NEW.on_repeat, NEW.serial_key, NEW.serial_limit | 0, NEW.trace_context,
         NEW.tenant, NEW.tenant_limit | 0,
-        -- Joined transactions give the options as JSON.
         -- A key has no control characters, so these are all its escapes.
-        ifnull(NEW.options, nullif('{' || substr(
+        nullif('{' || substr(
             ifnull(',"tenant":"' || replace(replace(NEW.tenant, '\', '\\'), '"', '\"') || '","tenant_limit":'
             || (NEW.tenant_limit | 0), '')
-            || iif(NEW.attempts_per_step, ',"attempts_per_step":true', ''), 2) || '}', '{}')));
+            || iif(NEW.attempts_per_step, ',"attempts_per_step":true', ''), 2) || '}', '{}'));
 END;
 
--- Stores a job whose numbers are integers. esker_enqueue_job has checked it.
+-- Stores a job whose numbers are integers. esker_check_job has checked it.
 CREATE VIEW esker_add_job (queue, payload, priority, max_attempts, delay, run_at, expires_after,
     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat,
     serial_key, serial_limit, trace_context, tenant, tenant_limit, options)
@@ -111,8 +139,7 @@ CREATE VIEW esker_enqueue_delivery (outbox, payload, delay) AS SELECT NULL, NULL
 CREATE TRIGGER esker_enqueue_delivery_insert INSTEAD OF INSERT ON esker_enqueue_delivery
 BEGIN
     INSERT INTO esker_check_name (name) VALUES (NEW.outbox);
-    INSERT INTO esker_enqueue_job (queue, payload, delay, max_attempts, visibility_timeout_s)
-        VALUES ('__alkstore_outbox:' || NEW.outbox, NEW.payload, NEW.delay, 5, 60);
+    INSERT INTO esker_enqueue_job (queue, payload, delay) VALUES ('__alkstore_outbox:' || NEW.outbox, NEW.payload, NEW.delay);
 END;
 
 -- The newest job. In the transaction that has enqueued one, it is that job, or the one that has its unique key.

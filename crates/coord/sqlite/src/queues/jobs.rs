@@ -19,8 +19,8 @@
 use std::collections::BTreeSet;
 
 use esker_coord_api::{
-    CheckedJob, Claim, Crash, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason,
-    is_claimable, last_attempt_error, last_error,
+    CheckedJob, Claim, Crash, Job, JobOptions, JobState, LocalName, Name, Payload, QueueOptions,
+    death_reason, is_claimable, last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
@@ -101,7 +101,8 @@ macro_rules! queue_id_of {
 pub(crate) use queue_id_of;
 
 pub(crate) const FIND_QUEUE: &str = "SELECT id FROM esker_queues WHERE name = ?1";
-const QUEUE_OF_NEW: &str = "SELECT id, keeps_journal FROM esker_queues WHERE name = ?1";
+const QUEUE_OF_NEW: &str = "SELECT id, keeps_journal, (SELECT gate ->> '$.settings.job_options' FROM esker_queue_settings WHERE queue_id = id) \
+     FROM esker_queues WHERE name = ?1";
 const ADD_QUEUE: &str = "INSERT INTO esker_queues (name) VALUES (?1)";
 /// Reserves `?1` job ids, and returns the last.
 pub(crate) const NEXT_IDS: &str = "UPDATE esker_job_ids SET last_id = last_id + ?1 RETURNING last_id";
@@ -150,10 +151,11 @@ pub(crate) const DEAD: &str = dead_jobs!("WHERE id = ?1 AND queue_id = ?2");
 pub(crate) const INSERT_DEAD: &str = concat!(
     "INSERT INTO esker_dead_jobs (id, queue_id, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
      backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, last_error, died_at, delete_at, \
-     serial_key, serial_limit, unique_key, key_until_done, in_journal, options, payload) \
+     serial_key, serial_limit, unique_key, key_until_done, in_journal, options, holds_key, payload) \
      SELECT id, esker_jobs.queue_id, priority, esker_jobs.run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
      dead_letter_retention_s, created_at, expires_at, boundary, ?2, ?3, ?4, \
-     serial_key, serial_limit, ifnull(unique_key, former_key), key_until_done, in_journal, options, ",
+     serial_key, serial_limit, ifnull(unique_key, former_key), key_until_done, in_journal, options, \
+     nullif(serial_key IS NOT NULL AND serial_limit = 1 AND ifnull(expires_at > ?3, true), false), ",
     live_payload!(),
     " FROM esker_jobs LEFT JOIN esker_job_keys ON job_id = id WHERE id = ?1"
 );
@@ -185,11 +187,19 @@ pub(crate) fn insert(
     let count = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
     let found = conn
         .prepare_cached(QUEUE_OF_NEW)?
-        .query_one([queue.as_str()], |row| Ok((row.get(0)?, row.get(1)?)));
-    let (queue, in_journal): (i64, Option<bool>) = match found.optional()? {
+        .query_one([queue.as_str()], |row| row.try_into());
+    let (queue_id, in_journal, declared): (i64, Option<bool>, Option<String>) = match found.optional()? {
         Some(found) => found,
-        None => (find_or_add_queue(conn, queue)?, None),
+        None => (find_or_add_queue(conn, queue)?, None, None),
     };
+    let declared: Option<JobOptions> = declared.and_then(|json| serde_json::from_str(&json).ok());
+    let completed: Option<Vec<_>> = declared.map(|declared| {
+        jobs.iter()
+            .map(|job| job.with_declared(queue, &declared))
+            .collect()
+    });
+    let jobs = completed.as_deref().unwrap_or(jobs);
+    let queue = queue_id;
 
     // Reserve an id for each job. A duplicate leaves its id unused, and reports that of the existing job.
     let last: i64 = conn

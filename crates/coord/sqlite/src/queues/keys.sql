@@ -25,6 +25,8 @@ BEGIN
         WHERE NEW.on_repeat = 'postpone' AND queue_id = NEW.queue_id AND unique_key = NEW.unique_key AND tenant IS NOT NULL;
     DELETE FROM esker_job_payloads WHERE job_id = (SELECT job_id FROM esker_job_keys
         WHERE queue_id = NEW.queue_id AND unique_key = NEW.unique_key AND waits = 2);
+    INSERT INTO esker_removed_jobs SELECT job_id, true FROM esker_job_keys
+        WHERE queue_id = NEW.queue_id AND unique_key = NEW.unique_key AND waits = 2 ON CONFLICT DO NOTHING;
     -- The state tells the journal why the job is deleted.
     UPDATE esker_jobs SET state = 'cancelled' WHERE id = (SELECT job_id FROM esker_job_keys
         WHERE queue_id = NEW.queue_id AND unique_key = NEW.unique_key AND waits = 2);
@@ -38,7 +40,7 @@ BEGIN
 END;
 
 -- Decides which jobs with a serial key can be claimed: the first ones, as many as may run at the same time. The others have the
--- state `waiting`. A job that was started, or has got its turn, keeps its place until it ends.
+-- state `waiting`. A job that was started, or has got its turn, keeps its place until it ends, and so may a dead one (CJ-64).
 CREATE VIEW esker_settle_key (queue_id, serial_key, serial_limit) AS SELECT NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_settle_key_insert INSTEAD OF INSERT ON esker_settle_key
 BEGIN
@@ -52,7 +54,15 @@ BEGIN
     UPDATE esker_job_keys SET waits = 0 WHERE job_id IN (SELECT job_id FROM esker_job_keys WHERE queue_id = NEW.queue_id
         AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 1 ORDER BY run_at, job_id
         LIMIT max(0, NEW.serial_limit - (SELECT count(*) FROM esker_job_keys WHERE queue_id = NEW.queue_id
-            AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 0)));
+            AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 0)
+            - EXISTS (SELECT 1 FROM esker_dead_jobs
+                WHERE holds_key AND queue_id = NEW.queue_id AND serial_key = NEW.serial_key AND NEW.serial_limit = 1)));
+END;
+
+CREATE TRIGGER esker_dead_jobs_leave_key AFTER DELETE ON esker_dead_jobs WHEN OLD.holds_key
+BEGIN
+    INSERT INTO esker_settle_key VALUES (OLD.queue_id, OLD.serial_key, 1);
+    INSERT INTO esker_wakes (origin, channel) SELECT 0, '__alkstore_queue:' || name FROM esker_queues WHERE id = OLD.queue_id;
 END;
 
 -- A job gains or loses the place of its serial key. Only with that place does it ask for one of its tenant.

@@ -30,7 +30,7 @@ const ALL_WITH_OWNERS: &str =
     "SELECT gate, gate -> 'settings', name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
 /// Replaces the record of owners. It is removed first, because a patch would keep entries that are gone.
 const STORE_OWNERS: &str = "UPDATE esker_queue_settings \
-     SET gate = json_patch(json_remove(gate, '$.settings.owners', '$.settings.overridden'), \
+     SET gate = json_patch(json_remove(gate, '$.settings.owners', '$.settings.overridden', '$.settings.job_options'), \
      json_object('settings', json(?2))) WHERE queue_id = ?1";
 const SCHEDULE_OPTIONS: &str = "SELECT name, options FROM esker_schedules";
 /// Returns the number of a queue's claims that have not expired at the time `?2`, and their earliest deadline.

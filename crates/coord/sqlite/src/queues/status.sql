@@ -23,3 +23,15 @@ BEGIN
         WHERE job_id IN (SELECT job_id FROM esker_job_reports WHERE sweep_order > NEW.sweep_order ORDER BY sweep_order LIMIT 8)
             AND NOT EXISTS (SELECT 1 FROM esker_job_progress WHERE id = job_id);
 END;
+
+-- `Absence` in Rust explains the notes about removed jobs (CJ-63).
+CREATE TRIGGER esker_removed_jobs_insert AFTER INSERT ON esker_removed_jobs
+BEGIN
+    DELETE FROM esker_removed_jobs WHERE job_id < NEW.job_id - 1000000;
+END;
+
+CREATE TRIGGER esker_dead_jobs_delete AFTER DELETE ON esker_dead_jobs
+WHEN NOT EXISTS (SELECT 1 FROM esker_jobs WHERE id = OLD.id)
+BEGIN
+    INSERT INTO esker_removed_jobs VALUES (OLD.id, false) ON CONFLICT DO NOTHING;
+END;

@@ -17,13 +17,18 @@ impl ScheduleEngine for SqliteEngine {
         self.write_at(move |tx, now| schedules::fire(tx, &lock, fence, now))
     }
 
-    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
+    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
         self.write_at(move |tx, now| schedules::schedule(tx, &schedule, now))
     }
 
-    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {
+    fn retract_schedule(
+        &self,
+        name: Name,
+        app: String,
+        declaration: Option<i64>,
+    ) -> BoxFuture<'_, Result<bool>> {
         // The app no longer declares the schedule, which is removed unless another app does.
-        self.write_at(move |tx, _| schedules::retract(tx, &name, &app))
+        self.write_at(move |tx, _| schedules::retract(tx, &name, &app, declaration))
     }
 
     fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {

@@ -6,6 +6,7 @@ BEGIN
     UPDATE esker_streams SET resumed_at = last_offset;
     UPDATE esker_locks SET fence = max(fence + NEW.step, NEW.jumped_to);
     UPDATE esker_job_ids SET last_id = max(last_id + NEW.step, NEW.jumped_to);
+    UPDATE esker_job_ids SET unknown_up_to = last_id;
 END;
 
 -- A stream or lock with the name of a new one may have been lost.

@@ -83,10 +83,12 @@ CREATE TABLE esker_workers (
 CREATE TABLE esker_job_ids (
     last_id INTEGER NOT NULL,
     -- The existing job that the last enqueue in SQL has repeated, by its unique key or its idempotency key.
-    standing_id INTEGER
+    standing_id INTEGER,
+    -- The id up to which esker_removed_jobs lacks notes, after an upgrade, a copy or a restore (CJ-63).
+    unknown_up_to INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 -- The file may have jumped before it got these tables (DB-23).
-INSERT INTO esker_job_ids SELECT jumped_to, NULL FROM esker_history;
+INSERT INTO esker_job_ids SELECT jumped_to, NULL, jumped_to FROM esker_history;
 
 -- The jobs of the last insert into esker_enqueue_jobs (CJ-25).
 CREATE TABLE esker_batch_ids (
@@ -233,13 +235,22 @@ CREATE TABLE esker_dead_jobs (
     in_journal INTEGER,
     unique_key TEXT,
     key_until_done INTEGER,
-    options TEXT
+    options TEXT,
+    -- 1 if the job blocks its serial key (CJ-64).
+    holds_key INTEGER
 ) STRICT;
 CREATE INDEX esker_dead_jobs_queue ON esker_dead_jobs (queue_id);
+CREATE INDEX esker_dead_jobs_holding ON esker_dead_jobs (queue_id, serial_key) WHERE holds_key;
 CREATE INDEX esker_dead_jobs_retention ON esker_dead_jobs (queue_id, delete_at) WHERE delete_at IS NOT NULL;
 CREATE INDEX esker_dead_jobs_age ON esker_dead_jobs (queue_id, died_at) WHERE delete_at IS NULL;
 
--- The done jobs of queues that keep them (CQ-17).
+-- The cancelled jobs among the newest ids, and the dead or kept ones that were deleted (CJ-63).
+CREATE TABLE esker_removed_jobs (
+    job_id INTEGER PRIMARY KEY,
+    was_cancelled INTEGER NOT NULL
+) STRICT;
+
+-- The done jobs that are kept (CQ-17).
 CREATE TABLE esker_done_jobs (
     id INTEGER PRIMARY KEY,
     queue_id INTEGER NOT NULL,

@@ -34,12 +34,12 @@ const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0";
 /// `json_each` gives each element.
 const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, \
      visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, \
-     serial_limit, trace_context, tenant, tenant_limit, options, idempotency_key, idempotency_ttl_s) \
+     serial_limit, trace_context, tenant, tenant_limit, attempts_per_step, idempotency_key, idempotency_ttl_s) \
      SELECT ?1, unhex(value ->> 'payload'), value ->> 'priority', value ->> 'delay', value ->> 'run_at', \
      value ->> 'expires_after', value ->> 'max_attempts', value ->> 'visibility_timeout_s', value ->> 'backoff_base_s', \
      value ->> 'dead_letter_retention_s', CAST(?3 AS INTEGER), value ->> 'unique_key', value ->> 'on_repeat', \
      value ->> 'serial_key', value ->> 'serial_limit', value ->> 'trace_context', \
-     value ->> 'tenant', value ->> 'tenant_limit', value ->> 'options', \
+     value ->> 'tenant', value ->> 'tenant_limit', value ->> 'attempts_per_step', \
      value ->> 'idempotency_key', value ->> 'idempotency_ttl_s' \
      FROM json_each(?2) ORDER BY key";
 /// The id that the last enqueued job has got.
@@ -174,7 +174,7 @@ impl EngineEffects for Joined<'_> {
 
             let mut ids = Vec::with_capacity(jobs.len());
             for part in parts {
-                let json = jobs_to_json(part);
+                let json = jobs_to_json(&queue, part);
                 self.run_at_current_time(ENQUEUE, queue.as_str(), &json).await?;
                 let last = async { from_json(self.query(NEWEST_JOB, &[]).await?) };
                 ids.extend(newest(part.len(), last).await?);

@@ -12,7 +12,8 @@
 use std::collections::BTreeSet;
 
 use esker_coord_api::{
-    ACTIVITY_MINUTES, Activity, ActivityByQueue, MAX_PRUNED, Name, NextTime, next_pruning,
+    ACTIVITY_MINUTES, Activity, ActivityByQueue, DEFAULT_KEEP_DONE_S, MAX_PRUNED, Name, NextTime,
+    next_pruning,
 };
 use rusqlite::{Connection, params};
 
@@ -70,13 +71,13 @@ fn find_old(
     // A queue's *gate* has its settings, beside the state of its rate limit and fair order.
     let settings = settings::gate(conn, id)?.settings;
     let ago = |seconds: Option<i64>| seconds.map(|seconds| now.saturating_sub(seconds));
-    // Each kind has the time up to which its rows are old, or `None` to delete none. Without `keep_done_s`, every done
-    // job is old. Without `keep_dead_s`, no dead job is pruned, not even one that is past its own retention.
+    // Each kind has the time up to which its rows are old, or `None` to delete none.
+    // Without `keep_dead_s`, no dead job is pruned, not even one that is past its own retention.
     let kinds = [
         (
             OLD_DONE,
             DELETE_DONE,
-            ago(settings.keep_done_s).or(Some(i64::MAX)),
+            ago(settings.keep_done_s.or(Some(DEFAULT_KEEP_DONE_S))),
         ),
         (OLD_DEAD, DELETE_DEAD, ago(settings.keep_dead_s)),
         (

@@ -31,6 +31,7 @@ CREATE TRIGGER esker_done_jobs_leave_steps AFTER DELETE ON esker_done_jobs
 BEGIN
     DELETE FROM esker_job_steps WHERE job_id = OLD.id;
     DELETE FROM esker_job_children WHERE job_id = OLD.id;
+    INSERT INTO esker_removed_jobs VALUES (OLD.id, false) ON CONFLICT DO NOTHING;
 END;
 
 -- Adds a step that a handler has saved or spawned. A job that has its attempts for each step gets them back (CP-11).
@@ -61,7 +62,7 @@ BEGIN
         ON CONFLICT DO NOTHING;
 END;
 
--- A dead job lives again, or is gone. One trigger does all this, because a second would slow down every purge.
+-- A dead job lives again, or is gone.
 CREATE TRIGGER esker_dead_jobs_leave_steps AFTER DELETE ON esker_dead_jobs
 WHEN EXISTS (SELECT 1 FROM esker_job_steps) AND (EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = OLD.id)
     OR EXISTS (SELECT 1 FROM esker_job_children WHERE child_id = OLD.id))

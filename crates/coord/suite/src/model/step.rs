@@ -3,8 +3,8 @@
 use std::{fmt, ops::RangeInclusive};
 
 use esker_coord_runtime::{
-    CheckedJob, CheckedSchedule, JobExtras, JobKeys, Name, NewEvent, Payload, QueueOptions, ScheduleOptions,
-    Start,
+    CheckedJob, CheckedSchedule, Explicit, JobExtras, JobKeys, Name, NewEvent, Payload, QueueOptions,
+    ScheduleOptions, Start,
 };
 use esker_testing::histories;
 
@@ -349,6 +349,7 @@ impl NewJobStep {
             keys: self.keys.clone(),
             trace_context: self.trace_context.map(str::to_owned),
             extras: JobExtras::default(),
+            explicit: Explicit::default(),
         }
     }
 }
@@ -371,6 +372,7 @@ pub(crate) fn new_schedule(schedule: &str, spec: &str, job: &NewJobStep) -> Chec
         queue: queue_of(schedule),
         job: job.new_job(),
         options: ScheduleOptions::default(),
+        may_change_queue: true,
     }
 }
 

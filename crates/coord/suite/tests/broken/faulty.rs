@@ -87,7 +87,7 @@ pub(crate) trait Fault: Send + Sync + 'static {
     fn schedule(
         memory: &MemoryEngine,
         schedule: CheckedSchedule,
-    ) -> impl Future<Output = Result<i64>> + Send {
+    ) -> impl Future<Output = Result<Option<i64>>> + Send {
         memory.schedule(schedule)
     }
     fn fire(memory: &MemoryEngine, lock: Name, fence: i64) -> impl Future<Output = Result<Firing>> + Send {
@@ -232,7 +232,7 @@ impl<F: Fault> Wrapper for Inner<F> {
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {
         Box::pin(F::try_lock(&self.memory, name, owner, ttl))
     }
-    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>> {
+    fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
         Box::pin(F::schedule(&self.memory, schedule))
     }
     fn fire_schedules(&self, lock: Name, fence: i64) -> BoxFuture<'_, Result<Firing>> {

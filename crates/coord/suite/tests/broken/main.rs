@@ -344,7 +344,7 @@ fn a_lock_that_is_extended_by_trying_is_found() {
 
 struct ResetSchedule;
 impl Fault for ResetSchedule {
-    async fn schedule(memory: &MemoryEngine, schedule: CheckedSchedule) -> Result<i64> {
+    async fn schedule(memory: &MemoryEngine, schedule: CheckedSchedule) -> Result<Option<i64>> {
         memory.unschedule(schedule.name.clone()).await?;
         memory.schedule(schedule).await
     }

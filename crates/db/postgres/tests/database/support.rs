@@ -14,6 +14,7 @@ pub(crate) const NOTES: Schema = Schema {
     indexes: &[],
     unrecorded: None,
     workers: None,
+    upgrade_report: None,
 };
 
 /// Longer than any test: only wakes end a wait.

@@ -25,9 +25,9 @@ async fn db_27_a_repetition_is_not_acknowledged_before_the_standby_has_the_first
     // The checkpointer tells the other processes whether commits wait.
     primary.ask("CHECKPOINT");
 
-    // Ending the wait has the effect of a time-out, and takes no 40 seconds.
+    // Cancelling the wait has the effect of a time-out, and takes no 40 seconds.
     let end_waits = "DO $$ BEGIN LOOP PERFORM pg_stat_clear_snapshot(), pg_sleep(0.05); \
-        PERFORM pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'; END LOOP; END $$";
+        PERFORM pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'; END LOOP; END $$";
     let _ending = RunningProgram(
         Command::new("psql")
             .args(["-Xc", end_waits, &primary.admin()])

@@ -50,8 +50,8 @@ class Handler:
             raise
 
         options = options_of(found)
-        if options.get("workflow"):
-            run.begin_workflow(strict_replay=options.get("strict_replay", False))
+        if "strict_replay" in options:
+            run.send(("workflow", {"strict_replay": options["strict_replay"]}))
 
         with _fresh_connections():
             if _arguments_of(found.func).may_fit([None, *args] if found.takes_context else args, kwargs):
@@ -67,7 +67,7 @@ class Handler:
                 args = [part_for(found, "base").TaskContext(task_result=result), *args]
             value = _call(run, found, args, kwargs)
         run.after_done = lambda: self._on_done(result, value)
-        return value
+        return value if self._keeps_results else None
 
     def on_failure(self, failure: Failure) -> None:
         if not failure.dead:

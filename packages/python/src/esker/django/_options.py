@@ -15,9 +15,9 @@ class Options(JobOptions, total=False):
     timeout: Duration
     retry_on: tuple[type[BaseException], ...]
     workflow: bool
-    """Retries each step on its own, and notices changed steps, as `App.workflow` does."""
+    """Marks a task with steps, as `App.workflow` does."""
     strict_replay: bool
-    """A workflow's job becomes dead before a new step runs, if the code no longer matches its saved steps."""
+    """With `False`, a job continues if the code no longer matches its saved steps."""
     idempotency_key_from: Callable[..., str | None]
     """Gets the task's arguments, including defaults, and returns the job's idempotency key or `None`."""
 
@@ -33,8 +33,6 @@ def options(**given: Unpack[Options]) -> Callable[[T], T]:
 
     key_from = given.pop("idempotency_key_from", None)
     valid = checked(given, Options)
-    if valid.get("strict_replay") and not valid.get("workflow"):
-        raise TypeError("the option strict_replay needs `workflow=True`")
     if key_from is not None:
         if not callable(key_from):
             raise TypeError(f"the option idempotency_key_from must be a function, not {key_from!r}")

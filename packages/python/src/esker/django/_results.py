@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from django.conf import settings
 
 from .. import _sql
+from .._errors import Error
 from ._tasks import import_task, part_for
 
 if TYPE_CHECKING:
@@ -70,8 +71,15 @@ class StoredJob(NamedTuple):
             last_attempted_at=to_time(self.last_start),
             finished_at=to_time(self.ended_at),
             errors=[_task_error(task, error)] if error else [],
-            _return_value=json.loads(self.result or "null"),
+            _return_value=self._return_value(),
         )
+
+    def _return_value(self) -> Any:
+        match json.loads(self.result or "null"):
+            case {"(failed)": {"message": reason}}:
+                raise Error(f"job {self.id} has no stored result: {reason}")
+            case value:
+                return value
 
 
 def read_job(connection: Any, id: int) -> StoredJob | None:

@@ -20,6 +20,7 @@ from .._errors import Error, Fail
 from .._middleware import JobInfo
 from .._options import JobOptions, TaskOptions, checked, merged, refuse_constant_key, to_json
 from .._run import current
+from .._task import KEYS
 from .._tracing import traced
 from ._database import store_url, unsupported
 from ._handler import Handler
@@ -68,8 +69,10 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         app = self._app = _BackendApp(self)
         handler = Handler(self, keeps_results=bool(self._options.get("keep_done")))
         app.on_error(handler.on_failure)
+        # Each job gets its options from its own task.
+        settings = {name: value for name, value in self._options.items() if name not in JobOptions.__optional_keys__}
         for queue in sorted(self.queues):
-            app.task(**self._options | {"name": queue})(handler.handle)
+            app.task(**settings | {"name": queue})(handler.handle)
         return app
 
     def result_id(self, job_id: int) -> str:
@@ -93,7 +96,7 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         options = self._job_options(task)
         if key_from := options_of(task).get("idempotency_key_from"):
             args, kwargs = with_defaults(task, args, kwargs)
-            options |= checked({"idempotency_key": key_from(*args, **kwargs)}, JobOptions)
+            options |= _of_task(task, checked({"idempotency_key": key_from(*args, **kwargs)}, JobOptions))
         # A test may have stopped the clock of the app. Each run has its own context, and so its own backends.
         app = run.app if (run := current.get(None)) else self._app
         operation = _sql.enqueue(task.queue_name, payload, traced(options), app._now if app else None)
@@ -136,7 +139,7 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
     def _job_options(self, task: Any) -> dict[str, Any]:
         declared = merged(self._options, options_of(task))
         options = {name: value for name, value in declared.items() if name in JobOptions.__optional_keys__}
-        options["priority"] = task.priority
+        options = _of_task(task, options) | {"priority": task.priority}
         if declared.get("workflow"):
             options.setdefault("attempts_per_step", True)
         return merged(options, {"run_at": task.run_after.timestamp()}) if task.run_after else options
@@ -249,6 +252,11 @@ def _renew_connections(job: JobInfo) -> Iterator[None]:
     if job.max_attempts == 0:
         close_old_connections()
     yield
+
+
+def _of_task(task: Any, options: dict[str, Any]) -> dict[str, Any]:
+    """Tasks share a queue, so their unique and idempotency keys begin with their paths (WORK-26)."""
+    return options | {name: f"{task.module_path} {options[name]}" for name in KEYS & options.keys()}
 
 
 def _payload(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Body:

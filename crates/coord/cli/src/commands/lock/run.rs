@@ -34,7 +34,7 @@ it exits. ESKER_FENCE holds the lock's fence, a number that increases with each 
 reject writes that carry an older one.
 
 If the lock is lost, the command gets SIGTERM, then SIGKILL if it does not exit. If esker itself is \
-suspended or killed, the command may outlive the lock, and only the fence protects your data.
+killed, so is the command. If esker is suspended, the command may outlive the lock, and only the fence protects your data.
 
 SIGTERM, SIGINT and SIGHUP are forwarded to the command. On a terminal, Ctrl-C is left to the command.
 
@@ -224,5 +224,8 @@ fn start(words: &[OsString], fence: i64, on_terminal: bool) -> io::Result<(Hangu
 
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).env(FENCE_VARIABLE, fence.to_string());
-    Ok((Hangups::listen()?, Program::start(&mut command, scope)?))
+    Ok((
+        Hangups::listen()?,
+        Program::start(&mut command, scope)?.end_with_this_process()?,
+    ))
 }

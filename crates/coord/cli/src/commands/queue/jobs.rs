@@ -65,7 +65,9 @@ async fn list_done(store: &Store, args: PageArgs, json: bool) -> anyhow::Result<
     if scan.ids.is_empty() {
         ensure_queue_exists(store, &args.queue).await?;
         if queue.settings().await?.keep_done_s.is_none() {
-            eprintln!("the queue keeps no done jobs; see `esker queue configure --keep-done`");
+            eprintln!(
+                "the queue keeps only done jobs with a result or steps; see `esker queue configure --keep-done`"
+            );
         }
     } else if scan.is_cut && limit >= ids.len() {
         eprintln!(

@@ -11,12 +11,11 @@
 //! same key. In all functions, `json` selects JSON output.
 
 use anyhow::Context as _;
-use esker_coord::{BulkOperation, Queue, Store};
-use esker_coord_runtime::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings};
+use esker_coord::{DeadPage, Queue, Store};
 use serde_json::Value;
 
 use super::{ChangedJobs, JobAddress, ensure_queue_exists, report};
-use crate::{bulk, context::Context, exit::Exit, output::printable, table};
+use crate::{bulk, context::Context, exit::Exit, output::printable};
 
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "esker queue redrive [OPTIONS] <QUEUE> <ID...|--all>")]
@@ -28,6 +27,9 @@ pub(super) struct Redrive {
     /// Do this step again, and all after it; later signals are kept
     #[arg(long, value_name = "STEP", conflicts_with = "all")]
     from: Option<String>,
+    /// Redrive a job even if steps, such as a refund, have followed the failed one
+    #[arg(long)]
+    force: bool,
 }
 
 impl Redrive {
@@ -65,19 +67,21 @@ pub(super) async fn redrive(
         queue: name,
         which,
         from,
+        force,
     }: Redrive,
     json: bool,
 ) -> anyhow::Result<()> {
     let queue = store.inspected_queue(&name)?;
-    let changed = if let Some(step) = &from {
-        anyhow::ensure!(
-            which.ids.len() == 1,
-            crate::exit::Usage("--from takes one job at a time".into())
-        );
-        ChangedJobs::each(&which.ids, async |id| redrive_one(&queue, id, Some(step)).await).await?
-    } else {
-        ChangedJobs::each(&which.ids, async |id| redrive_one(&queue, id, None).await).await?
-    };
+    anyhow::ensure!(
+        from.is_none() || which.ids.len() == 1,
+        crate::exit::Usage("--from takes one job at a time".into())
+    );
+    let changed = ChangedJobs::each(&which.ids, async |id| match from.as_deref() {
+        step if force => queue.force_redrive(id, step).await,
+        Some(step) => queue.redrive_from(id, step).await,
+        None => queue.redrive(id).await,
+    })
+    .await?;
 
     // `missing` has all ids that were not redriven. If such a job is still dead, its unique key has blocked it.
     for &id in &changed.missing {
@@ -93,54 +97,40 @@ pub(super) async fn redrive(
     changed.report(store, &name, "redriven", "dead", json).await
 }
 
-/// Redrives a job, and returns whether that succeeded. With `from`, the job repeats that step and all later ones.
-///
-/// It warns if steps, such as a refund, ran after the failed one, because the redrive does not undo them (CI-16). It
-/// asks for no confirmation, because scripts run this command.
-async fn redrive_one(queue: &Queue, id: i64, from: Option<&str>) -> esker_coord::Result<bool> {
-    // The warning describes the dead job's steps, so it is read before the redrive.
-    let warning = RetryWarning::of_job(queue, id, from).await?;
-    let is_redriven = match from {
-        Some(step) => queue.redrive_from(id, step).await?,
-        None => queue.redrive(id).await?,
-    };
-
-    if is_redriven && let Some(warning) = warning {
-        warn(id, &warning);
-    }
-    Ok(is_redriven)
-}
-
-/// Runs `redrive --all` in several short transactions. Fails if unique keys have blocked some jobs.
+/// Runs `redrive --all` in several short transactions. Fails if some jobs stay dead.
 pub(super) async fn redrive_all(store: &Store, args: &Redrive, context: &Context) -> anyhow::Result<Exit> {
     let queue = store.inspected_queue(&args.queue)?;
-    let outcome = bulk::run(context, "redriven", prepare_redrive(&queue)).await?;
+    let mut outcome = bulk::run(context, "redriven", queue.redrive_in_slices()).await?;
+    if args.force && outcome.blocked > 0 && outcome.exit == Exit::Done {
+        let forced = force_all(&queue).await?;
+        outcome.changed += forced;
+        outcome.blocked = outcome.blocked.saturating_sub(forced);
+    }
     report(store, &args.queue, "redriven", outcome.changed, context.json).await?;
 
     if outcome.blocked > 0 && outcome.exit == Exit::Done {
-        anyhow::bail!("some jobs are still dead; a job stays dead while another has its unique key");
+        anyhow::bail!(
+            "some jobs are still dead; a job stays dead while another has its unique key, \
+             and without --force if steps, such as a refund, have followed its failed one"
+        );
     }
     Ok(outcome.exit)
 }
 
-/// Prints the warnings about the dead jobs, and returns the operation that redrives them. It changes nothing yet.
-async fn prepare_redrive(queue: &Queue) -> esker_coord::Result<BulkOperation> {
-    let operation = queue.redrive_in_slices().await?;
-
-    let warnings = RetryWarnings::of_queue(queue).await?;
-    for (id, warning) in &warnings.jobs {
-        warn(*id, warning);
+/// Forces the redrive of each dead job, and returns how many are pending again.
+async fn force_all(queue: &Queue) -> esker_coord::Result<u64> {
+    let mut redriven = 0;
+    let mut page = DeadPage::default();
+    loop {
+        let jobs = queue.dead_jobs(page).await?;
+        let Some(last) = jobs.last() else {
+            return Ok(redriven);
+        };
+        page.after = last.id;
+        for job in &jobs {
+            redriven += u64::from(queue.force_redrive(job.id, None).await?);
+        }
     }
-    if warnings.has_unchecked_jobs {
-        let checked = table::number(MAX_CHECKED_JOBS as u64);
-        eprintln!("warning: only {checked} dead jobs were checked for steps that ran after a failed one");
-    }
-
-    Ok(operation)
-}
-
-fn warn(id: i64, warning: &RetryWarning) {
-    eprintln!("warning: job {id}: {warning} The redrive does not undo that.");
 }
 
 /// Runs the command `send` if `repeats` is true, and otherwise `signal`. If the store refuses the value, this looks at

@@ -40,7 +40,7 @@ pub(super) struct Configure {
     /// Let a job that may have killed its worker have its last attempt alone [possible values: true, false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     isolate: Option<String>,
-    /// How long to keep done jobs for the dashboard, or `none`
+    /// How long to keep done jobs; with `none`, only results and workflows are kept, for a day
     #[arg(long, value_name = "DURATION", value_parser = retention("none"))]
     keep_done: Option<OptionalLimit<Duration>>,
     /// The time after which workers delete dead jobs, or `forever`

@@ -54,6 +54,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
 
     print_fields(&details, &reasons)?;
 
+    let retry_warning = RetryWarning::of_steps(&steps, None);
     let mut steps = StepHistory::group(steps);
     steps.sort_by_key(|step| (step.first().created_at, step.first().begin_order));
     for step in &steps {
@@ -66,10 +67,10 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
     }
     // Warn if a redrive would retry a step whose failure the workflow has already received and may have compensated.
     if details.job.died_at.is_some()
-        && let Some(warning) = RetryWarning::of_steps(&steps, None)
+        && let Some(warning) = retry_warning
     {
         output::line(format_args!(
-            "{:<14}{warning} A redrive does not undo that.",
+            "{:<14}{warning} A redrive does not undo that, so it needs --force.",
             "warning"
         ))?;
     }

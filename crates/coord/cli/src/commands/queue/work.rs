@@ -17,7 +17,7 @@ use std::{
 
 use anyhow::Context as _;
 use esker_coord::{Attempt, CancellationToken, JobError, Store, WorkOptions, WorkReport};
-use esker_coord_runtime::{Execution, Observers, Remote, dispatch, without_isolation};
+use esker_coord_runtime::{Execution, Observers, Remote, dispatch, run_all_schedules, without_isolation};
 use esker_dashboard::internal::Metrics;
 use esker_db_api::parse_seconds;
 use esker_external::{EXIT_FAIL, EXIT_SNOOZE, Exchange, Program, Scope};
@@ -66,9 +66,6 @@ pub(super) struct Work {
     /// Serve /metrics for Prometheus, /healthz and /readyz on this address and port
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
-    /// Also run the store's schedules
-    #[arg(long)]
-    run_schedules: bool,
     /// The program acknowledges the job in its own transaction, with `ack_job` in SQL
     #[arg(long)]
     ack_in_sql: bool,
@@ -166,13 +163,10 @@ impl ExecWorker {
         Ok(Exit::Done)
     }
 
-    /// With `--run-schedules`, enqueues the jobs of the store's schedules until the stop.
+    /// Enqueues the jobs of the store's schedules until the stop.
     async fn run_schedules(&self, store: &Store) -> esker_coord::Result<()> {
-        if !self.args.run_schedules {
-            return Ok(());
-        }
         let _stop = self.stop.drop_guard_ref();
-        store.run_schedules(self.stop.clone()).await
+        run_all_schedules(store, &self.stop).await
     }
 
     /// Runs the program for one job, and returns the job's result.

@@ -30,6 +30,9 @@ pub(super) struct TrimArgs {
     /// Delete the events that all consumers have saved; without consumers, none
     #[arg(long, conflicts_with = "offset")]
     consumed: bool,
+    /// Also delete events that a consumer has not handled; a worker's consumer then stops at the gap
+    #[arg(long, conflicts_with = "consumed")]
+    force: bool,
 }
 
 /// Refuses to remove the events of the relay's settings. `verb` is as in "cannot be trimmed".
@@ -45,6 +48,11 @@ pub(super) fn protect_settings(stream: &str, verb: &str) -> Result<(), Usage> {
 
 /// Deletes a stream's oldest events, and warns of the consumers that had not read them.
 pub(super) async fn trim(store: &Store, args: &TrimArgs, context: &Context) -> anyhow::Result<Exit> {
+    if let Some(offset) = args.offset.filter(|_| !args.force)
+        && let Some(found) = context.interrupt.race(find(store, &args.stream)).await
+    {
+        refuse_unhandled(&found?, offset)?;
+    }
     let trim = args.offset.map_or(Trim::Consumed, Trim::UpTo);
     let outcome = bulk::run(
         context,
@@ -79,6 +87,24 @@ pub(super) async fn trim(store: &Store, args: &TrimArgs, context: &Context) -> a
         format!("deleted {deleted}"),
     )?;
     Ok(outcome.exit)
+}
+
+/// Fails if a trim up to this offset would delete an event that a consumer has not saved.
+fn refuse_unhandled(stream: &StreamInspection, offset: i64) -> anyhow::Result<()> {
+    let deletes_any = stream.first.is_some_and(|first| first <= offset);
+    let behind = stream
+        .consumers
+        .iter()
+        .find(|consumer| consumer.offset < offset.min(stream.last));
+    if let Some(consumer) = behind.filter(|_| deletes_any) {
+        anyhow::bail!(
+            "nothing was deleted: the consumer `{}` has handled only the events up to offset {}; \
+             use --consumed, or --force to delete the others too",
+            printable(&consumer.name),
+            consumer.offset
+        );
+    }
+    Ok(())
 }
 
 /// Deletes a stream with its events and consumers.

@@ -24,6 +24,9 @@ pub(super) struct Seek {
     /// Allow a consumer without a saved offset
     #[arg(long)]
     new: bool,
+    /// Move the consumer before deleted events; a worker's consumer then stops at the gap
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -49,11 +52,11 @@ pub(super) struct Skip {
     stream: String,
     /// The consumer
     consumer: String,
-    /// The offset of the event, which must be the consumer's next one
+    /// The offset of the event, which must be the consumer's next one; for deleted events, that of the last
     offset: i64,
 }
 
-/// Runs `rewind`, which moves a consumer to the start. Unlike `seek --start`, it fails if events were trimmed.
+/// Runs `rewind`, which moves a consumer to the start. It fails if events were trimmed.
 pub(super) async fn rewind(store: &Store, args: &super::ConsumerArgs, json: bool) -> anyhow::Result<()> {
     let stream = store.stream(&args.stream)?;
     let consumers = super::find(store, &args.stream).await?.consumers;
@@ -91,6 +94,10 @@ pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result
     let stream = store.stream(&args.stream)?;
     let mut found = super::find(store, &args.stream).await?;
     let consumers = std::mem::take(&mut found.consumers);
+    let saved = consumers
+        .iter()
+        .find(|one| one.name == args.consumer)
+        .map(|one| one.offset);
     if !args.new
         && let Err(unknown) = unknown_name::find("consumer", &args.consumer, consumers, |one| &one.name)
     {
@@ -98,6 +105,12 @@ pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result
     }
 
     let to = args.to.offset(&stream, &found).await?;
+    // `start` is the offset just before the oldest event.
+    let start = found.first.map_or(found.last, |first| first - 1);
+    anyhow::ensure!(
+        args.force || to >= saved.map_or(start, |saved| saved.min(start)),
+        "the consumer was not moved: the stream has no events up to offset {start}; `--after {start}` replays the rest"
+    );
     let from = stream.seek(&args.consumer, to).await?;
 
     let again = events_between(&found, to, from);
@@ -107,15 +120,6 @@ pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result
         (0, skipped) => format!("events skipped: {}", table::number(skipped)),
         (again, _) => format!("events to replay: {}", table::number(again)),
     };
-
-    // `start` is the offset just before the oldest event. Warn if a move backward reaches into trimmed events.
-    let start = found.first.map_or(found.last, |first| first - 1);
-    if to < start.min(from) {
-        eprintln!(
-            "warning: the stream has no events up to offset {start}, so those are not replayed; \
-             `--after {from}` moves the consumer to where it was"
-        );
-    }
 
     let consumer = printable(&args.consumer);
     let text = format!("moved {consumer} from offset {from} to {to}; {effect}");

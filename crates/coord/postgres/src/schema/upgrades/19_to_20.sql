@@ -23,3 +23,65 @@ UPDATE {schema}.queue_settings SET options = jsonb_set(options::jsonb, '{owners}
 UPDATE {schema}.queue_settings SET options = jsonb_set(options::jsonb, '{overridden}',
         (options::jsonb -> 'overridden') - ARRAY(SELECT jsonb_object_keys(options::jsonb -> 'owners')))
     WHERE jsonb_typeof(options::jsonb -> 'owners') = 'object' AND jsonb_typeof(options::jsonb -> 'overridden') = 'object';
+
+DROP FUNCTION IF EXISTS {schema}.revive;
+
+-- The jobs that are dead already block no serial key, and the ends of earlier jobs are unknown.
+ALTER TABLE {schema}.dead_jobs ADD IF NOT EXISTS holds_key boolean;
+CREATE INDEX IF NOT EXISTS dead_jobs_holding ON {schema}.dead_jobs (queue, serial_key) WHERE holds_key;
+CREATE TABLE IF NOT EXISTS {schema}.removed_jobs (
+    cause text COLLATE "C" NOT NULL,
+    job_id bigint NOT NULL,
+    PRIMARY KEY (cause, job_id)
+) WITH (vacuum_truncate = off, toast.vacuum_truncate = off);
+INSERT INTO {schema}.removed_jobs SELECT 'unknown', last_value FROM {schema}.job_id WHERE is_called ON CONFLICT DO NOTHING;
+DO $$
+DECLARE
+    granted record;
+BEGIN
+    FOR granted IN
+        SELECT a.privilege_type, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS role
+        FROM pg_class c, aclexplode(c.relacl) a WHERE c.oid = '{schema}.jobs'::regclass
+    LOOP
+        EXECUTE format('GRANT %s ON {schema}.removed_jobs TO %s', granted.privilege_type, granted.role);
+    END LOOP;
+END $$;
+
+-- A saved join with dead children keeps its answer.
+UPDATE {schema}.job_steps SET value = convert_to((convert_from(value, 'UTF8')::jsonb || '{"allows_dead":true}')::text, 'UTF8')
+    WHERE CASE WHEN has_children AND value <> '' THEN (convert_from(value, 'UTF8')::jsonb ->> 'dead')::bigint > 0 END;
+
+-- A job that has begun may be asleep under a lock.
+INSERT INTO {schema}.job_steps (job_id, name, created_at, value, begin_order)
+    SELECT job_id, '(may release locks)', min(created_at), 'true', 0 FROM {schema}.job_steps
+    WHERE signal_order IS NULL AND NOT EXISTS (SELECT FROM {schema}.done_jobs WHERE id = job_id) GROUP BY job_id
+    ON CONFLICT DO NOTHING;
+
+-- A dead job needs a forced redrive if it has done work after the error that has ended it.
+INSERT INTO {schema}.job_steps (job_id, name, created_at, value, begin_order)
+    SELECT fatal.job_id, '(compensated)', fatal.created_at, 'true', 0
+    FROM {schema}.dead_jobs JOIN {schema}.job_steps fatal ON fatal.job_id = id
+        JOIN {schema}.job_steps failed ON failed.job_id = id AND failed.name = left(fatal.name, -8)
+    WHERE fatal.name LIKE '% (fatal)' AND EXISTS (SELECT FROM {schema}.job_steps later
+        WHERE later.job_id = id AND later.begin_order > failed.begin_order AND (later.has_children
+            OR later.answer_order IS NOT NULL AND later.deadline IS NULL AND later.signal_order IS NULL
+                AND later.value NOT LIKE '{"(failed)"%'))
+    ON CONFLICT DO NOTHING;
+
+-- The idempotency key of a Django job begins with its task's path. The old key stays for processes that still use it.
+INSERT INTO {schema}.idempotency_keys
+    SELECT k.queue, convert_from(substr(payload, 10, position('","args":' IN payload) - 10), 'UTF8') || ' ' || idempotency_key,
+        job_id, ttl_s, has_ended, due_at
+    FROM {schema}.idempotency_keys k JOIN (SELECT id, payload FROM {schema}.jobs UNION ALL SELECT id, payload FROM {schema}.dead_jobs
+        UNION ALL SELECT id, payload FROM {schema}.done_jobs) j ON id = job_id
+    WHERE payload LIKE '{"task":"%","args":[%"kwargs":{%' AND position('","args":' IN payload) BETWEEN 11 AND 200
+    ON CONFLICT DO NOTHING;
+
+-- Job ids jump if the store has left its first timeline, which is the default of this column.
+CREATE SEQUENCE IF NOT EXISTS {schema}.job_id_timeline MINVALUE -2147483648;
+GRANT SELECT ON {schema}.job_id_timeline TO PUBLIC;
+DO $$
+BEGIN
+    EXECUTE format('SELECT setval(%L, %s)', '{schema}.job_id_timeline', (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef
+        JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE adrelid = '{schema}.locks'::regclass AND attname = 'timeline'));
+END $$;

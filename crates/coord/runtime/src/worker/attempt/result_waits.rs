@@ -1,8 +1,8 @@
-//! Records which handlers wait for the results of other jobs, so that their dispatcher can warn of a stall (CJ-44).
+//! Records which handlers wait for the results of other jobs, so that their dispatcher can end a stall (CJ-44).
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use tokio::sync::Notify;
@@ -13,6 +13,11 @@ use crate::Name;
 tokio::task_local! {
     /// The job whose handler is being polled.
     static CURRENT_JOB: Arc<Attempt>;
+}
+
+/// Calls a function with the job whose handler is being polled, if there is one.
+pub(crate) fn with_current_job<T>(call: impl FnOnce(&Attempt) -> T) -> Option<T> {
+    CURRENT_JOB.try_with(|job| call(job)).ok()
 }
 
 /// The open waits of a dispatcher's handlers for jobs in its own queues.
@@ -28,8 +33,8 @@ pub(crate) struct ResultWaits {
 struct OpenWaits {
     /// Numbers the waits, because one handler may have several at a time.
     last_number: u64,
-    /// The queue and the id of each awaited job, by the waiting job and the number of the wait.
-    awaited: BTreeMap<(i64, u64), (Name, i64)>,
+    /// The queue and the id of each awaited job and the waiting run, by the waiting job and the number of the wait.
+    awaited: BTreeMap<(i64, u64), (Name, i64, Weak<Attempt>)>,
 }
 
 /// A handler's wait for the result of another job. Dropping it ends the wait.
@@ -48,7 +53,8 @@ impl ResultWait {
         let mut open = waits.lock();
         open.last_number += 1;
         let key = (waiting.id, open.last_number);
-        open.awaited.insert(key, (queue.clone(), id));
+        open.awaited
+            .insert(key, (queue.clone(), id, Arc::downgrade(&waiting.shared())));
         waits.has_begun.notify_one();
 
         Some(Self {
@@ -59,9 +65,7 @@ impl ResultWait {
 
     /// Like [`begin`](Self::begin), for the handler that calls this, if any.
     pub(crate) fn begin_here(queue: &Name, id: i64) -> Option<Self> {
-        CURRENT_JOB
-            .try_with(|job| Self::begin(job, queue.as_str(), id))
-            .ok()?
+        with_current_job(|job| Self::begin(job, queue.as_str(), id))?
     }
 }
 
@@ -72,7 +76,7 @@ impl Drop for ResultWait {
 }
 
 impl Attempt {
-    /// Sets `CURRENT_JOB` while `handler` is polled, so that `ResultWait::begin_here` finds the waiting job.
+    /// Sets `CURRENT_JOB` while `handler` is polled, so that its waits and locks find their job.
     pub(crate) fn as_current<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
         CURRENT_JOB.scope(self.shared(), handler)
     }
@@ -92,8 +96,15 @@ impl ResultWaits {
         let open = self.lock();
         open.awaited
             .iter()
-            .map(|((job, _), awaited)| (*job, awaited.clone()))
+            .map(|((job, _), (queue, id, _))| (*job, (queue.clone(), *id)))
             .collect()
+    }
+
+    /// Returns the run of a job, if that still waits.
+    pub(crate) fn run_of(&self, job: i64) -> Option<Arc<Attempt>> {
+        let open = self.lock();
+        let (_, (.., run)) = open.awaited.range((job, 0)..=(job, u64::MAX)).next()?;
+        run.upgrade()
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenWaits> {

@@ -14,13 +14,14 @@ use std::time::Duration;
 use super::{BatchHandler, Consumer};
 use crate::{
     ConsumerFailure, EventBatch, JobError, ReadFrom, Result, StoredConsumer, StoredFailure, StreamEvent,
-    backoff,
-    streams::receiver::{count_missed, log_missed},
-    worker::error::FailureAction,
+    backoff, worker::error::FailureAction,
 };
 
 /// The back-off begins with a second, and stops doubling after this many attempts, at about a minute.
 const LAST_DOUBLING: i64 = 7;
+
+/// The failures in a row after which a replica lets the next one have the lock.
+const FAILURES_PER_TURN: i64 = 3;
 
 /// The most characters of a stored error.
 const MAX_ERROR_CHARS: usize = 8000;
@@ -53,6 +54,8 @@ pub(super) struct ConsumerProgress<'a> {
     offset: i64,
     /// True if `handle` has just read the offset, so that `next_batch` need not read it again.
     is_offset_fresh: bool,
+    /// True once this replica has read the offset under its present lock.
+    pub(super) has_started: bool,
     /// The failed attempts at that offset.
     failures: i64,
     /// The events up to this offset are handled one at a time.
@@ -69,6 +72,7 @@ impl<'a> ConsumerProgress<'a> {
             consumer,
             offset: 0,
             is_offset_fresh: false,
+            has_started: false,
             failures: 0,
             narrowed_to: 0,
             has_stored_failure: false,
@@ -87,9 +91,13 @@ impl<'a> ConsumerProgress<'a> {
             None => {
                 // This saves if there is no stored offset, or if that is in the given range. None is ever -1, so an
                 // offset that was stored meanwhile stays, and is returned.
-                let offset = stream
-                    .save(name.clone(), stream.start_offset().await?, -1..=-1)
-                    .await?;
+                // If the stream was deleted under a running consumer, that must notice the events which it has missed.
+                let start = if self.has_started {
+                    self.offset
+                } else {
+                    stream.start_offset().await?
+                };
+                let offset = stream.save(name.clone(), start, -1..=-1).await?;
                 StoredConsumer {
                     offset,
                     failure: None,
@@ -97,6 +105,7 @@ impl<'a> ConsumerProgress<'a> {
             }
         };
 
+        self.has_started = true;
         let has_moved = stored.offset != self.offset;
         // A seek backwards ends the narrowing.
         if stored.offset < self.offset {
@@ -175,19 +184,14 @@ impl<'a> ConsumerProgress<'a> {
         }))
     }
 
-    /// Counts the events that were trimmed between the consumer's offset and a batch.
-    ///
-    /// Subscriptions share the function `count_missed`, for which nothing is missed at offset 0. A consumer at offset 0
-    /// expects the whole stream, so this method handles that case itself.
+    /// Returns the number of events that were deleted between the offset and these. Offsets that a jump has left out do not
+    /// count (CX-12).
     async fn count_missed(&self, events: &[StreamEvent]) -> Result<u64> {
         let Consumer { stream, name, .. } = self.consumer;
-        if self.offset > 0 || events[0].offset == 1 {
-            return count_missed(stream, Some(name.as_str()), self.offset, events).await;
+        if events[0].offset == self.offset + 1 {
+            return Ok(0);
         }
 
-        // The first event is not at offset 1. Either events were trimmed, or the store has skipped offsets after a
-        // restore or a fail-over, so as to use none twice (CX-12). Only the stream's statistics can tell these apart.
-        // `inspect_streams` lists one stream, beginning at this name.
         let found = stream.engine.inspect_streams(stream.name.to_string(), 1).await?;
         let missed = found.iter().find_map(|found| {
             let consumer = found
@@ -196,7 +200,26 @@ impl<'a> ConsumerProgress<'a> {
                 .find(|consumer| consumer.name == name.as_str());
             consumer.map(|consumer| found.missed(consumer).unsigned_abs())
         });
-        Ok(log_missed(stream, Some(name.as_str()), missed.unwrap_or(0)))
+        // Without its row, the consumer's stream was deleted just now.
+        Ok(missed.unwrap_or(events[0].offset.abs_diff(self.offset) - 1))
+    }
+
+    /// Fails instead of passing over deleted events (CS-27).
+    async fn stop_at_gap(&mut self, batch: &EventBatch, handler: &impl BatchHandler) -> AfterBatch {
+        let last = batch.events[0].offset - 1;
+        let mut failure =
+            ConsumerFailure::new(&batch.stream.name, &batch.consumer, last..=last, batch.attempt);
+        failure.error = format!(
+            "events were deleted before the consumer had handled them: {} up to offset {last}; skip that offset to go on without them",
+            batch.missed
+        );
+        self.note_failure(failure, handler).await;
+        pause(backoff(batch.attempt.min(LAST_DOUBLING), 1), false)
+    }
+
+    /// Returns `true` if another replica should try, because the fault may be this one's (CS-15).
+    pub(super) fn should_hand_over(&self) -> bool {
+        self.failures > 0 && self.failures % FAILURES_PER_TURN == 0
     }
 
     /// Lets the handler work on a batch, and reports its failure.
@@ -205,6 +228,10 @@ impl<'a> ConsumerProgress<'a> {
         batch: EventBatch,
         handler: &impl BatchHandler,
     ) -> Result<AfterBatch> {
+        if batch.missed > 0 {
+            return Ok(self.stop_at_gap(&batch, handler).await);
+        }
+
         let offsets = batch.events[0].offset..=batch.last_offset();
         let mut failure = ConsumerFailure::new(&batch.stream.name, &batch.consumer, offsets, batch.attempt);
 

@@ -1,24 +1,24 @@
-//! Warns if all handlers of a worker wait for the results of jobs that need their slots (CJ-44).
+//! Fails a run if all handlers of a worker wait for the results of jobs that need their slots (CJ-44).
 //!
 //! A handler that waits for another job's result keeps its slot. If all handlers do so, and no other worker takes the
 //! awaited jobs, none of them can finish. This is a *stall*.
 
 use std::{pin::pin, time::Duration};
 
-use esker_db_api::sleep;
+use esker_db_api::{Instant, sleep};
 use futures_util::future::select;
 
 use super::Dispatcher;
-use crate::{JobState, Name};
+use crate::{JobError, JobState, LiveWorker, Name, Store, live_workers};
 
 /// The time that other workers get to take the awaited jobs.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The shortest time between two warnings.
-const WARNING_INTERVAL: Duration = Duration::from_mins(1);
+/// The same if the registry has other workers for their queue, which may be stalled too.
+const SHARED_STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Dispatcher {
-    /// Logs each stall. It never returns, and sets no timer while no handler waits.
+    /// Ends each stall. It never returns, and sets no timer while no handler waits.
     pub(super) async fn watch_result_waits(&self) {
         let waits = &self.gate.result_waits;
         loop {
@@ -35,24 +35,34 @@ impl Dispatcher {
                 continue;
             }
 
-            // All slots wait. Warn if nothing changes for a while, and the first awaited job has yet to start.
-            sleep(STALL_TIMEOUT).await;
-            if self.gate.executors.capacity() == slots
-                && waits.by_job() == before
-                && let Some((job, (queue, awaited))) = before.first_key_value()
-                && self.needs_slot(queue, *awaited).await
-            {
-                tracing::warn!(
-                    slots,
-                    job,
-                    awaited_queue = queue.as_str(),
-                    awaited_job = awaited,
-                    "all slots of this worker are taken by jobs that wait for the results of other jobs, which need a free slot \
-                     to start; use `spawn` and `join`, which free the slot while they wait, or give the awaited queue a worker of its own"
-                );
-                sleep(WARNING_INTERVAL).await;
+            // All slots wait. It is a stall if nothing changes for a while, and an awaited job has yet to start.
+            let began = Instant::now();
+            loop {
+                sleep(STALL_TIMEOUT).await;
+                if self.gate.executors.capacity() != slots || waits.by_job() != before {
+                    break;
+                }
+                if let Some((job, (queue, awaited))) = before.last_key_value()
+                    && self.needs_slot(queue, *awaited).await
+                    && (began.elapsed() >= SHARED_STALL_TIMEOUT || !self.has_other_worker(queue).await)
+                    && let Some(run) = waits.run_of(*job)
+                {
+                    run.abort(JobError::retry(format!(
+                        "all slots of this worker are taken by jobs that wait for the results of other jobs, so job {awaited} of \
+                         `{queue}` cannot start; use `spawn` and `join`, which free the slot while they wait, or give that \
+                         queue a worker of its own"
+                    )));
+                    break;
+                }
             }
         }
+    }
+
+    async fn has_other_worker(&self, queue: &Name) -> bool {
+        let serves = |worker: &&LiveWorker| worker.queues.iter().any(|served| served == queue.as_str());
+        let workers = live_workers(&Store::on(self.engine.clone())).await;
+        // This worker is one of them.
+        !matches!(workers, Ok(workers) if workers.iter().filter(serves).count() <= 1)
     }
 
     /// True if a job is pending, or if this worker has prefetched it.

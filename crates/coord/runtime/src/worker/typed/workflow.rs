@@ -5,14 +5,14 @@
 //! *dead*, until an operator *redrives* it, which makes it pending again. A *signal* is a named value that another
 //! program sends to the job.
 
-use std::{fmt, ops::Deref, sync::Arc, time::Duration};
+use std::{fmt, ops::Deref, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::JobContext;
 use crate::{
     JobError, ceil_seconds,
-    workflows::{retries::StepPolicy, run_state::TypedRun, step_error::StepError},
+    workflows::{retries::StepPolicy, step_error::StepError},
 };
 
 /// The running job, as the handler of a [workflow](crate::Worker::workflow) gets it.
@@ -24,33 +24,10 @@ use crate::{
 /// [`wait`](crate::Attempt::wait), [`spawn`](crate::Attempt::spawn) and [`patched`](crate::Attempt::patched).
 /// A helper that takes the [`JobContext`] runs the same kind of [step](crate::Attempt::step).
 pub struct WorkflowContext<S = ()> {
-    job: JobContext<S>,
-    /// The state of this execution of the handler, which retries the steps and saves their errors.
-    run: Arc<TypedRun>,
+    pub(super) job: JobContext<S>,
 }
 
 impl<S> WorkflowContext<S> {
-    pub(super) fn new(job: JobContext<S>) -> Self {
-        let run = TypedRun::begin(&job);
-        Self { job, run }
-    }
-
-    /// Returns a second context for the same run. The handler gets one context, and the worker runs it with the other.
-    pub(super) fn share(&self) -> Self {
-        Self {
-            job: self.job.clone(),
-            run: Arc::clone(&self.run),
-        }
-    }
-
-    /// Runs the handler until it returns or is interrupted.
-    pub(super) async fn run<R>(
-        self,
-        handler: impl Future<Output = Result<R, JobError>>,
-    ) -> Result<R, JobError> {
-        self.run.run(&self.job, handler).await
-    }
-
     /// Runs `work` until it succeeds, and saves its result (WORK-13).
     ///
     /// After an error or a panic, the step is retried with the job's attempts and back-off, unless the
@@ -90,7 +67,7 @@ impl<S> WorkflowContext<S> {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        self.run.step(&self.job, name.as_ref(), options.0, work).await
+        self.typed_step(name.as_ref(), options.0, work).await
     }
 }
 

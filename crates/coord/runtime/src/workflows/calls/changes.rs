@@ -15,7 +15,7 @@
 //! 1. The handler may have dropped the step's branch in a race. The job replays once more, and waits for that branch.
 //! 2. The job has used a *patch*, a named code change, that this code lacks. The job is *handed over*: it goes back to
 //!    its queue, for a worker with newer code.
-//! 3. The workflow is *strict* (`OnChange::Fail`), and the job fails.
+//! 3. The workflow is *strict*, as it is by default, and the job fails.
 //! 4. The run saves a warning, and continues.
 
 use std::{future::pending, mem::replace, sync::atomic::Ordering::Relaxed, time::Duration};
@@ -41,23 +41,31 @@ const HANDOVER_DELAY_S: i64 = 5;
 const HANDOVER_TIMEOUT_S: i64 = 3600;
 
 impl Attempt {
-    /// Turns on the detection of changed code for this run. Only a workflow supports it, because other handlers do not
-    /// save the errors of their steps, so their replays may take another path.
-    pub(crate) fn detect_changes(&self, on_change: OnChange) {
+    /// Turns strict replay on or off for this run (CP-18). It is on by default: if the code no longer matches the job's saved
+    /// steps, the job becomes dead before a new step runs.
+    ///
+    /// Without it, the job continues with a warning, so turn it off only if all steps are safe to repeat.
+    pub fn set_strict_replay(&self, is_strict: bool) {
+        let on_change = if is_strict { OnChange::Fail } else { OnChange::Warn };
+        self.sequencer.catch_up(|state| state.on_change = on_change);
+    }
+
+    /// Begins the detection of changed code, once the run has read its steps.
+    pub(super) fn expect_steps(&self, steps: &[Step]) {
         self.sequencer.catch_up(|state| {
-            state.on_change = Some(on_change);
             // Only one run of the worker, the probe, waits to learn whether the code lacks a patch. The others reuse
             // its outcome.
             state.probe = Probe::new(self.probes(), &self.queue);
             // No race has dropped a branch yet, so unchanged code must ask for every saved result.
             state.unreached.needs_all_results = true;
         });
+        self.sequencer.expect(steps);
     }
 
     /// Runs the check for changed code before the new step `name` begins. Waits and spawns of child jobs count as steps
     /// too. In cases 1 to 3 above, this ends the run and never returns.
     pub(super) async fn admit_new_step(&self, call: &Call<'_>, name: &Name) -> Result<(), JobError> {
-        self.refuse_nesting(call, name)?;
+        call.refuse_nesting(name)?;
 
         // Another branch may still reach the missed step. The sequencer delays this permit to give that branch time, so
         // the check is repeated afterwards.
@@ -69,6 +77,15 @@ impl Attempt {
             && let Err(error) = Box::pin(self.report_change(name, &missed)).await
         {
             return self.end_run(call, error).await;
+        }
+        if let Some(error) = self.lost_lock(name.as_str()) {
+            return self.end_run(call, error).await;
+        }
+
+        // Each saved step gives the job its attempts back (CP-11). The enqueuer does not know that the job has steps, so
+        // the worker sets that option. A count of 1 needs no reset.
+        if self.attempts > 1 && !replace(&mut self.replay().counts_per_step, true) {
+            self.count_attempts_per_step().await?;
         }
 
         // A loser is a saved result whose call the handler has dropped in a race. A `Lost` note tells later replays
@@ -82,11 +99,11 @@ impl Attempt {
     }
 
     /// Ends the run with an error that the handler never sees. This does not return.
-    pub(super) async fn end_run(&self, call: &Call<'_>, error: JobError) -> Result<(), JobError> {
+    pub(crate) async fn end_run<T>(&self, call: &Call<'_>, error: JobError) -> T {
         // Wait until no step's work is running. `Recorded(n)` is the rank of a call that returns the saved result with
         // the order `n`, so `Recorded(0)` goes before all such calls.
         call.wait_to_fail(Rank::Recorded(0)).await;
-        self.abort(error);
+        self.abort(Box::pin(self.conclude(error)).await);
 
         // `abort` asks the worker to drop the handler. Until then this call keeps its permit, so no other call runs.
         pending().await
@@ -107,23 +124,6 @@ impl Attempt {
         Ok(())
     }
 
-    /// Fails if a workflow makes this call inside the work of another step. A replay skips the work of a saved step, so
-    /// it would never reach the call.
-    pub(super) fn refuse_nesting(&self, call: &Call<'_>, name: &Name) -> Result<(), JobError> {
-        if self.on_change().is_some() && call.is_nested() {
-            return Err(JobError::fail(format!(
-                "the step {:?} is inside another, but a workflow's steps cannot be nested",
-                name.as_str()
-            )));
-        }
-        Ok(())
-    }
-
-    /// Returns the reaction to changed code, or `None` if the handler is not a workflow.
-    fn on_change(&self) -> Option<OnChange> {
-        self.sequencer.catch_up(|state| state.on_change)
-    }
-
     /// Returns the first saved step that the handler should have asked for by now, but has not.
     fn missed_step(&self) -> Option<MissedStep> {
         self.sequencer.catch_up(|state| state.missed_step())
@@ -131,7 +131,6 @@ impl Attempt {
 
     /// Takes the next saved result whose call a workflow has dropped, as the loser of a race.
     fn take_loser(&self) -> Option<Step> {
-        self.on_change()?;
         self.replay().take_loser()
     }
 
@@ -161,7 +160,7 @@ impl Attempt {
             new_step.as_str(),
             missed.name
         );
-        if self.on_change() == Some(OnChange::Fail) {
+        if self.sequencer.catch_up(|state| state.on_change) == OnChange::Fail {
             return Err(JobError::fail(format!(
                 "{change}; restore the code or guard the change with `patched`, and redrive the job"
             )));

@@ -24,12 +24,53 @@ use std::{
     time::Duration,
 };
 
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
 use super::{finish, held, lasting, other_use, step_name};
 use crate::{
-    CheckedJob, Child, Effects, Joined, Name, NewJob, Queue, Step, StepAction, StepReply, Transaction,
+    CheckedJob, Child, Effects, ErrorRecord, Joined, Name, NewJob, Queue, Step, StepAction, StepError,
+    StepReply, Transaction,
     worker::{attempt::Attempt, error::JobError},
     workflows::{reading::read_children, replay::rank::Rank},
 };
+
+/// The options of one [join](Attempt::join_with).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[must_use]
+pub struct JoinOptions {
+    timeout: Option<Duration>,
+    allows_dead: bool,
+}
+
+impl JoinOptions {
+    /// Returns the defaults: no timeout, and a dead child is an error.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Ends the join this long after its first call. The children keep running.
+    pub fn timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
+        self.timeout = timeout.into();
+        self
+    }
+
+    /// With `true`, dead children are only [counted](Joined::dead).
+    pub fn allow_dead(mut self, allows_dead: bool) -> Self {
+        self.allows_dead = allows_dead;
+        self
+    }
+}
+
+/// The value of a spawn whose children have ended.
+#[derive(Deserialize)]
+struct SavedJoin {
+    #[serde(flatten)]
+    counts: Joined,
+    /// The upgrade to 0.2.0 sets this in the joins that had returned their counts.
+    #[serde(default)]
+    allows_dead: bool,
+}
 
 impl Attempt {
     /// Enqueues jobs as children of this one, unless an earlier run has done so under this name (CP-05).
@@ -94,8 +135,7 @@ impl Attempt {
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<(), JobError> {
         let (call, name) = self.begin_call(name)?;
-        // A workflow must not spawn within the work of another step, because a replay skips that work.
-        self.refuse_nesting(&call, &name)?;
+        call.refuse_nesting(&name)?;
         let jobs = check_children(queue, jobs)?;
 
         // The hash identifies the children within this run, and is not stored. If the step exists, the hash tells a
@@ -160,11 +200,60 @@ impl Attempt {
     }
 
     /// Waits until each child with this name is done, dead or cancelled, and returns the counts (CP-05).
-    /// Meanwhile the job [sleeps](Self::sleep).
+    /// Meanwhile the job [sleeps](Self::sleep). Fails with a [`StepError`] if a child is dead.
     ///
     /// The counts are saved. If a dead child is redriven before this job has begun another step, its next run
     /// joins again.
     pub async fn join(&self, name: &str) -> Result<Joined, JobError> {
+        let joined = self.join_with(name, JoinOptions::new()).await?;
+        Ok(joined.expect("the join has no timeout"))
+    }
+
+    /// Like [`join`](Self::join), but returns `None` if the children have not ended within `timeout` of the
+    /// first call (CP-12). They keep running, and the job may cancel them or join them again.
+    pub async fn join_within(&self, name: &str, timeout: Duration) -> Result<Option<Joined>, JobError> {
+        self.join_with(name, JoinOptions::new().timeout(timeout)).await
+    }
+
+    /// Like [`join`](Self::join), with options. Returns `None` at their timeout.
+    pub async fn join_with(&self, name: &str, options: JoinOptions) -> Result<Option<Joined>, JobError> {
+        let joined = Box::pin(self.join_children(name, options)).await?;
+        Ok(joined.map_err(|error| StepError::saved(name, &error))?)
+    }
+
+    /// The inner error is that of dead children, which each replay gets too.
+    pub(crate) async fn join_children(
+        &self,
+        name: &str,
+        options: JoinOptions,
+    ) -> Result<Result<Option<Joined>, Box<RawValue>>, JobError> {
+        let saved = match options.timeout {
+            // The timeout is a step with a name of its own, which races against the join.
+            Some(timeout) => {
+                let timer = self.next_timeout(step_name(name)?.as_str());
+                self.within(&timer, timeout, self.saved_join(name)).await?
+            }
+            None => Some(self.saved_join(name).await?),
+        };
+
+        match saved {
+            Some(SavedJoin { counts, allows_dead })
+                if counts.dead > 0 && !allows_dead && !options.allows_dead =>
+            {
+                self.replay().run.failures.joins.insert(name.to_owned());
+                self.wait_for_running_steps().await;
+                let all = counts.done + counts.dead + counts.cancelled;
+                let message = format!(
+                    "{} of {all} children are dead; redrive them, and then this job",
+                    counts.dead
+                );
+                Ok(Err(ErrorRecord::encode(ErrorRecord::DEAD_CHILDREN, &message)))
+            }
+            saved => Ok(Ok(saved.map(|saved| saved.counts))),
+        }
+    }
+
+    async fn saved_join(&self, name: &str) -> Result<SavedJoin, JobError> {
         let (call, name) = self.begin_call(name)?;
         let body = async {
             let found = self
@@ -201,14 +290,6 @@ impl Attempt {
             Ok(self.answer(&call, step, i64::MAX, None).await?.decode()?)
         };
         finish(&call, body).await
-    }
-
-    /// Like [`join`](Self::join), but returns `None` if the children have not ended within `timeout` of the
-    /// first call (CP-12). They keep running, and the job may cancel them or join them again.
-    pub async fn join_within(&self, name: &str, timeout: Duration) -> Result<Option<Joined>, JobError> {
-        // The timeout is a step with a name of its own, which races against the join.
-        let timer = self.next_timeout(step_name(name)?.as_str());
-        self.within(&timer, timeout, self.join(name)).await
     }
 
     /// Returns the children with this name in the order of their spawn, with their results (CP-12).

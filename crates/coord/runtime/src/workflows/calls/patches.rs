@@ -102,7 +102,7 @@ impl Attempt {
         }
 
         let (call, note) = self.begin_call(&patch_note(name))?;
-        self.refuse_nesting(&call, &note)?;
+        call.refuse_nesting(&note)?;
         Ok((call, note))
     }
 

@@ -75,8 +75,8 @@ enum WaitReason {
 pub(crate) struct ReplayProgress {
     /// The saved steps that the handler has not asked for yet.
     pub(crate) unreached: Unreached,
-    /// The reaction to changed code. It is `None` for a job that is not a workflow, whose steps never count as missed.
-    pub(crate) on_change: Option<OnChange>,
+    /// The reaction to changed code.
+    pub(crate) on_change: OnChange,
     /// True if a warning about changed code is already saved with the job.
     pub(crate) has_warning: bool,
     /// If the worker's code lacks a patch, all jobs that have used it would wait in vain. So only one of the worker's
@@ -154,7 +154,7 @@ impl ReplayProgress {
     /// Returns the first saved step that a workflow should have reached by now.
     pub(crate) fn missed_step(&self) -> Option<MissedStep> {
         // The argument tells whether the workflow is strict.
-        let mut missed = self.unreached.missed_step(self.on_change? == OnChange::Fail)?;
+        let mut missed = self.unreached.missed_step(self.on_change == OnChange::Fail)?;
         // `may_be_dropped` asks for one more replay, which awaits the step before a change is reported. That is
         // pointless if the report would have no effect.
         missed.may_be_dropped &= !self.is_change_known();
@@ -164,7 +164,7 @@ impl ReplayProgress {
     /// Returns `true` if another report of a change would have no effect: the workflow only warns, and has done so. A
     /// step that is missed after an unknown patch still matters, because the job then needs newer code.
     fn is_change_known(&self) -> bool {
-        self.has_warning && self.on_change == Some(OnChange::Warn) && !self.unreached.has_unknown_patch()
+        self.has_warning && self.on_change == OnChange::Warn && !self.unreached.has_unknown_patch()
     }
 
     /// Returns why a permit of this rank should wait, if there is a reason.
@@ -178,8 +178,7 @@ impl ReplayProgress {
             // A patch waits while any saved step is unreached, and a new step while one is missed.
             Rank::Patch => unreached.first_order().map(|_| WaitReason::Patch),
             Rank::NewStep => self.missed_step().map(|_| WaitReason::NewStep),
-            // Only a workflow waits for this reason.
-            _ if overtakes => self.on_change.map(|_| WaitReason::Overtaking),
+            _ if overtakes => Some(WaitReason::Overtaking),
             // A saved answer waits if an awaited step follows soon. The order 0 is excluded, because it stands for
             // errors, patches and the steps of earlier releases, which have no numbered answer.
             Rank::Recorded(answer_order @ 1..) => {
@@ -205,7 +204,7 @@ impl ReplayProgress {
             // Once the job has its warning, a wrong report costs nothing, so these waits are short or skipped.
             WaitReason::NewStep if self.is_change_known() => (Some(SHORT_LIMIT), SHORT_LIMIT),
             _ if self.is_change_known() => return None,
-            WaitReason::Overtaking if self.on_change == Some(OnChange::Warn) => (None, MEDIUM_LIMIT),
+            WaitReason::Overtaking if self.on_change == OnChange::Warn => (None, MEDIUM_LIMIT),
             WaitReason::NewStep | WaitReason::Overtaking => (Some(MEDIUM_LIMIT), LONG_LIMIT),
             WaitReason::Awaited { .. } => (None, LONG_LIMIT),
         };
@@ -219,10 +218,11 @@ impl ReplayProgress {
 }
 
 /// The reaction of a workflow whose replay does not match its saved steps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum OnChange {
     /// Saves a warning, and continues.
     Warn,
     /// Makes the job dead. Such a workflow is called *strict*.
+    #[default]
     Fail,
 }

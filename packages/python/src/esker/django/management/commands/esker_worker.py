@@ -25,7 +25,6 @@ class Command(BaseCommand):
             parser.add_argument(f"--{name}", help=text)
         parser.add_argument("--queue", action="append", default=[], help="Work only on this queue. Repeatable.")
         parser.add_argument("--exclude-queue", action="append", default=[], help="Skip this queue. Repeatable.")
-        parser.add_argument("--run-schedules", action="store_true", help="Also run the store's schedules.")
 
     def handle(self, **options: Any) -> None:
         backend = find_backend(options["backend"])
@@ -34,7 +33,6 @@ class Command(BaseCommand):
         flags = [f"--{name}={options[name]}" for name in FLAGS if options[name]]
         flags += [f"--queue={name}" for name in options["queue"]]
         flags += [f"--exclude-queue={name}" for name in options["exclude_queue"]]
-        flags += ["--run-schedules"] if options["run_schedules"] else []
         try:
             become_worker(backend.app(), "esker.django.worker:app", flags)
         except Error as error:
