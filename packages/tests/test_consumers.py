@@ -17,7 +17,7 @@ BLOCKING = "blocking@events"
 
 def work(world, language, queues=BLOCKING, **variables):
     world.app.migrate()
-    world.sql("CREATE TABLE IF NOT EXISTS projected (event INTEGER, missed INTEGER, is_bytes INTEGER)")
+    world.sql("CREATE TABLE IF NOT EXISTS projected (event INTEGER, is_bytes INTEGER)")
     script = [sys.executable, APPS / "consumers.py"] if language == "python" else ["node", APPS / "consumers.mjs"]
     return world.start(*script, QUEUES=queues, **variables)
 
@@ -35,7 +35,7 @@ def projected(world):
     return [event for (event,) in world.sql("SELECT event FROM projected ORDER BY event")]
 
 
-def test_work_60_batches_arrive_in_order_with_missed_and_unreadable_events(world, language):
+def test_cs_27_a_consumer_stops_at_a_gap_and_then_gets_its_batches_in_order(world, language):
     world.app.publish_many("events", range(4))
     for payload in ["{", "[" * 100_000]:
         world.esker("stream", "publish", "events", payload)
@@ -43,9 +43,13 @@ def test_work_60_batches_arrive_in_order_with_missed_and_unreadable_events(world
     world.app.trim("events", 2)
 
     work(world, language)
+    [[consumer, _, offset, *_]] = entries(world, "failures", 1)
+    assert (consumer, offset, world.read("batches")) == ("blocking", 2, [])
+
+    assert world.app.skip("events", "blocking", 2)
     wait_for_offset(world, 6)
     assert entries(world, "batches", 2) == [["worker", [3, 4, 5]], ["worker", [6]]]
-    assert world.sql("SELECT * FROM projected ORDER BY event") == [(3, 1, 0), (4, 0, 0), (5, 0, 1), (6, 0, 1)]
+    assert world.sql("SELECT * FROM projected ORDER BY event") == [(3, 0), (4, 0), (5, 1), (6, 1)]
     assert entries(world, "runs", 2) == [BLOCKING] * 2
 
 

@@ -255,3 +255,244 @@ def test_work_47_a_job_that_is_cancelled_stops_waiting_for_its_lock(on_sqlite, t
         job.cancel()
         until(lambda: on_sqlite.sql(waiters) == [(0,)] and on_sqlite.read())
     assert on_sqlite.read() == ["ended"]
+
+
+DAY = 86_400
+
+
+@pytest.fixture
+def app(on_sqlite):
+    return on_sqlite.app
+
+
+@pytest.fixture
+def jobs(app, on_sqlite, esker_jobs):
+    return esker_jobs(app, on_sqlite.url)
+
+
+def finish(jobs):
+    while jobs.run_ready():
+        jobs.advance(DAY / 8)
+
+
+def refuse():
+    raise esker.Fail("refused")
+
+
+def test_cp_18_a_renamed_step_does_not_pay_twice(app, jobs):
+    payments, name = [], "charge"
+
+    @app.task
+    def order():
+        esker.job().step(name, payments.append, name)
+        esker.job().sleep("rest", 60)
+
+    job = order.enqueue()
+    jobs.run_ready()
+    name = "pay"
+    jobs.advance(60)
+    jobs.run_ready()
+    assert payments == ["charge"]
+    with pytest.raises(esker.JobFailed, match='the new step "pay"'):
+        job.result(0)
+
+
+def test_work_13_a_task_that_catches_the_error_of_a_step_and_sleeps_pays_once(app, jobs):
+    payments, declines = [], [OSError()] * 3
+
+    def card():
+        if declines:
+            raise declines.pop()
+        payments.append("card")
+
+    @app.task
+    def pay():
+        job = esker.job()
+        try:
+            job.step("card", card)
+        except esker.StepError:
+            job.step("wallet", payments.append, "wallet")
+        job.sleep("rest", 60)
+
+    job = pay.enqueue()
+    finish(jobs)
+    assert (job.result(0), payments) == (None, ["wallet"])
+
+
+def test_work_13_no_compensation_overtakes_a_running_step(app, jobs):
+    effects, has_failed = [], asyncio.Event()
+
+    async def charge():
+        await has_failed.wait()
+        # This gives a wrong refund its chance.
+        await asyncio.sleep(0.2)
+        effects.append("charge")
+
+    def reserve():
+        has_failed.set()
+        refuse()
+
+    @app.task
+    async def order():
+        job = esker.async_job()
+        try:
+            await asyncio.gather(job.step("charge", charge), job.step("reserve", reserve))
+        except esker.StepError:
+            await job.step("refund", effects.append, "refund")
+
+    order.enqueue()
+    assert (jobs.run_ready(), effects) == (1, ["charge", "refund"])
+
+
+def test_cp_05_a_join_raises_for_a_dead_child_unless_that_is_allowed(app, jobs):
+    child = app.task(refuse)
+
+    @app.task
+    def parent(**options):
+        esker.job().spawn("parts", child, [{}])
+        return esker.job().join("parts", **options).dead
+
+    @app.task
+    async def async_parent(**options):
+        await esker.async_job().spawn("parts", child, [{}])
+        return (await esker.async_job().join("parts", DAY, **options)).dead
+
+    for task in (parent, async_parent):
+        strict, tolerant = task.enqueue(), task.enqueue(allow_dead=True)
+        jobs.run_ready()
+        with pytest.raises(esker.JobFailed, match="DeadChildren"):
+            strict.result(0)
+        assert tolerant.result(0) == 1
+
+
+def test_cp_12_a_cancellation_includes_the_children(app, jobs):
+    child = app.queue("unserved")
+
+    @app.task
+    def parent():
+        esker.job().spawn("parts", child, [{}])
+        esker.job().join("parts")
+
+    for options, left in [({}, 0), ({"children": False}, 1)]:
+        job = parent.enqueue()
+        jobs.run_ready()
+        assert (len(child.jobs("ready")), job.cancel(**options), len(child.jobs("ready"))) == (1, True, left)
+
+
+def test_cp_24_a_retried_step_keeps_its_lock(app, jobs):
+    fences, failures = [], [esker.Retry("later", delay=1)]
+
+    def write():
+        if failures:
+            raise failures.pop()
+
+    @app.task
+    def update():
+        with app.lock("stock") as lock:
+            fences.append(lock.fence)
+            esker.job().step("read", int)
+            esker.job().step("write", write)
+        esker.job().sleep("rest", 60)
+
+    job = update.enqueue()
+    assert (jobs.run_ready(), fences, failures, job.status().state) == (1, [1], [], "pending")
+
+
+def test_cq_27_the_options_of_a_task_hold_whoever_enqueues(world):
+    payouts = []
+
+    @world.app.task(max_attempts=1)
+    def payout(source):
+        payouts.append(source)
+        raise OSError
+
+    with Jobs(world.app, world.url) as jobs:
+        jobs.run_ready()
+        world.esker("queue", "enqueue", "payout", '{"source": "command"}')
+        values = """('payout', '{"source": "SQL"}')"""
+        in_sqlite = f"INSERT INTO esker_enqueue_job (queue, payload) VALUES {values}"
+        world.sql(f"SELECT esker.enqueue_job{values}" if world.is_postgres else in_sqlite)
+        world.enqueue("payout", source="service")
+        world.enqueue("payout", {"max_attempts": 2}, source="twice")
+        jobs.advance(3600)
+        finish(jobs)
+    assert sorted(payouts) == ["SQL", "command", "service", "twice", "twice"]
+
+
+def test_cd_09_a_task_cannot_take_the_schedule_of_another(app, jobs):
+    runs = []
+    digest, invoice = (app.task(name=name)(lambda: runs.append(esker.job().queue)) for name in ("digest", "invoice"))
+    digest.schedule("for ada", "@every 1m")
+    with pytest.raises(esker.Error, match="another task has a schedule"):
+        invoice.schedule("for ada", "@every 1m")
+    jobs.advance(60)
+    assert (jobs.run_ready(), runs) == (1, ["digest"])
+
+
+def test_cj_63_each_job_can_be_asked_for_its_result(world):
+    results = {"number": 7, "nothing": None, "no JSON": object(), "too large": "x" * (2 << 20)}
+    task = world.app.task(name="compute")(lambda kind: results[kind])
+    with Jobs(world.app, world.url) as jobs:
+        number, nothing, no_json, too_large = map(task.enqueue, results)
+        cancelled = task.enqueue("number")
+        cancelled.cancel()
+        assert (jobs.run_ready(), task.jobs("dead")) == (4, [])
+
+        assert (number.result(0), nothing.result(0), nothing.status()) == (7, None, None)
+        unknown = task.job(99)
+        for job, reason in [(no_json, "not JSON"), (too_large, "large"), (cancelled, "cancelled"), (unknown, "99")]:
+            with pytest.raises(esker.Error, match=reason) as raised:
+                job.result(0)
+            assert not isinstance(raised.value, esker.JobFailed)
+
+
+@pytest.mark.parametrize(
+    ("option", "value", "key"),
+    [
+        ("on_repeat", "replace", "unique_key"),
+        ("serial_limit", 2, "serial_key"),
+        ("idempotency_ttl_s", 9, "idempotency_key"),
+    ],
+)
+def test_work_66_an_option_without_its_key_is_refused(app, jobs, option, value, key):
+    task = app.queue("q").using(**{option: value})
+    for enqueue in (
+        task.enqueue,
+        lambda: task.enqueue_many([{}]),
+        lambda: app.queue("q").enqueue_many([{}], options=[{option: value}]),
+        lambda: task.schedule("often", "@daily"),
+    ):
+        with pytest.raises(TypeError, match=f"{option} applies only to a job with a {key}"):
+            enqueue()
+    task.using(**{key: "k"}).enqueue()
+    app.task(name="declares", **{option: value})(lambda: None).enqueue()
+
+
+def test_work_50_a_subscription_after_an_offset_beyond_the_newest_raises(app):
+    app.publish("s", 1)
+    with app.subscribe("s", after=500) as events, pytest.raises(esker.Error, match="500"):
+        next(events)
+
+
+def test_work_16_a_task_without_steps_leaves_its_background_work_alone(app, jobs):
+    background, has_lock, may_end = [], asyncio.Event(), asyncio.Event()
+
+    async def hold():
+        await esker.async_job().report(1)
+        async with app.alock("cache") as lock:
+            has_lock.set()
+            await may_end.wait()
+            return lock.is_held
+
+    @app.task
+    async def begin():
+        background.append(asyncio.create_task(hold()))
+        await has_lock.wait()
+
+    async def main():
+        await begin.aenqueue()
+        await jobs.arun_ready()
+        may_end.set()
+        return await background[0]
+
+    assert asyncio.run(main())

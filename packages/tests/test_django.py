@@ -57,6 +57,16 @@ def test_work_26_a_task_derives_its_idempotency_key_from_its_arguments(on_sqlite
     assert ids == [1, 2, 1, 3, 4]
 
 
+def test_work_26_two_tasks_with_one_idempotency_key_both_get_their_job(on_sqlite):
+    on_sqlite.app.migrate()
+    assert shell(on_sqlite, "[job_id(each.enqueue(7)) for each in (receipt, archive, receipt, archive)]") == [
+        1,
+        2,
+        1,
+        2,
+    ]
+
+
 def test_work_26_the_key_function_gets_default_arguments(on_sqlite):
     on_sqlite.app.migrate()
     calls = [([], {}), ([7, "en"], {}), ([7], {"language": "de"}), ([7, "de"], {}), ([], {"copy": True})]
@@ -114,7 +124,7 @@ def test_work_06_outside_of_django_s_tests_the_store_must_be_named(on_sqlite):
 
 def test_cd_06_django_removes_a_limit_that_its_settings_no_longer_have(on_sqlite):
     assert "app_name" in on_sqlite.run(*MANAGE, "esker_remove_undeclared").stderr
-    flags = ["--processes=1", "--exclude-queue=default", "--run-schedules"]
+    flags = ["--processes=1", "--exclude-queue=default"]
     on_sqlite.start(*MANAGE, "esker_worker", *flags, CONCURRENCY="2")
     until(lambda: "working on `mails`" in on_sqlite.read("stderr"))
     on_sqlite.environment["CONCURRENCY"] = "0"

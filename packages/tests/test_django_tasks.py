@@ -32,8 +32,8 @@ def test_work_22_task_finished_comes_once_and_says_what_is_stored(world):
         "divide": outcome("FAILED", "ZeroDivisionError", attempts=2),
         "not_retried": outcome("FAILED", "KeyError"),
         "hangs": outcome("FAILED", "JobFailed"),
-        "not_json": outcome("FAILED", "JobFailed"),
-        "too_large": outcome("FAILED", "JobFailed"),
+        "not_json": outcome("SUCCESSFUL", value="unkeepable"),
+        "too_large": outcome("SUCCESSFUL", value="unkeepable"),
         "rolled_back": outcome("FAILED", "JobFailed"),
         "snoozed": outcome("SUCCESSFUL"),
         "retried": outcome("SUCCESSFUL", "JobFailed", value=[7, "mails", True], attempts=2, priority=7),
@@ -48,7 +48,8 @@ def test_work_22_task_finished_comes_once_and_says_what_is_stored(world):
     worker.terminate()
     assert worker.wait() == 0
     finished = [json.loads(line) for line in sorted(world.read("finished"))]
-    assert finished == [[name, expected[name], expected[name]] for name in sorted(expected)]
+    stored = expected | dict.fromkeys(["not_json", "too_large"], "no result")
+    assert finished == [[name, expected[name], stored[name]] for name in sorted(expected)]
     assert world.read() == ['"cancelled"']
 
 
@@ -95,7 +96,7 @@ def outcomes(world):
     return [(name, result["status"]) for name, result, _ in map(json.loads, world.read("finished"))]
 
 
-def test_work_25_a_django_workflow_with_strict_replay_stops_until_its_change_is_patched(world):
+def test_cp_18_a_django_task_with_a_renamed_step_stops_until_its_change_is_patched(world):
     world.app.migrate()
     shell(world, "checkout.enqueue()")
     assert run_version(world, "old", 0) == ["charge"]
@@ -108,7 +109,7 @@ def test_work_25_a_django_workflow_with_strict_replay_stops_until_its_change_is_
     assert outcomes(world)[1:] == [("checkout", "SUCCESSFUL")]
 
 
-def test_work_25_a_django_workflow_warns_of_a_change_by_default(on_sqlite):
+def test_work_25_a_django_task_without_strict_replay_only_warns_of_a_change(on_sqlite):
     on_sqlite.app.migrate()
     shell(on_sqlite, "lenient_checkout.enqueue()")
     assert run_version(on_sqlite, "old", 0) == ["charge"]
@@ -117,7 +118,7 @@ def test_work_25_a_django_workflow_warns_of_a_change_by_default(on_sqlite):
     assert '"pay"' in warning and '"charge"' in warning
 
 
-def test_work_13_a_django_workflow_retries_a_step_and_saves_its_error(on_sqlite):
+def test_work_13_a_django_task_retries_a_step_and_saves_its_error(on_sqlite):
     on_sqlite.app.migrate()
     shell(on_sqlite, "checkout.enqueue()\ndivide.enqueue()")
     assert run_version(on_sqlite, "declined", 0) == ["charge", "charge", "remind"]
@@ -126,11 +127,11 @@ def test_work_13_a_django_workflow_retries_a_step_and_saves_its_error(on_sqlite)
     assert sorted(outcomes(on_sqlite)) == [("checkout", "SUCCESSFUL"), ("divide", "FAILED")]
 
 
-def test_work_25_only_the_django_tasks_with_the_option_are_workflows(on_sqlite):
+def test_work_13_each_step_gives_a_django_workflow_its_attempts_back(on_sqlite):
     on_sqlite.app.migrate()
-    shell(on_sqlite, "stumbles.enqueue()\nplain_checkout.enqueue()")
-    assert run_version(on_sqlite, "declined", 0) == ["charge", "own exception"]
-    assert sorted(outcomes(on_sqlite)) == [("plain_checkout", "SUCCESSFUL"), ("stumbles", "SUCCESSFUL")]
+    shell(on_sqlite, "stumbles.enqueue()")
+    run_version(on_sqlite, "old", 0)
+    assert outcomes(on_sqlite) == [("stumbles", "SUCCESSFUL")]
 
 
 def test_work_26_flush_deletes_the_keys_of_each_queue_of_the_backend(on_sqlite):
@@ -148,13 +149,6 @@ def test_work_26_flush_deletes_the_keys_of_each_queue_of_the_backend(on_sqlite):
 
     on_sqlite.run(*MANAGE, "flush", "--no-input", check=True)
     assert [queue.enqueue().is_repeat for queue in queues] == [False, False, True]
-
-
-def test_work_25_a_django_task_that_is_no_workflow_refuses_strict_replay(on_sqlite):
-    done = on_sqlite.run(
-        *MANAGE, "shell", "--command", "import esker.django as e; e.options(strict_replay=True)", SETTINGS
-    )
-    assert done.returncode == 1 and "needs `workflow=True`" in done.stderr
 
 
 def test_work_25_the_backend_refuses_the_options_of_a_workflow(on_sqlite):

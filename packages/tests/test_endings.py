@@ -55,7 +55,7 @@ ENDINGS = [
     Ending("sleep", "released"),
 ]
 CANCELLED = Ending("hold", "lost")
-UNDECODABLE = Ending("return", "dead", "payload", ("esker", "Error"))
+UNDECODABLE = Ending("return", "dead", "payload", ("esker", "Error"), LAST)
 EXPIRED = Ending("return", "dead", "^expired$", ("expired", "Expired"))
 WORKER_KILLED = Ending("hold", "dead", "^max attempts exceeded$", ("crash", "Crash"), LAST)
 

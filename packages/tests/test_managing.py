@@ -1,13 +1,12 @@
 """An app finds, lists, pauses, redrives and schedules its own jobs. managing.test.mjs has the same for Node."""
 
 import asyncio
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 
 import esker
 import pytest
-from conftest import APPS, until
+from conftest import APPS
 from esker.testing import Jobs
 from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -180,21 +179,6 @@ def test_cd_08_a_schedule_from_run_time_outlives_the_declarations_of_its_app(wor
             digest.schedule("new", "@daily")
         with pytest.raises(esker.Error, match="often"):
             digest.schedule("new", "often", {"user": "ada"})
-
-
-def test_cd_08_adding_a_schedule_warns_unless_a_process_runs_schedules(on_sqlite):
-    script = """import esker
-app = esker.App("app.db")
-for name in "ab": app.queue("add").schedule(name, "@every 1s", {"a": 1, "b": 2})
-app.close()"""
-
-    def warnings():
-        return on_sqlite.run(sys.executable, "-c", script, check=True).stderr.count("--run-schedules")
-
-    assert warnings() == 1
-    on_sqlite.work("python", "--processes=1", "--run-schedules")
-    until(lambda: on_sqlite.sql("SELECT 1 FROM esker_done_jobs"))
-    assert warnings() == 0
 
 
 def test_work_42_hooks_and_status_have_the_payload(world, caplog):

@@ -39,14 +39,13 @@ def test_work_11_no_job_is_claimed_for_a_process_that_is_being_replaced(on_sqlit
     until(lambda: world.read() == ["killer", "next"])
 
 
-def test_work_04_a_long_job_that_follows_short_ones_is_cancelled_without_a_kill(on_sqlite):
+def test_work_04_a_long_job_that_follows_short_ones_is_interrupted_by_its_cancellation(on_sqlite):
     world = on_sqlite
     world.app.queue("task0").enqueue_many([{"name": "short"}] * 20)
     long = world.enqueue("task0", name="long")
     world.enqueue("task0", name="next")
     start(world, 1)
     until(lambda: "long" in world.read())
-    processes = world.processes()
     assert long.cancel()
     until(lambda: "next" in world.read())
-    assert world.processes() == processes
+    assert world.read()[-3:] == ["long", "interrupted", "next"]

@@ -91,7 +91,7 @@ def test_work_25_generated_workflows_survive_a_redrive_and_repeat_no_effect_afte
 
     expect_deaths("fatal")
     world.touch("deployed")
-    world.esker("queue", "redrive", "generated", "--all")
+    world.esker("queue", "redrive", "generated", "--all", "--force")
     expect_deaths("the workflow has changed")
     (world.folder / "deployed").unlink()
     world.esker("queue", "redrive", "generated", "--all")

@@ -75,19 +75,21 @@ def test_ci_13_a_worker_is_not_ready_until_each_kind_of_queue_has_a_process(on_s
     until(lambda: probe(on_sqlite, "/readyz") == "ok")
 
 
-def test_cd_06_a_worker_warns_of_a_deleted_schedule_and_the_deploy_step_removes_it(world, language):
-    warning = "the schedule `digest` is still in effect"
-    for version, warnings in [(1, 0), (1, 0), (2, 1)]:
-        worker = start(world, language, version, "--queue=export")
-        worker.terminate()
-        assert (worker.wait(), log(world).count(warning)) == (0, warnings)
-    [schedule] = json.loads(world.esker("schedule", "list", "--json"))
+def test_cd_06_a_deleted_schedule_ends_and_the_deploy_step_removes_a_deleted_setting(world, language):
+    def schedules():
+        return json.loads(world.esker("schedule", "list", "--json"))
+
+    worker = start(world, language, 1, "--queue=export")
+    worker.terminate()
+    assert (worker.wait(), log(world).count("is still in effect")) == (0, 0)
+    [schedule] = schedules()
     assert (schedule["declared_by"], schedule["latest_only"]) == (["shop"], True)
-    assert world.run(*command(language, "remove-undeclared"), check=True).stdout.splitlines() == [
-        "removed the schedule `digest`",
-        "removed the concurrency setting of `digest`",
-    ]
-    assert json.loads(world.esker("schedule", "list", "--json")) == []
+
+    start(world, language, 2, "--queue=export")
+    until(lambda: schedules() == [])
+    assert "the concurrency setting of `digest` is still in effect" in log(world)
+    removed = world.run(*command(language, "remove-undeclared"), check=True).stdout
+    assert removed == "removed the concurrency setting of `digest`\n"
 
 
 def test_cd_06_an_app_without_tasks_or_without_a_name_removes_nothing(on_sqlite):
@@ -98,9 +100,9 @@ def test_cd_06_an_app_without_tasks_or_without_a_name_removes_nothing(on_sqlite)
         on_sqlite.app.remove_undeclared()
 
 
-def test_cd_07_a_worker_without_schedules_can_run_those_of_the_store(on_sqlite, language):
-    on_sqlite.esker("schedule", "add", "tick", "@every 1s", "export", "{}")
-    start(on_sqlite, language, 2, "--run-schedules")
+def test_cd_07_every_worker_runs_a_schedule_that_is_added_at_run_time(on_sqlite, language):
+    start(on_sqlite, language, 2)
+    on_sqlite.app.queue("export").schedule("tick", "@every 1s")
     job = on_sqlite.app.queue("export").job(1)
     until(job.status)
     assert job.result(MAX_WAIT) == "exported"

@@ -4,6 +4,7 @@ import json
 import socket
 import subprocess
 
+import esker
 import pytest
 from conftest import MAX_WAIT, PROGRAM, until
 
@@ -101,16 +102,14 @@ def test_work_13_a_redrive_retries_a_step_whose_error_was_replaced_by_another(on
     assert parent.step("ship") == ([1], {"value": "ship"})
 
 
-@pytest.mark.parametrize("settings", [{}, {"keep_done": 60}])
-def test_work_16_a_result_that_cannot_be_sent_matters_only_if_it_is_kept(on_sqlite, settings):
+def test_cj_63_the_reason_for_a_result_that_cannot_be_sent_is_kept(on_sqlite):
     job = on_sqlite.enqueue("q")
-    parent = Parent(on_sqlite, **settings)
+    parent = Parent(on_sqlite)
     parent.read("job")
     parent.send("done", result_error="not JSON")
-    if settings:
-        assert parent.failure().items() >= {"state": "dead", "cause": "esker", "error": "not JSON"}.items()
-    else:
-        until(lambda: job.status() is None)
+    with pytest.raises(esker.Error, match="not JSON"):
+        job.result(MAX_WAIT)
+    assert job.status().state == "done"
 
 
 def test_work_17_a_run_in_the_parent_keeps_its_slot_after_its_timeout(on_sqlite):

@@ -4,7 +4,6 @@ import asyncio
 import json
 
 import esker
-import pytest
 from conftest import until
 
 DAY = 86_400
@@ -40,8 +39,8 @@ class Shop:
         return self.effects
 
 
-def test_work_25_a_change_is_logged_and_shown(world, esker_jobs, capfd):
-    shop = Shop(world, esker_jobs)
+def test_work_25_without_strict_replay_a_change_is_logged_and_shown(world, esker_jobs, capfd):
+    shop = Shop(world, esker_jobs, strict_replay=False)
     job = shop.task.enqueue()
     assert shop.run_next_day("old") == ["charge"]
     assert shop.run_next_day("renamed") == ["pay", "ship"]
@@ -54,7 +53,7 @@ def test_work_25_a_change_is_logged_and_shown(world, esker_jobs, capfd):
 
 
 def test_work_25_strict_replay_stops_a_job_until_the_change_is_patched(world, esker_jobs, caplog):
-    shop = Shop(world, esker_jobs, strict_replay=True)
+    shop = Shop(world, esker_jobs)
     old = shop.task.enqueue()
     assert shop.run_next_day("old") == ["charge"]
     assert shop.run_next_day("renamed") == []
@@ -73,7 +72,7 @@ def test_work_25_strict_replay_stops_a_job_until_the_change_is_patched(world, es
 def test_work_25_an_asynchronous_workflow_has_patches_and_retires_them(on_sqlite, esker_jobs):
     version = "old"
 
-    @on_sqlite.app.workflow(strict_replay=True, keep_done=100 * DAY)
+    @on_sqlite.app.workflow(keep_done=100 * DAY)
     async def fulfil():
         job = esker.async_job()
         if version == "retired":
@@ -96,7 +95,7 @@ def test_work_25_an_asynchronous_workflow_has_patches_and_retires_them(on_sqlite
 
 
 def test_cp_21_a_retired_patch_can_be_rolled_back(on_sqlite, esker_jobs):
-    shop = Shop(on_sqlite, esker_jobs, strict_replay=True)
+    shop = Shop(on_sqlite, esker_jobs)
     job = shop.task.enqueue()
     assert shop.run_next_day("retired") == ["pay"]
     assert shop.run_next_day("patched") == ["ship"]
@@ -106,7 +105,7 @@ def test_cp_21_a_retired_patch_can_be_rolled_back(on_sqlite, esker_jobs):
 def test_work_25_a_slow_branch_that_nothing_awaits_yet_is_no_change(on_sqlite, esker_jobs):
     runs = []
 
-    @on_sqlite.app.workflow(strict_replay=True, keep_done=DAY)
+    @on_sqlite.app.workflow(keep_done=DAY)
     async def fulfil():
         job = esker.async_job()
         runs.append(await job.patched("v2"))
@@ -131,12 +130,3 @@ def test_work_25_a_slow_branch_that_nothing_awaits_yet_is_no_change(on_sqlite, e
     jobs.advance(1)
     jobs.run_ready()
     assert (job.status().state, runs) == ("done", [True, True])
-
-
-def test_work_25_only_a_workflow_takes_strict_replay(on_sqlite):
-    with pytest.raises(TypeError, match="app.workflow"):
-        on_sqlite.app.task(name="plain", strict_replay=True)(lambda: None)
-
-    # Esker checks that too, for programs without a package.
-    with pytest.raises(esker.Error, match="is not a workflow"):
-        on_sqlite.app._channel().ask("run_ready", {"queues": [{"name": "plain", "strict_replay": True}]})

@@ -5,6 +5,8 @@ import sys
 import pytest
 from conftest import MAX_WAIT, until
 
+SLEEPING = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'"
+
 LISTENING_APP = """
 import os, threading, esker
 app = esker.App(os.environ["DATABASE_URL"])
@@ -46,6 +48,13 @@ def in_process():
 @app.task
 def in_own_threads():
     list(concurrent.futures.ThreadPoolExecutor().map(query, [esker.job()] * 2, [2, 2]))
+
+def wait_in_query():
+    with psycopg.connect(url) as connection:
+        connection.execute(ENDLESS)
+
+app.task(name="waits_in_process")(wait_in_query)
+app.task(name="waits_in_pool", pool="threads")(wait_in_query)
 
 @app.task(pool="threads")
 def in_pool():
@@ -110,6 +119,12 @@ def test_work_31_a_timeout_cancels_the_query_on_the_server(on_postgres, task):
     job = on_postgres.enqueue(task, {"max_attempts": 1})
     work(on_postgres, QUERYING_APP, f"--queue={task}")
     assert until(lambda: job.status().last_error) == "timed out"
+    until(lambda: not on_postgres.sql(SLEEPING))
 
-    sleeping = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'"
-    until(lambda: not on_postgres.sql(sleeping))
+
+def test_work_31_a_cancellation_cancels_the_query_on_the_server(on_postgres):
+    jobs = [on_postgres.enqueue(task) for task in ("waits_in_process", "waits_in_pool")]
+    work(on_postgres, QUERYING_APP, "--queue=waits_in_process", "--queue=waits_in_pool")
+    until(lambda: len(on_postgres.sql(SLEEPING)) == 2)
+    assert all(job.cancel() for job in jobs)
+    until(lambda: not on_postgres.sql(SLEEPING))

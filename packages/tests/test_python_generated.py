@@ -123,7 +123,7 @@ def test_work_14_generated_workflows_end_as_an_undisturbed_run_would(request, se
         if not kills:
             assert all("fatal" in job.status().last_error for job in jobs.values())
             for queue in QUEUES:
-                world.esker("queue", "redrive", queue, "--all")
+                world.esker("queue", "redrive", queue, "--all", "--force")
             signal_until_ended(world, jobs)
         for id, (queue, program, run) in expected.items():
             assert jobs[id].result(0) == run.result, (queue, program)

@@ -127,13 +127,12 @@ def test_work_18_an_error_with_a_lone_surrogate_is_stored(app, jobs, monkeypatch
     assert "OSError: name \\udc80" in job.status().last_error
 
 
-def test_work_16_an_unsendable_result_is_fatal_only_if_it_is_kept(app, jobs):
+def test_cj_63_a_result_that_cannot_be_sent_fails_no_job(app, jobs):
     results = [object(), float("nan"), "é" * (8 << 20)]
-    unread = app.task(name="unread")(lambda index: results[index])
-    kept = app.task(name="kept", keep_done=60)(lambda index: results[index])
-    handles = [task.enqueue(index) for task in (unread, kept) for index in range(3)]
-    assert jobs.run_ready() == 6
-    assert [job.status() and job.status().state for job in handles] == [None] * 3 + ["dead"] * 3
+    task = app.task(name="unsendable")(lambda index: results[index])
+    handles = [task.enqueue(index) for index in range(3)]
+    assert jobs.run_ready() == 3
+    assert [(job.status().state, job.status().result) for job in handles] == [("done", None)] * 3
 
 
 def test_work_16_the_trace_travels_with_each_way_to_enqueue(world):

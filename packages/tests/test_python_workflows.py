@@ -95,6 +95,11 @@ def test_work_13_running_steps_are_saved_and_a_redrive_retries_the_fatal_one(app
     effects = []
     has_failed = asyncio.Event()
 
+    def fail_once():
+        if not has_failed.is_set():
+            has_failed.set()
+            raise esker.Fail("no")
+
     async def slow():
         effects.append("began")
         await has_failed.wait()
@@ -103,9 +108,8 @@ def test_work_13_running_steps_are_saved_and_a_redrive_retries_the_fatal_one(app
 
     async def broken():
         try:
-            await esker.async_job().step("broken", lambda: has_failed.is_set() or throw(esker.Fail("no")))
+            await esker.async_job().step("broken", fail_once)
         except esker.StepError as error:
-            has_failed.set()
             raise RuntimeError("wrapped") from error
 
     @app.workflow(**KEPT)
@@ -125,7 +129,7 @@ def test_work_13_running_steps_are_saved_and_a_redrive_retries_the_fatal_one(app
 
 
 @pytest.mark.parametrize("wrapper", [RuntimeError, esker.Fail])
-def test_work_13_a_redrive_retries_the_fatal_step_after_a_compensation_but_no_handled_one(app, jobs, wrapper):
+def test_cp_23_after_a_refund_only_a_forced_redrive_retries_the_fatal_step_but_no_handled_one(app, jobs, wrapper):
     effects, broken = [], {"card", "ship"}
 
     def call(service):
@@ -133,7 +137,7 @@ def test_work_13_a_redrive_retries_the_fatal_step_after_a_compensation_but_no_ha
         if service in broken:
             raise OSError(service)
 
-    @app.workflow(**KEPT)
+    @app.workflow
     def flow():
         # The step's own `retry_on` leaves it one attempt.
         job = esker.job().using(retry_on=KeyError)
@@ -142,15 +146,17 @@ def test_work_13_a_redrive_retries_the_fatal_step_after_a_compensation_but_no_ha
         try:
             job.step("ship", call, "ship")
         except esker.StepError as error:
-            job.step("apologise", call, "apologise")
+            job.step("refund", call, "refund")
             raise wrapper("cannot ship") from error
 
     job = flow.enqueue()
-    assert (jobs.run_ready(), job.status().state, effects) == (1, "dead", ["card", "ship", "apologise"])
+    assert (jobs.run_ready(), job.status().state, effects) == (1, "dead", ["card", "ship", "refund"])
 
     broken.clear()
-    job.redrive()
-    finish(jobs)
+    with pytest.raises(esker.Error, match="refund"):
+        job.redrive()
+    assert (flow.redrive_all(), job.redrive(force=True)) == (0, True)
+    jobs.run_ready()
     assert (job.status().state, effects[3:]) == ("done", ["ship"])
 
 
@@ -185,18 +191,13 @@ def test_work_13_a_later_attempt_saves_its_step_in_the_apps_transaction(app, job
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_work_14_suspending_releases_locks_and_runs_no_except_and_no_call_in_finally(app, jobs, is_async):
-    effects, locks = [], []
-
-    def take_lock():
-        locks.append(app.lock("manual", timeout=0))
-        locks[-1].__enter__()
+def test_work_14_suspending_runs_no_except_and_no_call_in_finally(app, jobs, is_async):
+    effects = []
 
     def sync_flow():
         job = esker.job()
-        take_lock()
         try:
-            with app.lock("scoped", timeout=0), suppress(Exception):
+            with suppress(Exception):
                 job.sleep("rest", DAY)
             effects.append("shipped")
         finally:
@@ -208,11 +209,9 @@ def test_work_14_suspending_releases_locks_and_runs_no_except_and_no_call_in_fin
 
     async def async_flow():
         job = esker.async_job()
-        await asyncio.to_thread(take_lock)
         try:
-            async with app.alock("scoped", timeout=0):
-                with suppress(Exception):
-                    await job.sleep("rest", DAY)
+            with suppress(Exception):
+                await job.sleep("rest", DAY)
             effects.append("shipped")
         finally:
             await asyncio.sleep(0.05)
@@ -222,34 +221,56 @@ def test_work_14_suspending_releases_locks_and_runs_no_except_and_no_call_in_fin
             finally:
                 await app.apublish("ended", 1)
 
-    job = app.workflow(**KEPT)(async_flow if is_async else sync_flow).enqueue()
+    job = app.task(async_flow if is_async else sync_flow).enqueue()
     assert (jobs.run_ready(), effects, app.read("ended")) == (1, ["finally"], [])
-    with app.lock("manual", timeout=10), app.lock("scoped", timeout=10):
-        pass
     jobs.advance(DAY)
     assert (jobs.run_ready(), job.status().state, len(app.read("ended"))) == (1, "done", 1)
     assert effects == ["finally", "shipped", "finally", "cleaned"]
 
 
-@pytest.mark.parametrize("kind", ["task", "workflow"])
-def test_work_15_a_race_drops_its_losers_and_replays_its_winner(app, jobs, kind):
-    register = getattr(app, kind)(keep_done=DAY)
+@pytest.mark.parametrize("is_async", [False, True])
+def test_cp_24_a_job_that_sleeps_under_a_lock_is_dead_and_releases_its_locks(app, jobs, is_async):
+    locks = []
 
-    @register
+    def take_lock():
+        locks.append(app.lock("manual", timeout=0))
+        locks[-1].__enter__()
+
+    def sync_flow():
+        with app.lock("scoped", timeout=0), suppress(Exception):
+            take_lock()
+            esker.job().sleep("rest", DAY)
+
+    async def async_flow():
+        async with app.alock("scoped", timeout=0):
+            await asyncio.to_thread(take_lock)
+            with suppress(Exception):
+                await esker.async_job().sleep("rest", DAY)
+
+    job = app.task(async_flow if is_async else sync_flow).enqueue()
+    assert jobs.run_ready() == 1
+    with pytest.raises(esker.JobFailed, match='the lock "scoped".*serial key'):
+        job.result(0)
+    with app.lock("manual", timeout=10), app.lock("scoped", timeout=10):
+        pass
+
+
+def test_work_15_a_race_drops_its_losers_and_replays_its_winner(app, jobs):
+    @app.task
     def sync_flow():
         job = esker.job()
         winner = job.race(no=lambda: job.wait("no", DAY), yes=lambda: job.wait("yes", DAY))
         job.wait("end", DAY)
         return winner
 
-    @register
+    @app.task
     async def async_flow():
         job = esker.async_job()
         winner = await job.race(no=job.wait("no", DAY), yes=job.wait("yes", DAY))
         await job.wait("end", DAY)
         return winner
 
-    @register
+    @app.task
     def races_a_step():
         esker.job().race(step=lambda: esker.job().step("step", int))
 
@@ -262,11 +283,10 @@ def test_work_15_a_race_drops_its_losers_and_replays_its_winner(app, jobs, kind)
     assert [job.result(0) for job in handles] == [["yes", 7]] * 2
 
 
-@pytest.mark.parametrize("kind", ["task", "workflow"])
-def test_work_15_a_handler_that_carries_on_stays_awake_until_it_waits_again(app, jobs, kind):
+def test_work_15_a_handler_that_carries_on_stays_awake_until_it_waits_again(app, jobs):
     effects = []
 
-    @getattr(app, kind)(**KEPT)
+    @app.task
     async def flow():
         job = esker.async_job()
         waits = [asyncio.create_task(job.wait(name, DAY)) for name in ("yes", "no")]
@@ -301,9 +321,8 @@ def test_work_15_only_work_that_is_cut_off_is_reported(app, jobs):
     failures = []
     app.on_error(failures.append)
     jobs._runner.awake_limit = 0.1
-    app.task(name="task")(flow).enqueue("endless")
     ids = app.workflow(flow).enqueue_many({"way": way} for way in ways)
-    assert jobs.run_ready() == 1 + len(ways)
+    assert jobs.run_ready() == len(ways)
     assert [(each.job_id, each.cause, each.dead) for each in failures] == [(ids[-1], "suspended", False)]
     assert failures[0].payload == {"way": "endless"}
 
@@ -330,7 +349,7 @@ def test_cp_15_a_run_that_a_redrive_covers_is_not_logged_and_its_error_is_freed(
     jobs.run_ready()
     broken.clear()
     caplog.clear()
-    on_sqlite.esker("queue", "redrive", "flow", job.id)
+    on_sqlite.esker("queue", "redrive", "flow", job.id, "--force")
     finish(jobs)
 
     gc.collect()

@@ -202,21 +202,24 @@ def configure(world, *flags):
     return world.run(PROGRAM, "--store", world.url, "queue", "configure", "mails", *flags, check=True).stderr
 
 
-def test_work_32_the_command_and_the_worker_say_that_a_start_resets_a_limit(world):
+def test_work_32_an_operator_s_limit_lasts_until_the_code_declares_another(world):
     start_app(world, concurrency=4)
     assert "resets" not in start_app(world, concurrency=5, rate=[9, 60])
     assert configure(world, "--concurrency=5", "--fair") == ""
-    assert "resets concurrency to 5" in configure(world, "--concurrency=1")
-    assert "resets rate to 9/60s" in configure(world, "--rate=none")
+    assert "code sets concurrency to 5" in configure(world, "--concurrency=1")
+    assert "code sets rate to 9/60s" in configure(world, "--rate=none")
 
-    log = start_app(world, concurrency=5, rate=[9, 60])
-    assert "resets concurrency to 5, which an operator had set to 1" in log
-    assert "resets rate to 9/60s, which an operator had set to none" in log
+    assert "resets" not in start_app(world, concurrency=5, rate=[9, 60])
+    assert configure(world).count("your value applies") == 2
+
+    log = start_app(world, concurrency=6, rate=[8, 60])
+    assert "resets concurrency to 6, which an operator had set to 1" in log
+    assert "resets rate to 8/60s, which an operator had set to none" in log
     assert configure(world) == ""
 
     # The code stops declaring the limit.
     configure(world, "--concurrency=1")
-    assert "resets" not in start_app(world, rate=[9, 60])
+    assert "resets" not in start_app(world, rate=[8, 60])
     assert configure(world) == ""
 
 
@@ -231,12 +234,10 @@ def test_work_32_a_start_warns_only_of_the_values_that_it_replaces_and_no_app_ha
     replaced = reset(start_app(on_sqlite, **declared))
     assert len(replaced) == len(operators) and "concurrency" not in replaced
 
-    assert reset(configure(on_sqlite, "--concurrency=1", "--rate=1/60s")) == ["concurrency", "rate"]
-    start_app(on_sqlite, **declared)
     assert reset(start_app(on_sqlite, app="another", concurrency=6)) == []
 
 
-def test_work_32_the_dashboard_says_that_a_start_resets_a_limit(on_sqlite):
+def test_work_32_the_dashboard_says_that_the_code_has_another_limit(on_sqlite):
     start_app(on_sqlite, concurrency=5, rate=[9, 60])
     command = [PROGRAM, "dashboard", "--store", on_sqlite.url, "--listen=127.0.0.1:0"]
     on_sqlite.start("sh", "-c", 'exec "$@" >&2', "sh", *command)
@@ -252,7 +253,7 @@ def test_work_32_the_dashboard_says_that_a_start_resets_a_limit(on_sqlite):
             return response.read().decode()
 
     page(link[2])
-    assert "resets" not in page()
+    assert "code sets" not in page()
     form = b"action=configure&name=mails&concurrency=1&rate=&period=&keep_done=&keep_dead=&keep_journal="
     page(form=form)
-    assert "resets concurrency to 5" in page() and "resets rate to 9/60s" in page()
+    assert "code sets concurrency to 5" in page() and "code sets rate to 9/60s" in page()

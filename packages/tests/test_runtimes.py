@@ -116,7 +116,7 @@ class Service:
     def run_one_job(self):
         """Returns when the worker has finished a job in another queue than `task`."""
         job = self.enqueue("saga", name="probe", action="return", fail_on_crash=False)
-        until(lambda: job.status() is None)
+        job.result(MAX_WAIT)
 
     def events(self):
         """Returns the event, the name and the process id from each line of the log."""
@@ -168,7 +168,6 @@ def assert_one_at_a_time(events):
 
 def check_that_only_the_culprit_dies(service, action):
     kinds = service.runtime.kinds
-    service.configure("task", "--keep-done=1h")
     neighbours = {"earlier": service.enqueue("task", name="earlier", action="hold")}
     culprit = service.enqueue("task", name="culprit", action=action)
     neighbours |= {kind: service.enqueue("task", kind=kind, name=kind, action="hold") for kind in kinds}
@@ -197,7 +196,6 @@ def test_cj_21_only_the_job_that_kills_its_whole_worker_dies(service):
 @pytest.mark.parametrize("action", ["kill_process", pytest.param("kill_worker", marks=pytest.mark.full_matrix)])
 @matrix([*ASYNC_SUPERVISORS, "rust_worker", "python_threads", "node_start"], plain=["rust_worker", "python_async"])
 def test_cj_47_a_crash_during_a_last_attempt_costs_only_the_culprit_its_life(world, service, action):
-    service.configure("task", "--keep-done=1h")
     neighbour = service.enqueue("task", name="neighbour", action="hold")
     culprit = service.enqueue("task", name="culprit", action=action)
     world.sql(f"UPDATE {'esker.jobs' if world.is_postgres else 'esker_jobs'} SET attempts = 1")
@@ -225,7 +223,6 @@ def test_cj_47_a_last_attempt_counts_in_a_process_of_its_own_and_without_isolati
 @pytest.mark.parametrize("action", ["kill_process", pytest.param("kill_worker", marks=pytest.mark.full_matrix)])
 @matrix(plain=["rust_worker", "python_async", "python_blocking", "node_start"])
 def test_cp_16_a_step_that_crashes_alone_fails_and_a_neighbours_step_does_not(service, action):
-    service.configure("saga", "--keep-done=1h")
     culprit = service.enqueue("saga", name="culprit", action=action, fail_on_crash=True)
     neighbour = service.enqueue("saga", name="neighbour", action="hold", fail_on_crash=True)
 
@@ -237,7 +234,6 @@ def test_cp_16_a_step_that_crashes_alone_fails_and_a_neighbours_step_does_not(se
 
 @matrix(ASYNC_SUPERVISORS, plain=["node_work"])
 def test_cp_16_a_step_in_a_process_of_its_own_outlives_a_crash_of_the_whole_worker(world, service):
-    service.configure("saga", "--keep-done=1h")
     job = service.enqueue("saga", name="bystander", action="hold", fail_on_crash=True)
     service.start()
     os.kill(service.wait_for_beginnings(1)[0], signal.SIGKILL)
@@ -264,7 +260,6 @@ def test_cp_16_without_the_option_a_step_that_crashes_makes_its_job_dead(service
 def test_cp_15_one_redrive_retries_all_parallel_failures_but_not_a_handled_one(world, service):
     queue = service.queue("parallel")
     parts = [f"part{number}" for number in range(5)]
-    service.configure("parallel", "--keep-done=1h")
     jobs = {name: service.enqueue("parallel", combinator=name) for name in service.runtime.combinators}
     service.start()
 
@@ -276,7 +271,7 @@ def test_cp_15_one_redrive_retries_all_parallel_failures_but_not_a_handled_one(w
 
     world.touch("repaired")
     for job in jobs.values():
-        world.esker("queue", "redrive", queue, job.id)
+        world.esker("queue", "redrive", queue, job.id, "--force")
         job.result(MAX_WAIT)
     service.stop()
 
@@ -284,20 +279,6 @@ def test_cp_15_one_redrive_retries_all_parallel_failures_but_not_a_handled_one(w
     assert service.count("begin") == {f"{name}/{step}": attempts[step] for name in jobs for step in attempts}
     assert service.count("failed") == {str(job.id): 1 for job in jobs.values()}
     assert "never retrieved" not in "".join(world.read("stderr"))
-
-
-@matrix(plain=["rust_worker", "python_threads", "node_start"])
-def test_cj_27_a_running_worker_follows_a_change_of_keep_done(world, service):
-    service.start()
-    before = service.enqueue("task", name="before", action="return")
-    until(lambda: before.status() is None)
-    during = service.enqueue("task", name="during", action="hold")
-    service.wait_for_beginnings(2)
-
-    service.configure("task", "--keep-done=1h")
-    assert service.enqueue("task", name="after", action="return").result(MAX_WAIT) == "after"
-    world.touch("go")
-    assert during.result(MAX_WAIT) == "during"
 
 
 @pytest.mark.parametrize("isolate", [True, False])
@@ -341,7 +322,6 @@ def test_work_04_a_change_of_isolate_decides_about_processes_for_last_attempts(s
 
 def begin_to_stop(service):
     """Returns a job that runs in a worker which has got SIGTERM."""
-    service.configure("task", "--keep-done=1h")
     job = service.enqueue("task", name="finished", action="outlast_stop")
     service.start()
     service.wait_for_beginnings(1)
@@ -390,7 +370,7 @@ def test_work_04_last_attempts_after_a_crash_take_at_most_two_extra_processes(wo
     # The waiting jobs would survive the death of the whole worker.
     until(lambda: sorted(job.status().attempts for job in jobs) == [2] * 14 + [3] * 2)
     world.touch("go")
-    until(lambda: count_processes() == 1 and all(job.status() is None for job in jobs))
+    until(lambda: count_processes() == 1 and all(job.status().state == "done" for job in jobs))
 
     assert len(set(service.wait_for_beginnings(48)[32:])) == 16
 

@@ -101,14 +101,15 @@ def test_work_03_a_failed_job_is_retried_and_can_be_redriven(world, language):
     assert (job.result(MAX_WAIT), world.read()) == ("fixed", ["attempt 1", "attempt 2"])
 
 
-def test_work_04_cancelling_or_a_timeout_ends_a_handler_and_others_go_on(world, language):
+def test_work_04_a_cancellation_ends_a_handler_with_its_subprocesses_and_others_go_on(world, language):
     world.work(language)
     job = world.enqueue("hang")
     until(world.read)
-    before = until(lambda: len(found := children(world)) == 2 and found)
+    assert any(line[0] == "sleep" for line in world.processes().values())
     assert job.cancel()
     until(lambda: world.read() == ["hangs", "cleaned"])
-    assert (world.enqueue("add", a=1, b=1).result(MAX_WAIT), children(world)) == (2, before)
+    until(lambda: all(line[0] != "sleep" for line in world.processes().values()))
+    assert world.enqueue("add", a=1, b=1).result(MAX_WAIT) == 2
     assert dead(world.enqueue("slow", {"max_attempts": 1})) == "timed out"
     assert world.enqueue("add", a=1, b=2).result(MAX_WAIT) == 3
 
@@ -170,11 +171,14 @@ def test_work_04_the_worker_outlives_its_connections(on_postgres, language):
     assert (on_postgres.enqueue("add", a=1, b=1).result(MAX_WAIT), on_postgres.read()) == (2, ["steady 1"])
 
 
-def test_work_02_a_result_that_is_too_large_fails_its_job_and_no_other(on_sqlite, language):
+def test_work_02_a_result_that_is_too_large_fails_no_job(on_sqlite, language):
     on_sqlite.work(language)
     other = on_sqlite.enqueue("steady")
     until(on_sqlite.read)
-    assert "larger than 16 MiB" in dead(on_sqlite.enqueue("huge"))
+    huge = on_sqlite.enqueue("huge")
+    with pytest.raises(esker.Error, match="larger than 16 MiB"):
+        huge.result(MAX_WAIT)
+    assert huge.status().state == "done"
     on_sqlite.esker("queue", "enqueue", "add", "no JSON")
     assert dead(on_sqlite.app.queue("add").job(other.id + 2)) == "the payload is not JSON"
     on_sqlite.touch("go")

@@ -9,6 +9,7 @@ import sys
 import time
 from types import SimpleNamespace
 
+import esker
 import pytest
 from conftest import APPS, MAX_WAIT, until
 from esker import _processes
@@ -65,26 +66,23 @@ def test_work_42_the_hook_of_another_process_gets_the_payload_after_a_crash(on_s
 
 
 @pytest.mark.parametrize(("prefix", "slots"), [("", 2), ("blocking_", 1)])
-def test_work_44_tasks_that_wait_for_results_in_all_slots_get_a_warning(on_sqlite, language, prefix, slots):
-    parents = [on_sqlite.enqueue(f"{prefix}parent") for _ in range(slots)]
+def test_work_44_if_tasks_wait_for_results_in_all_slots_the_newest_fails(on_sqlite, language, prefix, slots):
+    *others, newest = [on_sqlite.enqueue(f"{prefix}parent", {"max_attempts": 1}) for _ in range(slots)]
     work(on_sqlite, language, f"{prefix}parent", f"{prefix}child")
-    [warning] = until(lambda: [line for line in on_sqlite.read("stderr") if STALL in line])
-    assert "use `spawn` and `join`" in warning and f"slots={slots}" in warning
-
-    work(on_sqlite, language, f"{prefix}child")
-    assert [job.result(MAX_WAIT) for job in parents] == [1] * slots
+    with pytest.raises(esker.JobFailed, match=f"{STALL}.*use `spawn` and `join`"):
+        newest.result(MAX_WAIT)
+    assert [job.result(MAX_WAIT) for job in others] == [1] * (slots - 1)
 
 
-def test_work_44_a_wait_that_has_ended_causes_no_warning(on_sqlite, language):
-    for _ in range(2):
-        on_sqlite.enqueue("patient_parent")
+def test_work_44_a_wait_that_has_ended_is_no_stall(on_sqlite, language):
+    parents = [on_sqlite.enqueue("patient_parent", {"max_attempts": 1}) for _ in range(2)]
     work(on_sqlite, language, "patient_parent", "child", "blocking_parent", "blocking_child")
     entries(on_sqlite, "log", 2)
 
-    # The warning for a later stall, in other slots, shows that the worker has had its time.
-    on_sqlite.enqueue("blocking_parent")
-    warnings = until(lambda: [line for line in on_sqlite.read("stderr") if STALL in line])
-    assert ["blocking_child" in line for line in warnings] == [True]
+    # A later stall, in other slots, shows that the worker has had its time.
+    with pytest.raises(esker.JobFailed, match=STALL):
+        on_sqlite.enqueue("blocking_parent").result(MAX_WAIT)
+    assert [job.status().state for job in parents] == ["running"] * 2
 
 
 @pytest.mark.parametrize(("language", "task"), [("python", "shell"), ("node", "shell"), ("node", "sync_shell")])

@@ -103,8 +103,8 @@ export class App {
   }
 
   /**
-   * Defines a task whose steps are retried one by one, and that is safe with `try` and `catch`. When its job is suspended, the call that
-   * it awaits stays pending, so no `catch` or `finally` runs, and the locks of `withLock` are released. The next run starts from the top.
+   * Defines a task with steps, whose values have the types that they have after JSON. When its job is suspended, the call that it awaits
+   * stays pending, so no `catch` or `finally` runs. The next run starts from the top. A job that would be suspended in `withLock` is dead.
    */
   workflow<P, R>(name: string, run: ((payload: P, job: WorkflowJob) => R) & WithJsonPayload<P>, options: TaskOptions = {}): Task<P, Jsonified<Awaited<R>>> {
     const handler = run as unknown as Definition['handler'];

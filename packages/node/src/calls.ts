@@ -4,7 +4,7 @@ import { scope } from './context.js';
 import { type ErrorRecord, recordError } from './error-record.js';
 import { Fail, Interrupted, Retry, Snooze, StepError } from './errors.js';
 import { encode } from './json.js';
-import type { Fields } from './options.js';
+import { type Fields, toJson } from './options.js';
 import type { Run } from './run.js';
 import { delay, endOfTurn } from './timers.js';
 import { type Demand, Watched, type Watcher } from './watched.js';
@@ -85,7 +85,7 @@ export class Calls implements Watcher {
       run.noteActivity(`called \`${kind}\``);
       if (!this.#isParked(call)) {
         if (run.isOver) throw run.interruption ?? new Interrupted('the run has ended');
-        run.post(kind, { call: call.number, ...body });
+        run.post(kind, toJson({ call: call.number, ...body }));
       }
       this.#open.set(call.number, call);
       this.settle();
@@ -128,17 +128,21 @@ export class Calls implements Watcher {
     const call = this.#open.get(body.call as number);
     if (!call) return;
     call.state = 'waiting';
+    if (kind === 'answer' && call.canSuspend) this.run.mayLockJob = false;
     if (this.#isParked(call)) return;
     if (kind === 'run') void this.#work(call, body);
     else if ('error' in body) this.#end(call, { error: new StepError(call.name, body.error as ErrorRecord) });
     else this.#end(call, { value: body.value });
   }
 
-  /** A step whose work is running is rejected only when that ends, so that the run keeps its slot. */
-  interrupt(error: Interrupted): void {
+  /**
+   * A step whose work is running is rejected only when that ends, so that the run keeps its slot.
+   * With `mustUnwind`, no other call stays pending, so that the handler rolls back the transaction that blocks it (CP-02).
+   */
+  interrupt(error: Interrupted, mustUnwind: boolean): void {
     for (const call of this.#open.values()) {
       if (call.state === 'working') call.attempt?.controller.abort(error);
-      else if (!call.staysPending) this.#end(call, { error });
+      else if (mustUnwind || !call.staysPending) this.#end(call, { error });
     }
   }
 

@@ -9,7 +9,7 @@ import { environment, stopSignal } from './program.js';
 import { endOfTurn } from './timers.js';
 
 export type Receiver = (kind: string, body: Fields) => void;
-/** The fields of a message, or their JSON. */
+/** The fields of a message, or their JSON. Encode one that has the app's values with `toJson`. */
 export type Body = Fields | string;
 
 /** Takes the messages with which Esker begins a new tag. */
@@ -29,7 +29,7 @@ const LOG_TAIL_LENGTH = 8000;
 const SIGNAL_SPREAD_MILLISECONDS = 1000;
 
 export function lineOf(tag: string, kind: string, body: Body): string {
-  return `${tag} {"${kind}":${typeof body === 'string' ? body : toJson(body)}}\n`;
+  return `${tag} {"${kind}":${typeof body === 'string' ? body : JSON.stringify(body)}}\n`;
 }
 
 /** Passes each line to the receiver of its tag. */
@@ -98,7 +98,7 @@ export class Channel {
   open(kind: string, body: Fields, receiver: Receiver): string {
     if (this.hasEnded) throw new EskerError(ENDED);
     const tag = `r${++this.#requests}`;
-    this.send(tag, kind, body);
+    this.send(tag, kind, toJson(body));
     this.receivers.set(tag, receiver);
     if (kind === 'listen' || kind === 'subscribe') this.listenerTags.add(tag);
     this.keepAlive(true);

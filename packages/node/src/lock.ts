@@ -45,7 +45,7 @@ export async function withLock<T>(channel: Channel, request: Fields & { name: st
     result = await enclosing.run([...held, lock], work, { fence, signal });
   } finally {
     if (isAnnounced && holder?.isOver === false) holder.post('unlocked', { name: request.name });
-    const isAbandoned = locks?.delete(abandon) === false && holder?.hasCalls === true && holder.calls.hasSteps;
+    const isAbandoned = locks?.delete(abandon) === false;
     await (isAbandoned ? forever() : lock.release());
   }
   signal.throwIfAborted();

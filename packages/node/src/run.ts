@@ -1,7 +1,7 @@
 // The life cycle of one run of a job (WORK-16, WORK-17).
 import { Calls } from './calls.js';
 import type { Body, Channel } from './channel.js';
-import { scope } from './context.js';
+import { inCleanContext, scope } from './context.js';
 import { chainOf, formatError, shorten } from './error-record.js';
 import { EskerError, Fail, Interrupted, Retry, Snooze, StepError } from './errors.js';
 import { Job } from './job.js';
@@ -9,7 +9,7 @@ import { encode, withPayload } from './json.js';
 import type { Observers } from './observers.js';
 import { type Fields, finite } from './options.js';
 import type { Definition, Runner } from './runner.js';
-import type { SentryScope } from './sentry.js';
+import { type SentryScope, type SentrySdk, inJobScope } from './sentry.js';
 import { forever } from './timers.js';
 import type { Watchdog } from './watchdog.js';
 import { WorkflowRun } from './workflow.js';
@@ -27,7 +27,11 @@ export class Run {
   /** Set when Esker cancels the run. Asking the signal would create it, which takes longer than an empty job. */
   interruption?: Interrupted;
   workflow?: WorkflowRun;
+  /** True from a write in the app's transaction until the next step or wait ends, which shows that it no longer locks the job. */
+  mayLockJob = false;
   readonly #watchdog?: Watchdog;
+  readonly #sentry?: SentrySdk;
+  #execution?: Promise<void>;
   #calls?: Calls;
   #sentryScope?: SentryScope;
   #isInHandler = false;
@@ -37,6 +41,7 @@ export class Run {
   constructor(private readonly runner: Runner, private readonly definition: Definition, readonly channel: Channel, private readonly tag: string, fields: Fields) {
     this.job = new Job(runner.app.store, this, fields);
     this.observers = runner.app.observers;
+    this.#sentry = runner.app.sentry();
     this.#watchdog = definition.spec.blocking ? runner.watchdog : undefined;
     channel.receivers.set(tag, (kind, body) => this.#receive(kind, body));
   }
@@ -50,6 +55,11 @@ export class Run {
     return this.#calls !== undefined;
   }
 
+  /** True once the handler has begun a step, wait or spawn. */
+  get hasSteps(): boolean {
+    return this.#calls?.hasSteps === true;
+  }
+
   /** True once Esker takes no more calls. */
   get isOver(): boolean {
     return this.#hasEnded || this.interruption !== undefined;
@@ -61,9 +71,13 @@ export class Run {
   }
 
   /** Runs the task, and tells Esker how that has ended. */
-  async execute(): Promise<void> {
+  begin(): void {
+    this.#execution = inCleanContext(() => inJobScope(this.#sentry, this.job, undefined, () => this.#execute()));
+  }
+
+  async #execute(): Promise<void> {
     const { timeout } = this.definition.spec;
-    this.#sentryScope = this.runner.app.sentry()?.getIsolationScope();
+    this.#sentryScope = this.#sentry?.getIsolationScope();
     this.#watchdog?.beginRun();
     if (typeof timeout === 'number') this.#watchdog?.start(this.tag, timeout);
     let end: [string, Body?];
@@ -94,6 +108,7 @@ export class Run {
   announce(kind: 'save_in_sql' | 'ack_in_sql'): void {
     this.noteActivity('wrote to its job in a transaction');
     if (this.interruption) throw this.interruption;
+    this.mayLockJob = true;
     this.channel.send(this.tag, kind);
   }
 
@@ -101,7 +116,7 @@ export class Run {
   unwind(): Promise<never> {
     const error = this.interruption ?? new Interrupted('the run has ended');
     const caller = scope.getStore();
-    if (!this.workflow || !this.#calls?.hasSteps || caller?.run !== this || caller.step !== undefined) return Promise.reject(error);
+    if (!this.workflow || !this.hasSteps || caller?.run !== this || caller.step !== undefined) return Promise.reject(error);
     this.workflow.fail(error);
     return forever();
   }
@@ -123,7 +138,7 @@ export class Run {
     const { handler } = this.definition;
     const payload = this.job.payload as never;
     // The app's middleware may have opened another scope.
-    this.#sentryScope = this.runner.app.sentry()?.getIsolationScope();
+    this.#sentryScope = this.#sentry?.getIsolationScope();
     this.#isInHandler = true;
     try {
       const result = await handler(payload, this.job);
@@ -176,9 +191,10 @@ export class Run {
     if (this.interruption) return;
     const create = (): Interrupted => Object.assign(new Interrupted(INTERRUPTIONS[reason]), { reason });
     this.interruption = create();
+    if (this.hasSteps && this.#execution) this.runner.track(this.#execution);
     if (reason === 'timeout' && this.#watchdog) this.channel.send(this.tag, 'stuck', { stack: this.#watchdog.pendingAwaits() });
     if (this.#isCutOff) this.#watchdog?.killSubprocesses();
-    this.#calls?.interrupt(this.interruption);
+    this.#calls?.interrupt(this.interruption, this.#isCutOff && this.mayLockJob);
     // In a suspended workflow, aborted I/O would run `catch` blocks. The signal has its own error, to tell such I/O from a rejected call.
     if (this.#isCutOff) this.cancelling.abort(create());
     this.workflow?.review();

@@ -63,9 +63,7 @@ export class Runner implements Acceptor {
   constructor(readonly app: AppParts, readonly watchdog?: Watchdog) {}
 
   acceptJob(channel: Channel, tag: string, fields: Fields): void {
-    const run = new Run(this, this.app.tasks.get(fields.queue as string) ?? UNKNOWN_TASK, channel, tag, fields);
-    const running = inCleanContext(() => inJobScope(this.app.sentry(), run.job, undefined, () => run.execute()));
-    this.track(running);
+    new Run(this, this.app.tasks.get(fields.queue as string) ?? UNKNOWN_TASK, channel, tag, fields).begin();
   }
 
   acceptFailure(channel: Channel, tag: string, fields: Fields): void {

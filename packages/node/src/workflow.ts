@@ -87,13 +87,14 @@ export class WorkflowRun {
     const { interruption } = this.run;
     const calls = this.run.hasCalls ? this.run.calls : undefined;
     const hasSucceeded = !interruption && this.#outcome !== undefined && 'value' in this.#outcome;
-    const hasStopped = this.#outcome !== undefined || interruption?.reason === 'sleep' || (calls?.hasSteps === true && calls.isAwaited);
+    const hasStopped = this.#outcome !== undefined || interruption?.reason === 'sleep' || (calls?.hasSteps && calls.isAwaited);
     // A branch that has outlived the run may have taken a lock before it stopped at a call.
     if (!this.#finish) void this.#releaseLocks();
     else if (hasSucceeded || (hasStopped && !calls?.hasRunningSteps)) this.#finish();
   }
 
-  #releaseLocks(): Promise<unknown> {
-    return Promise.all([...this.locks].map((release) => release()));
+  /** A handler without steps stops at no call, so its blocks end by themselves. */
+  async #releaseLocks(): Promise<void> {
+    if (this.run.hasSteps) await Promise.all([...this.locks].map((release) => release()));
   }
 }

@@ -19,7 +19,7 @@ async function act(batch) {
 }
 
 async function project(batch) {
-  const inserts = [...batch].map(({ offset, missed = 0, payload }) => `INSERT INTO projected VALUES (${offset}, ${missed}, ${Number(Buffer.isBuffer(payload))});`).join('');
+  const inserts = [...batch].map(({ offset, payload }) => `INSERT INTO projected VALUES (${offset}, ${Number(Buffer.isBuffer(payload))});`).join('');
   if (!url.startsWith('postgres')) {
     const database = new (require('better-sqlite3'))(url, { timeout: 60_000 });
     return database.transaction(() => batch.saveIn(database.exec(inserts))).immediate();

@@ -45,7 +45,7 @@ def project(batch):
     with closing(connect()) as connection, connection:
         for event in batch:
             is_bytes = isinstance(event.payload, bytes)
-            connection.execute(f"INSERT INTO projected VALUES ({event.offset}, {event.missed}, {int(is_bytes)})")
+            connection.execute(f"INSERT INTO projected VALUES ({event.offset}, {int(is_bytes)})")
         batch.save(connection)
 
 

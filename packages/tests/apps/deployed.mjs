@@ -11,7 +11,6 @@ if (command === 'worker') {
   await app.work({
     queues: given.get('--queue')?.split(','),
     excludeQueues: given.get('--exclude-queue')?.split(','),
-    runSchedules: given.has('--run-schedules'),
     metrics: given.get('--metrics'),
   });
 } else {

@@ -12,7 +12,7 @@ import esker
 DAY = 86_400
 
 app = esker.App(os.environ["DATABASE_URL"])
-OPTIONS = {"keep_done": DAY, "strict_replay": True}
+OPTIONS = {"keep_done": DAY}
 
 
 def is_first_time(name):

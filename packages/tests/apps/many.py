@@ -10,14 +10,22 @@ import esker
 app = esker.App(os.environ["DATABASE_URL"])
 
 
+def log(line):
+    with open("log", "a") as file:
+        file.write(f"{line}\n")
+
+
 def work(name, dies=False):
-    with open("log", "a") as log:
-        log.write(f"{name}\n")
-    if dies:
-        Path("slow-start").touch()
-        os.kill(os.getpid(), signal.SIGKILL)
-    while name != "short" and not Path("go").exists():
-        time.sleep(0.02)
+    try:
+        log(name)
+        if dies:
+            Path("slow-start").touch()
+            os.kill(os.getpid(), signal.SIGKILL)
+        while name != "short" and not Path("go").exists():
+            time.sleep(0.02)
+    except esker.Interrupted:
+        log("interrupted")
+        raise
 
 
 for number in range(30):

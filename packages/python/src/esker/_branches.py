@@ -34,8 +34,6 @@ class Branches:
         """The number of answers when the handler was first seen at plain work, and the time."""
         self.answers: set[asyncio.Future[Message]] = set()
         self.is_closing = False
-        self.last_step_error = -1
-        """The number of the last answer that was a `StepError`."""
 
     def add(self, task: asyncio.Task[Any] | None) -> None:
         if task and task is not self._root and task not in self._tasks:

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 
-LOST_RACE = "another call has won the race"
 NOT_A_WAIT = "each function of a synchronous `race` must only return one `sleep`, `wait`, `receive` or `join`"
 
 _is_racing: ContextVar[bool] = ContextVar("esker.racing", default=False)
@@ -225,7 +224,7 @@ def _spawning(name: str, task: "Task[..., Any]", arguments: Iterable[Mapping[str
     if not hasattr(task, "_payload"):
         raise Fail("`spawn` takes a task of an `esker.App`; enqueue a task of Django inside a step instead")
     payloads = [task._payload((), dict(each)) for each in arguments]
-    return {"name": name, "queue": task.name, "payloads": payloads, "options": traced(task._options)}
+    return {"name": name, "queue": task.name, "payloads": payloads, "options": traced(task._job_options())}
 
 
 def _joining(name: str, timeout: Duration | None, allow_dead: bool) -> Body:
@@ -389,8 +388,6 @@ class AsyncJob(_Base):
             kind, answer = await self._begin(call, self._beginning(call, name))
             while kind == "run":
                 kind, answer = await self._attempt(name, answer, functools.partial(work, *args, **kwargs))
-        if "error" in answer:
-            self._branches.last_step_error = self._run.seen
         return _step_value(name, answer)
 
     async def race(self, /, **calls: Awaitable[Any]) -> Winner:
@@ -409,7 +406,7 @@ class AsyncJob(_Base):
             winner = next(name for name, task in tasks.items() if task.done())
         finally:
             for task in tasks.values():
-                task.cancel(LOST_RACE)
+                task.cancel()
             # The losers drop their calls in this turn of the loop, before the handler can use their names again.
             await asyncio.sleep(0)
         return Winner(winner, tasks[winner].result())
@@ -465,37 +462,19 @@ class AsyncJob(_Base):
         with branches.working():
             task = asyncio.create_task(_work(name, attempt, work))
             branches.add(task)
-            cancellation = await self._finish(task)
+            try:
+                await asyncio.wait([task])
+            finally:
+                task.cancel()
             outcome = self._attempt_outcome(name, attempt, *task.result(), is_alone=branches.running_steps == 1)
             reply = None
             if not isinstance(outcome, Exception) and _is_last_attempt(attempt, outcome):
-                saving = asyncio.create_task(self._exchange(attempt["call"], outcome))
-                cancellation = await self._finish(saving) or cancellation
-                reply = saving.result()
+                reply = await self._exchange(attempt["call"], outcome)
         if isinstance(outcome, Exception):
             await branches.finish_steps()
             self._run.abort(outcome)
             return await branches.park()
-        if cancellation:
-            raise cancellation
         return reply or await self._exchange(attempt["call"], outcome)
-
-    async def _finish(self, task: asyncio.Task[Any]) -> asyncio.CancelledError | None:
-        """Waits for a part of a step, and returns a cancellation that came meanwhile.
-
-        A `TaskGroup` cancels its other steps when one fails. They still finish, so that a redrive does not repeat them.
-        """
-        cancellation = None
-        while not task.done():
-            try:
-                await asyncio.wait([task])
-            except asyncio.CancelledError as error:
-                cancellation = error
-                follows_failure = self._branches.last_step_error == self._run.seen and LOST_RACE not in error.args
-                if self._run.interruption or self._branches.is_closing or not follows_failure:
-                    task.cancel()
-                    raise
-        return cancellation
 
     async def _ask(self, kind: str, **body: Any) -> Body:
         with self._call(kind) as call:

@@ -32,7 +32,7 @@ class Lock:
 
         It cannot finish while this process has a SQLite transaction open, as in `with db, app.lock(…)` (WORK-48).
         """
-        needs_answer = not (self.is_held and write_lock.is_held_here())
+        needs_answer = not (self._request.answers.empty() and write_lock.is_held_here())
         self._request.close()
         return needs_answer
 
@@ -51,8 +51,9 @@ def _caller() -> object:
 
 @contextlib.contextmanager
 def hold(channel: Channel, write_lock: WriteLock, name: str, ttl: Duration, timeout: Duration | None) -> Iterator[Lock]:
-    with _requesting(channel, name, ttl, timeout) as request, _holding(name, request) as lock:
-        yield lock
+    with _requesting(channel, name, ttl, timeout) as request:
+        with _holding(name, request) as lock:
+            yield lock
         if lock._release(write_lock):
             _require_held(name, request)
 
@@ -73,9 +74,9 @@ async def ahold(
         await answered.acquire()
         with _holding(name, request) as lock:
             yield lock
-            if lock._release(write_lock):
-                await answered.acquire()
-                _require_held(name, request)
+        if lock._release(write_lock):
+            await answered.acquire()
+            _require_held(name, request)
 
 
 @contextlib.contextmanager
@@ -102,8 +103,8 @@ def _requesting(
         request.close()
         raise
     finally:
-        # The end of an interrupted run waits for the answer.
-        if not (run and run.interruption and request in run.locks):
+        # The end of an interrupted workflow waits for the answer.
+        if not (run and run.interruption and run.has_steps and request in run.locks):
             locks.discard(request)
             request.forget()
 

@@ -146,7 +146,7 @@ class Run:
 
     def end(self, result: Any = None, error: BaseException | None = None) -> None:
         """Sends the end at once, before another job can block or kill this process."""
-        if self.locks:
+        if self.locks and self.has_steps:
             self._release_locks()
         del self.channel.receivers[self.tag]
         self.has_ended = True

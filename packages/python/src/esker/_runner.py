@@ -287,7 +287,7 @@ async def _supervised(run: Run, handler: Awaitable[Any]) -> Any:
         has_failed = True
         raise
     finally:
-        if run.async_job:
+        if run.has_steps and run.async_job:
             await run.async_job._branches.close(finish_steps=has_failed and not run.interruption)
 
 

@@ -164,7 +164,7 @@ class Task(Generic[P, R_co]):
         if (declared := self._app._tasks.get(name)) and "schedule" in declared._settings:
             raise ValueError(f"the task {name} declares a schedule with this name; choose another name")
         payload = self._payload((), {**(arguments or {})})
-        schedule = {"name": name, "spec": spec, "payload": payload, "options": self._options}
+        schedule = {"name": name, "spec": spec, "payload": payload, "options": self._job_options()}
         return int(self._manage("schedule", **schedule, latest_only=latest_only))
 
     async def aschedule(
@@ -174,9 +174,7 @@ class Task(Generic[P, R_co]):
 
     def _enqueueing(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str, Body, _sql.Operation | None]:
         payload = self._payload(args, kwargs)
-        options = traced(self._options)
-        if self._given:
-            refuse_inapplicable(self._given, options)
+        options = traced(self._job_options())
         body = {"queue": self.name, "payload": payload, "options": options}
         has_key = not KEYS.isdisjoint(options)
         kind, statement = ("enqueue_or_find", _sql.enqueue_or_find) if has_key else ("enqueue", _sql.enqueue)
@@ -216,9 +214,21 @@ class Task(Generic[P, R_co]):
             raise ValueError(
                 f"with one {min(keys)} for all jobs, only one would remain; give each its own in `options`"
             )
-        shared = traced(self._options)
-        of_jobs = shared if options is None else [merged(shared, checked(own, JobOptions)) for own in options]
+        trace = traced({})
+        of_jobs = (
+            self._job_options() | trace if options is None else [self._job_options(own) | trace for own in options]
+        )
         return {"queue": self.name, "payloads": payloads, "options": of_jobs}
+
+    def _job_options(self, own: JobOptions | None = None) -> dict[str, Any]:
+        """The options of one job, which may have its own."""
+        options, given = self._options, self._given
+        if own is not None:
+            valid = checked(own, JobOptions)
+            options, given = merged(options, valid), given | valid.keys()
+        if given:
+            refuse_inapplicable(given, options)
+        return options
 
     def _payload(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         return self._arguments.encode(args, kwargs)

@@ -15,6 +15,6 @@ const takeBack = app.workflow('returns', async (id, job) => {
   await job.sleep('settle', 1);
   await job.wait('confirmed', 86_400);
   await job.step('close', () => record(id, 'close'));
-}, { strictReplay: true });
+});
 
 module.exports = { takeBack };

@@ -20,7 +20,7 @@ if IS_RELEASE_2:
         await record(order, "restock")
 
 
-@app.workflow(name="returns", strict_replay=True)
+@app.workflow(name="returns")
 async def take_back(order: int) -> None:
     job = esker.async_job()
     if IS_RELEASE_2 and await job.patched("restocking"):

@@ -39,24 +39,22 @@ const CASES = [
 
 describe('WORK-15 a job is suspended only if its handler waits', { concurrency: true }, () => {
   for (const [expected, begin] of CASES) {
-    for (const workflow of [false, true]) {
-      test(`${workflow ? 'workflow' : 'task'} ${begin}`, async () => {
-        const handler = async (_, job) => [await begin(() => job.wait('signal', 1), job), await gate()];
-        const input = new PassThrough();
-        const output = new PassThrough();
-        new Channel(input, output, new Runner({ tasks: new Map([['queue', { spec: { workflow }, handler }]]), observers: new Observers(console), sentry: () => undefined }));
-        input.write('j1 {"job":{"queue":"queue"}}\n');
-        await once(output, 'data');
-        let sent = '';
-        output.on('data', (lines) => (sent += lines));
-        input.write('j1 {"answer":{"call":1}}\n');
-        await once(output, 'data');
-        const awake = () => sent.match(/"seen":1.*/g).map((idle) => idle.includes('awake'));
-        // An unexpected message would come after a second.
-        await sleep(1100);
-        while (awake().length < expected.length) await sleep(10);
-        assert.deepEqual(awake(), expected);
-      });
-    }
+    test(String(begin), async () => {
+      const handler = async (_, job) => [await begin(() => job.wait('signal', 1), job), await gate()];
+      const input = new PassThrough();
+      const output = new PassThrough();
+      new Channel(input, output, new Runner({ tasks: new Map([['queue', { spec: {}, handler }]]), observers: new Observers(console), sentry: () => undefined }));
+      input.write('j1 {"job":{"queue":"queue"}}\n');
+      await once(output, 'data');
+      let sent = '';
+      output.on('data', (lines) => (sent += lines));
+      input.write('j1 {"answer":{"call":1}}\n');
+      await once(output, 'data');
+      const awake = () => sent.match(/"seen":1.*/g).map((idle) => idle.includes('awake'));
+      // An unexpected message would come after a second.
+      await sleep(1100);
+      while (awake().length < expected.length) await sleep(10);
+      assert.deepEqual(awake(), expected);
+    });
   }
 });

@@ -1,10 +1,13 @@
 // The first code that comes to mind, with default settings. test_defaults.py has the same for Python.
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
-import { App, Retry } from '../../../node/dist/index.js';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { App, EskerError, Fail, JobFailed, Retry, StepError } from '../../../node/dist/index.js';
 import { connect, gate, observedApp, require, testApp, url } from './support.mjs';
 
 const isPostgres = url.startsWith('postgres');
+const onOneEngine = isPostgres ? test.skip : test;
 const NO_TRANSACTION = /no open transaction/;
 
 /** The same connection as a `Driver` of the app's own. */
@@ -81,6 +84,7 @@ test('WORK-66 no call ignores an option', async (context) => {
     (options) => task.jobs('ready', options),
     (options) => task.job(1).result(options),
     (options) => task.job(1).cancel(options),
+    (options) => task.job(1).redrive(options),
   ];
   for (const call of calls) await assert.rejects(async () => call({ connection: database }), /no option connection/, String(call));
 
@@ -180,4 +184,170 @@ test('WORK-68 a deferred transaction can take the write lock first', async (cont
     if (!isPostgres) assert.throws(() => new (require('better-sqlite3'))(url, { timeout: 0 }).exec('BEGIN IMMEDIATE'), /locked/);
     await driver.execute('COMMIT', []);
   }
+});
+
+function refuse() {
+  throw new Fail('refused');
+}
+
+onOneEngine('CP-18 a renamed step does not pay twice', async (context) => {
+  const { app, runDays } = await testApp(context);
+  const payments = [];
+  let name = 'charge';
+  // The replay waits for the missing step, but only for a part of the timeout.
+  const handle = await app.task('renamed', async (_, job) => {
+    await job.step(name, () => payments.push(name));
+    await job.sleep('rest', 60);
+  }, { timeout: 8 }).enqueue();
+  await runDays(1);
+  name = 'pay';
+  await runDays(1);
+  assert.deepEqual(payments, ['charge']);
+  await assert.rejects(handle.result(), /the new step "pay"/);
+});
+
+onOneEngine('WORK-13 a task that catches the error of a step and sleeps pays once', async (context) => {
+  const { app, runDays } = await testApp(context);
+  const payments = [];
+  let declines = 3;
+  const handle = await app.task('pays', async (_, job) => {
+    try {
+      await job.step('card', () => (declines-- > 0 ? assert.fail() : payments.push('card')));
+    } catch (error) {
+      await job.step('wallet', () => payments.push(error instanceof StepError && 'wallet'));
+    }
+    await job.sleep('rest', 60);
+  }).enqueue();
+  await runDays(4);
+  assert.deepEqual([(await handle.status()).state, payments], ['done', ['wallet']]);
+});
+
+onOneEngine('WORK-13 no compensation overtakes a running step', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const effects = [];
+  const hasFailed = gate();
+  // The pause gives a wrong refund its chance.
+  const charge = () => hasFailed.then(() => sleep(200)).then(() => effects.push('charge'));
+  await app.task('gathers', async (_, job) => {
+    try {
+      await Promise.all([job.step('charge', charge), job.step('reserve', () => (hasFailed.open(), refuse()))]);
+    } catch {
+      await job.step('refund', () => effects.push('refund'));
+    }
+  }).enqueue();
+  await jobs.runReady();
+  assert.deepEqual(effects, ['charge', 'refund']);
+});
+
+onOneEngine('CP-05 a join throws for a dead child, unless that is allowed', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const child = app.task('dies', refuse);
+  const parent = app.task('joins', async (rest, job) => {
+    await job.spawn('parts', child, [{}]);
+    return (await job.join('parts', ...rest)).dead;
+  });
+  const strict = await parent.enqueue([]);
+  const tolerant = [await parent.enqueue([{ allowDead: true }]), await parent.enqueue([60, { allowDead: true }])];
+  await jobs.runReady();
+  await assert.rejects(strict.result(), /DeadChildren/);
+  for (const handle of tolerant) assert.equal(await handle.result(), 1);
+});
+
+onOneEngine('CP-12 a cancellation includes the children', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const child = app.queue('unserved child');
+  const parent = app.task('spawns', (_, job) => job.spawn('parts', child, [{}]).then(() => job.join('parts')));
+  const count = async () => (await child.jobs('ready')).length;
+  for (const [options, left] of [[undefined, 0], [{ children: false }, 1]]) {
+    const handle = await parent.enqueue();
+    await jobs.runReady();
+    assert.deepEqual([await count(), await handle.cancel(options), await count()], [1, true, left]);
+  }
+});
+
+onOneEngine('CP-24 a job that sleeps under a lock is dead, and releases the lock', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const handle = await app.task('dozes', (_, job) => app.withLock('doze', () => job.sleep('rest', 60)).catch(assert.fail)).enqueue();
+  await jobs.runReady();
+  await assert.rejects(handle.result(), /the lock "doze".*serial key/);
+  await app.withLock('doze', String, { timeout: 0 });
+});
+
+onOneEngine('CP-24 a retried step keeps its lock', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const seen = [];
+  const handle = await app.task('updates', async (_, job) => {
+    await app.withLock('stock', async ({ fence }) => {
+      await job.step('read', () => 0);
+      await job.step('write', ({ attempt }) => {
+        seen.push([attempt, fence]);
+        if (attempt === 1) throw new Retry('later', { delay: 1 });
+      });
+    });
+    await job.sleep('rest', 60);
+  }).enqueue();
+  assert.deepEqual([await jobs.runReady(), seen, (await handle.status()).state], [1, [[1, 1], [2, 1]], 'pending']);
+});
+
+onOneEngine('WORK-16 a task without steps leaves the lock of its background work alone', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const [hasLock, mayEnd] = [gate(), gate()];
+  let background;
+  await app.task('begins', () => {
+    background = app.withLock('cache', () => (hasLock.open(), mayEnd));
+    return hasLock;
+  }).enqueue();
+  await jobs.runReady();
+  mayEnd.open('held');
+  assert.equal(await background, 'held');
+});
+
+test('CQ-27 the options of a task hold whoever enqueues', async (context) => {
+  const { app, jobs, runDays } = await testApp(context);
+  const payouts = [];
+  app.task('payout', (source) => assert.fail(payouts.push(source)), { maxAttempts: 1 });
+  await jobs.runReady();
+  execFileSync(process.env.ESKER_PROGRAM, ['--store', url, 'queue', 'enqueue', 'payout', '"command"']);
+  await app.queue('payout').enqueue('service');
+  await app.queue('payout').enqueue('twice', { maxAttempts: 2 });
+  await runDays(4);
+  assert.deepEqual(payouts.sort(), ['command', 'service', 'twice', 'twice']);
+});
+
+onOneEngine('CD-09 a task cannot take the schedule of another', async (context) => {
+  const { app } = observedApp(context);
+  await app.queue('digest').schedule('for ada', '@yearly', {});
+  await assert.rejects(app.queue('invoice').schedule('for ada', '@yearly', {}), /another task has a schedule/);
+  assert.ok(await app.unschedule('for ada'));
+});
+
+test('CJ-63 each job can be asked for its result', async (context) => {
+  const { app, jobs, failures } = await testApp(context);
+  const results = [7, undefined, 1n, 'x'.repeat(2 << 20), 'é'.repeat(9 << 20)];
+  const task = app.task('computes', (index) => results[index]);
+  const [number, nothing, noJson, tooLarge, tooLong, cancelled] = await Promise.all([0, 1, 2, 3, 4, 0].map((index) => task.enqueue(index)));
+  await cancelled.cancel();
+  assert.deepEqual([await jobs.runReady(), failures], [5, []]);
+
+  assert.deepEqual([await number.result(), await nothing.result(), await nothing.status()], [7, null, null]);
+  for (const [job, reason] of [[noJson, /not JSON/], [tooLarge, /large/], [tooLong, /16 MiB/], [cancelled, /cancelled/], [task.job(9999), /9999/]]) {
+    await assert.rejects(job.result(), (error) => error instanceof EskerError && !(error instanceof JobFailed) && reason.test(error.message));
+  }
+});
+
+onOneEngine('WORK-66 an option without its key is refused', async (context) => {
+  const { app } = observedApp(context);
+  const queue = app.queue('keyless');
+  for (const [key, options] of Object.entries({ uniqueKey: { onRepeat: 'replace' }, serialKey: { serialLimit: 2 }, idempotencyKey: { idempotencyTtl: 9 } })) {
+    const calls = [() => queue.enqueue({}, options), () => queue.enqueueMany([{}], options), () => queue.enqueueMany([{}], [options]), () => queue.schedule('often', '@daily', {}, options)];
+    for (const call of calls) await assert.rejects(call, new RegExp(`applies only to a job with a ${key}`));
+    await queue.enqueue({}, { ...options, [key]: 'k' });
+    await app.task(`declares ${key}`, String, options).enqueue({});
+  }
+});
+
+onOneEngine('WORK-50 a subscription after an offset beyond the newest throws', async (context) => {
+  const { app } = observedApp(context);
+  await app.publish('short', 1);
+  await assert.rejects(app.subscribe('short', { after: 500 })[Symbol.asyncIterator]().next(), /500/);
 });

@@ -5,8 +5,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { App, Fail, Retry } from '../../../node/dist/index.js';
 import { DAY, KEPT, url } from './support.mjs';
 
-const LEAVES = ['step', 'step', 'step', 'io', 'sleep', 'race', 'bareRace', 'stepRace'];
-const BRANCHES = ['try', 'try', 'loop', 'sequence', 'parallel', 'lock'];
+const LEAVES = ['step', 'step', 'step', 'io', 'sleep', 'race', 'bareRace', 'stepRace', 'lockedStep'];
+const BRANCHES = ['try', 'try', 'loop', 'sequence', 'parallel'];
 
 function generate(seed) {
   let state = seed;
@@ -36,6 +36,8 @@ async function interpret(node, path, world) {
   switch (node.kind) {
     case 'step':
       return step();
+    case 'lockedStep':
+      return world.withLock(path, () => step());
     case 'io':
       return world.io(node.milliseconds);
     case 'sleep':
@@ -66,8 +68,6 @@ async function interpret(node, path, world) {
       return [await inner(node.first, 'a'), await inner(node.second, 'b')];
     case 'parallel':
       return (await Promise.allSettled([inner(node.first, 'a'), inner(node.second, 'b')])).map(({ value, reason }) => value ?? reason?.message);
-    case 'lock':
-      return world.withLock(path, () => inner(node.first, 'locked'));
   }
 }
 
@@ -134,7 +134,7 @@ const generated = app.workflow('generated', ({ seed, change }, job) => runProgra
   mayFail(index) {
     if (index === seed % 3 && isFirstTime(`failed ${seed}`)) throw new Retry('a disturbance', { delay: 0 });
   },
-}), { ...KEPT, strictReplay: true });
+}), KEPT);
 
 const [command, count] = process.argv.slice(2);
 if (command === 'work') await app.work();

@@ -117,18 +117,6 @@ test('WORK-18 winston gets the causes as text', (context) => {
   assert.match(stack, /^AxiosError.*Caused by: RangeError/s);
 });
 
-test('WORK-16 a bad result makes its job dead only if somebody reads it', async (context) => {
-  const { app, jobs, failures } = await testApp(context);
-  const results = [1n, 'é'.repeat(9 << 20), 'x'.repeat(2 << 20)];
-  const unread = app.task('unread', (index) => results[index]);
-  await unread.enqueueMany(results.keys());
-  assert.deepEqual([await jobs.runReady(), failures], [3, []]);
-  await app.task('read', (index) => results[index], KEPT).enqueueMany(results.keys());
-  await jobs.runReady();
-  assert.deepEqual(failures.map(({ dead, cause }) => [dead, cause]), results.map(() => [true, 'esker']));
-  assert.match(failures.map(({ error }) => error.message).join(), /is not JSON.*larger than 16 MiB/);
-});
-
 /** Registers a small tracer with the real API, and returns the spans that have ended. */
 function recordSpans(context, api) {
   const storage = new AsyncLocalStorage();

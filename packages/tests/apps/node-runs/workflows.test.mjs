@@ -38,16 +38,6 @@ test('WORK-13 a step has its own attempts, and each replay gets its last error',
   assert.deepEqual([logged.map(({ level }) => level), failures], [['warn', 'warn'], []]);
 });
 
-test("WORK-13 a task's step with options makes its job dead, and the error names `app.workflow`", async (context) => {
-  const { app, jobs } = await testApp(context);
-  const task = app.task('plain', (options, job) => job.step('render', () => 'rendered', options), KEPT);
-  const withOptions = await task.enqueue({ failOnCrash: true });
-  const withoutOptions = await task.enqueue({ failOnCrash: false });
-  await jobs.runReady();
-  await assert.rejects(withOptions.result(), /use `app.workflow`/);
-  assert.equal(await outcome(withoutOptions), 'rendered');
-});
-
 test('WORK-14 a workflow that forgets to await a step is not done', async (context) => {
   const { app, jobs, failures } = await testApp(context);
   assert.throws(() => app.workflow('swapped', {}, () => undefined), /options come third/);
@@ -83,10 +73,8 @@ test('WORK-13 an escaping error kills the job once its running steps are saved, 
   const handle = await app.workflow('escapes', async (_, job) => {
     const slow = job.step('slow', () => hasThrown.then(() => sleep(20)).then(() => effects.push('slow')));
     try {
-      await Promise.all([slow, job.step('broken', () => assert.ok(effects.push('broken') > 1), { maxAttempts: 1 })]);
+      await Promise.all([slow, job.step('broken', () => (hasThrown.open(), assert.ok(effects.push('broken') > 1)), { maxAttempts: 1 })]);
     } catch (cause) {
-      await job.step('apologise', () => effects.push('apologise'));
-      hasThrown.open();
       throw new Error('wrapped', { cause });
     }
     return 'repaired';
@@ -96,29 +84,31 @@ test('WORK-13 an escaping error kills the job once its running steps are saved, 
   assert.deepEqual(failures.map(({ dead }) => dead), [true]);
   execFileSync(process.env.ESKER_PROGRAM, ['--store', url, 'queue', 'redrive', 'escapes', handle.id]);
   await runDays(1);
-  assert.deepEqual([await outcome(handle), effects], ['repaired', ['broken', 'apologise', 'slow', 'broken']]);
+  assert.deepEqual([await outcome(handle), effects], ['repaired', ['broken', 'slow', 'broken']]);
 });
 
-test('WORK-13 a redrive retries the step that is the cause of a `Fail`, but no handled one', async (context) => {
-  const { app, runDays } = await testApp(context);
+test('CP-23 after a refund, only a forced redrive retries the cause of a `Fail`, but no handled step', async (context) => {
+  const { app, jobs, runDays } = await testApp(context);
   const effects = [];
   let isBroken = true;
   const call = (service) => () => effects.push(service) && isBroken && Promise.reject(new Fail(service));
-  const handle = await app.workflow('compensates', async (_, job) => {
+  const task = app.workflow('compensates', async (_, job) => {
     await job.step('card', call('card')).catch(() => undefined);
     try {
       return await job.step('ship', call('ship'));
     } catch (cause) {
-      await job.step('apologise', () => effects.push('apologise'));
+      await job.step('refund', () => effects.push('refund'));
       throw new Fail('cannot ship', { cause });
     }
-  }, KEPT).enqueue();
+  });
+  const handle = await task.enqueue();
   await runDays(1);
 
   isBroken = false;
-  assert.ok(await handle.redrive());
-  await runDays(1);
-  assert.deepEqual([await outcome(handle), effects], [false, ['card', 'ship', 'apologise', 'ship']]);
+  await assert.rejects(handle.redrive(), /refund/);
+  assert.deepEqual([await task.redriveAll(), await handle.redrive({ force: true })], [0, true]);
+  await jobs.runReady();
+  assert.deepEqual([await outcome(handle), effects], [false, ['card', 'ship', 'refund', 'ship']]);
 });
 
 test('WORK-13 each step gives a workflow its attempts back', async (context) => {
@@ -154,7 +144,7 @@ test('WORK-13 a later attempt can save its step in a transaction', async (contex
   assert.equal(await outcome(handle), 'booked');
 });
 
-test('WORK-14 suspending runs no catch or finally, releases locks, and lets middleware finish', async (context) => {
+test('WORK-14 suspending runs no catch or finally, and lets middleware finish', async (context) => {
   const { app, jobs, logged } = await testApp(context);
   const events = [];
   app.use((job, next) => next().catch(async (error) => {
@@ -164,10 +154,7 @@ test('WORK-14 suspending runs no catch or finally, releases locks, and lets midd
   }));
   const handle = await app.workflow('order', async (_, job) => {
     try {
-      return await app.withLock('order', async () => {
-        await assert.rejects(app.withLock('order', assert.fail, { timeout: 0 }), /is taken/);
-        return job.wait('approval', DAY);
-      });
+      return await job.wait('approval', DAY);
     } catch {
       events.push('refund');
     } finally {
@@ -176,7 +163,7 @@ test('WORK-14 suspending runs no catch or finally, releases locks, and lets midd
   }, KEPT).enqueue();
   await jobs.runReady();
   assert.deepEqual(events.splice(0), ['middleware sleep false']);
-  await app.withLock('order', () => handle.signal('approval', 'yes'), { timeout: 0 });
+  await handle.signal('approval', 'yes');
   await jobs.runReady();
   assert.deepEqual([await outcome(handle), events, logged], ['yes', ['finally'], []]);
 });
@@ -194,77 +181,75 @@ test('WORK-15 a losing step is signalled, and does not run again', async (contex
   assert.deepEqual([await outcome(handle), events, logged], [{ name: 'fast', value: new Date(0).toJSON() }, ['aborted'], []]);
 });
 
-for (const kind of ['task', 'workflow']) {
-  test(`WORK-15 race drops its losers, so a lost receive takes no value: ${kind}`, async (context) => {
-    const { app, jobs, logged } = await testApp(context);
-    const handle = await app[kind](`inbox ${kind}`, async (_, job) => {
-      assert.throws(() => job.race({}), /at least one/);
-      assert.throws(() => job.race({ timer: sleep(1) }), /not a call of this job/);
-      const note = job.receive('note', DAY);
-      const first = await job.race({ note, nudge: job.wait('nudge', DAY) });
-      await assert.rejects(async () => await note, /has lost a race/);
-      await sleep(5);
-      return [first, await job.receive('note', DAY)];
-    }, KEPT).enqueue();
-    await jobs.runReady();
-    await handle.signal('nudge', 1);
-    await jobs.runReady();
-    await handle.send('note', 'hello');
-    await jobs.runReady();
-    assert.deepEqual([await outcome(handle), logged], [[{ name: 'nudge', value: 1 }, 'hello'], []]);
-  });
+test('WORK-15 race drops its losers, so a lost receive takes no value', async (context) => {
+  const { app, jobs, logged } = await testApp(context);
+  const handle = await app.task('inbox', async (_, job) => {
+    assert.throws(() => job.race({}), /at least one/);
+    assert.throws(() => job.race({ timer: sleep(1) }), /not a call of this job/);
+    const note = job.receive('note', DAY);
+    const first = await job.race({ note, nudge: job.wait('nudge', DAY) });
+    await assert.rejects(async () => await note, /has lost a race/);
+    await sleep(5);
+    return [first, await job.receive('note', DAY)];
+  }, KEPT).enqueue();
+  await jobs.runReady();
+  await handle.signal('nudge', 1);
+  await jobs.runReady();
+  await handle.send('note', 'hello');
+  await jobs.runReady();
+  assert.deepEqual([await outcome(handle), logged], [[{ name: 'nudge', value: 1 }, 'hello'], []]);
+});
 
-  test(`WORK-15 among calls that have ended, the earliest wins: ${kind}`, async (context) => {
-    const { app, jobs } = await testApp(context);
-    const handle = await app[kind](`late ${kind}`, async (_, job) => {
-      const calls = { second: job.wait('second', DAY), first: job.wait('first', DAY) };
-      await calls.second;
-      return (await job.race(calls)).name;
-    }, KEPT).enqueue();
-    await handle.signal('first');
-    await handle.signal('second');
-    await jobs.runReady();
-    assert.equal(await outcome(handle), 'first');
-  });
+test('WORK-15 among calls that have ended, the earliest wins', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const handle = await app.task('late', async (_, job) => {
+    const calls = { second: job.wait('second', DAY), first: job.wait('first', DAY) };
+    await calls.second;
+    return (await job.race(calls)).name;
+  }, KEPT).enqueue();
+  await handle.signal('first');
+  await handle.signal('second');
+  await jobs.runReady();
+  assert.equal(await outcome(handle), 'first');
+});
 
-  test(`WORK-15 the loser of a bare race allows saveIn, and can be awaited again: ${kind}`, async (context) => {
-    const { app, jobs, logged } = await testApp(context);
-    const database = await connect(context);
-    const handle = await app[kind](`again ${kind}`, async (_, job) => {
-      const loser = job.wait('loser', DAY);
-      await Promise.race([loser, job.wait('winner', DAY)]);
-      if (!(await job.saved('book'))) await sleep(20).then(() => committed(database, () => job.saveIn(database, 'book')));
-      return await loser;
-    }, KEPT).enqueue();
-    await handle.signal('winner');
-    await jobs.runReady();
-    await handle.signal('loser', 'late');
-    await jobs.runReady();
-    assert.deepEqual([await outcome(handle), logged], ['late', []]);
-  });
+test('WORK-15 the loser of a bare race allows saveIn, and can be awaited again', async (context) => {
+  const { app, jobs, logged } = await testApp(context);
+  const database = await connect(context);
+  const handle = await app.task('again', async (_, job) => {
+    const loser = job.wait('loser', DAY);
+    await Promise.race([loser, job.wait('winner', DAY)]);
+    if (!(await job.saved('book'))) await sleep(20).then(() => committed(database, () => job.saveIn(database, 'book')));
+    return await loser;
+  }, KEPT).enqueue();
+  await handle.signal('winner');
+  await jobs.runReady();
+  await handle.signal('loser', 'late');
+  await jobs.runReady();
+  assert.deepEqual([await outcome(handle), logged], ['late', []]);
+});
 
-  const activities = { returned: () => 1, called: (job) => job.step('next', assert.fail), threw: assert.fail, wrote: (job) => job.ackIn(null) };
-  test(`WORK-15 a handler that carries on while suspended is reported: ${kind}`, async (context) => {
-    const { app, jobs, logged, failures } = await testApp(context);
-    let io;
-    const task = app[kind](`carries on ${kind}`, async (activity, job) => {
-      void (async () => await job.wait('hidden', DAY))().catch(() => undefined);
-      await io;
-      await activities[activity](job);
-    });
-    for (const activity of Object.keys(activities)) {
-      io = gate();
-      await task.enqueue(activity);
-      await jobs.runReady();
-      io.open();
-      await jobs.runReady();
-      const [failure, ...others] = failures.splice(0);
-      assert.deepEqual([failure.cause, failure.dead, others, logged.pop().level], ['suspended', false, [], 'error']);
-      assert.match(failure.error.message, new RegExp(`the handler (${activity}|kept running)`));
-      assert.deepEqual([failure.payload, Object.keys(failure).includes('payload')], [activity, false]);
-    }
+const activities = { returned: () => 1, called: (job) => job.step('next', assert.fail), threw: assert.fail, wrote: (job) => job.ackIn(null) };
+test('WORK-15 a handler that carries on while suspended is reported', async (context) => {
+  const { app, jobs, logged, failures } = await testApp(context);
+  let io;
+  const task = app.task('carries on', async (activity, job) => {
+    void (async () => await job.wait('hidden', DAY))().catch(() => undefined);
+    await io;
+    await activities[activity](job);
   });
-}
+  for (const activity of Object.keys(activities)) {
+    io = gate();
+    await task.enqueue(activity);
+    await jobs.runReady();
+    io.open();
+    await jobs.runReady();
+    const [failure, ...others] = failures.splice(0);
+    assert.deepEqual([failure.cause, failure.dead, others, logged.pop().level], ['suspended', false, [], 'error']);
+    assert.match(failure.error.message, new RegExp(`the handler ${activity}`));
+    assert.deepEqual([failure.payload, Object.keys(failure).includes('payload')], [activity, false]);
+  }
+});
 
 test('CP-15 a run that a redrive covers is not logged, and its error is freed', async (context) => {
   const { app, logged, runDays, jobs } = await testApp(context);
@@ -283,7 +268,7 @@ test('CP-15 a run that a redrive covers is not logged, and its error is freed', 
   await jobs.runReady();
   isBroken = false;
   logged.length = 0;
-  execFileSync(process.env.ESKER_PROGRAM, ['--store', url, 'queue', 'redrive', 'covered', `${handle.id}`]);
+  execFileSync(process.env.ESKER_PROGRAM, ['--store', url, 'queue', 'redrive', 'covered', `${handle.id}`, '--force']);
   await runDays(2);
   assert.deepEqual([await outcome(handle), thrown.length, logged], ['booked', 2, []]);
 
@@ -294,7 +279,6 @@ test('CP-15 a run that a redrive covers is not logged, and its error is freed', 
 
 test('WORK-25 a patch applies to the jobs that have not passed it, and old code does not finish those', async (context) => {
   const { app, runDays } = await testApp(context);
-  assert.throws(() => app.task('plain', () => undefined, { strictReplay: true }), /app\.workflow/);
 
   let hasPatch = false;
   const task = app.workflow('patched', async ({ rests }, job) => {
@@ -302,7 +286,7 @@ test('WORK-25 a patch applies to the jobs that have not passed it, and old code 
     if (rests || name === 'pay') await job.sleep(`before ${name}`, DAY);
     else await job.saved('receipt');
     return name;
-  }, { ...KEPT, strictReplay: true });
+  }, KEPT);
   const old = await task.enqueue({ rests: true });
   await runDays(1);
 
@@ -325,7 +309,7 @@ test('WORK-25 without strict replay, a renamed step runs and leaves a warning', 
     const result = await job.step(name, () => name);
     await job.sleep('rest', DAY);
     return result;
-  }, { ...KEPT, timeout: 8 }).enqueue();
+  }, { ...KEPT, timeout: 8, strictReplay: false }).enqueue();
   await runDays(1);
 
   // The replay waits for the missing step, but only for a part of the timeout.
@@ -345,7 +329,7 @@ test('CP-21 a job inside a patched step survives the removal of its retired patc
       if (isRetiring) throw new Snooze(60);
       return await job.saved('v2 (patch)');
     });
-  }, { ...KEPT, strictReplay: true }).enqueue({});
+  }, KEPT).enqueue({});
   await runDays(1);
 
   isRetiring = false;

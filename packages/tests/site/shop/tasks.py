@@ -22,6 +22,12 @@ def receipt(order):
     return order
 
 
+@task
+@options(idempotency_key_from=lambda order: f"receipt {order}")
+def archive(order):
+    return order
+
+
 @task(takes_context=True)
 @options(idempotency_key_from=lambda order, language, copy: f"invoice {order} {language} {copy}")
 def invoice(context, order=7, /, language="en", *, copy=False):

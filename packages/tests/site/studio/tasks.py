@@ -9,6 +9,9 @@ from django_tasks import task
 from django_tasks.signals import task_finished, task_started
 from esker.django import options
 
+NO_JSON = object()
+TOO_LARGE = "x" * (2 << 20)
+
 
 def log(file, value):
     with open(file, "a") as lines:
@@ -16,9 +19,10 @@ def log(file, value):
 
 
 def summary(result):
+    value = result.return_value if result.status == "SUCCESSFUL" else None
     return {
         "status": result.status,
-        "value": result.return_value if result.status == "SUCCESSFUL" else None,
+        "value": "unkeepable" if value is NO_JSON or value is TOO_LARGE else value,
         "errors": [error.exception_class.__name__ for error in result.errors],
         "attempts": result.attempts,
         "priority": result.task.priority,
@@ -33,8 +37,11 @@ def broken_receiver(**_):
 
 @receiver(task_finished)
 def log_finished(task_result, **_):
-    stored = task_result.task.get_result(task_result.id)
-    log("finished", [task_result.task.name, summary(task_result), summary(stored)])
+    try:
+        stored = summary(task_result.task.get_result(task_result.id))
+    except esker.Error:
+        stored = "no result"
+    log("finished", [task_result.task.name, summary(task_result), stored])
 
 
 @task(takes_context=True)
@@ -83,12 +90,12 @@ def crashes():
 
 @task
 def not_json():
-    return object()
+    return NO_JSON
 
 
 @task
 def too_large():
-    return "x" * (2 << 20)
+    return TOO_LARGE
 
 
 @task
@@ -115,7 +122,6 @@ def first_step(job):
 
 
 @task
-@options(workflow=True, strict_replay=True)
 def checkout():
     job = esker.job()
     try:
@@ -127,20 +133,12 @@ def checkout():
 
 
 @task
-@options(workflow=True)
+@options(strict_replay=False)
 async def lenient_checkout():
     job = esker.async_job()
     await job.step(first_step(job), charge)
     await job.sleep("rest", 3600)
     await job.step("ship", log, "log", "ship")
-
-
-@task
-def plain_checkout():
-    try:
-        esker.job().step("charge", charge)
-    except OSError:
-        log("log", "own exception")
 
 
 @task
