@@ -6,7 +6,7 @@ import subprocess
 
 import esker
 import pytest
-from conftest import MAX_WAIT, PROGRAM, until
+from conftest import MAX_WAIT, PROGRAM
 
 
 class Parent:

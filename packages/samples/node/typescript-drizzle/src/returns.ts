@@ -15,4 +15,4 @@ export const takeBack = app.workflow('returns', async (id: number, job) => {
   await job.sleep('settle', 1);
   await job.wait('confirmed', 86_400);
   await job.step('close', () => record(id, 'close'));
-}, { strictReplay: true });
+});
