@@ -41,6 +41,7 @@ pub(crate) async fn run(
         });
     };
 
+    tracing::debug!(remaining = operation.remaining(), "a bulk command begins");
     let shows_progress = !context.json && stderr().is_terminal();
     let mut shown_at = Instant::now();
 

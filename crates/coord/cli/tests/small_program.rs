@@ -38,15 +38,19 @@ fn run(folder: &TempDir, store: Option<&str>, args: &[&str]) -> (i32, String) {
 
 /// Starts a command on the folder's `esker.db`, with pipes for its input and both outputs.
 fn start(folder: &TempDir, args: &[&str]) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_esker-jobs"))
+    command(folder, args).spawn().unwrap()
+}
+
+fn command(folder: &TempDir, args: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_esker-jobs"));
+    command
         .current_dir(folder)
         .args(args)
         .env_remove("ESKER_STORE")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap()
+        .stderr(Stdio::piped());
+    command
 }
 
 fn words(line: &str) -> Vec<&str> {
@@ -210,7 +214,7 @@ async fn fulfil(order: Order, job: WorkflowContext<()>) -> Result<(), JobError> 
 }
 
 /// Returns a function that runs a command on a store with four dead orders. All but the first have a refund.
-async fn with_dead_orders() -> impl Fn(&str) -> String {
+async fn with_dead_orders() -> impl Fn(&str) -> (i32, String) {
     let (folder, store) = new_store().await;
     let orders = store.tasks::<Order>().unwrap();
     for refunds in [false, true, true, true] {
@@ -218,16 +222,13 @@ async fn with_dead_orders() -> impl Fn(&str) -> String {
     }
     Worker::new(&store).workflow(fulfil).run_ready().await.unwrap();
 
-    move |line| {
-        let (code, output) = run(&folder, None, &words(line));
-        assert_eq!(code, 0, "{output}");
-        output
-    }
+    move |line| run(&folder, None, &words(line))
 }
 
 #[tokio::test]
 async fn ci_15_show_groups_attempts_except_in_json() {
-    let ok = with_dead_orders().await;
+    let run = with_dead_orders().await;
+    let ok = |line| run(line).1;
 
     let text = ok("queue show orders 1");
     let steps: Vec<_> = text
@@ -284,32 +285,45 @@ async fn ci_15_a_back_off_is_shown_as_a_retry_and_has_the_kind_sleep() {
 }
 
 #[tokio::test]
-async fn ci_16_a_redrive_warns_on_standard_error_of_each_job_that_it_redrives() {
+async fn cj_64_doctor_names_a_blocked_serial_key_and_purge_frees_it() {
     let (folder, store) = new_store().await;
-    let orders = store.tasks::<Order>().unwrap();
-    for refunds in [false, true, true] {
-        orders.enqueue(Order { refunds }).await.unwrap();
+    let queue = store.inspected_queue("q").unwrap();
+    let jobs = ["a", "a", "b"].map(|key| NewJob::new("x").serial(key, 1));
+    queue.enqueue_batch(jobs).await.unwrap();
+    for held in queue.claim_batch("w", 3).await.unwrap() {
+        held.fail(None).await.unwrap();
     }
-    let worker = Worker::new(&store).workflow(async |order: Order, job| {
-        let ship = || async { Err::<(), _>(JobError::fail("no truck")) };
-        let shipped = job.step("ship", ship).await;
-        job.step("react", || async { Ok(()) }).await?;
-        if order.refunds {
-            shipped?;
-        }
-        Err::<(), _>(JobError::fail("a later bug"))
-    });
+    let run = |line| run(&folder, None, &words(line));
 
-    // The first job has handled the error of its step, so only a redrive from that step repeats it.
-    for (line, warned) in [("1", &[][..]), ("1 --from ship", &[1]), ("--all", &[2, 3])] {
-        worker.run_ready().await.unwrap();
-        let command = start(&folder, &words(&format!("queue redrive orders {line}")));
-        let errors = String::from_utf8(command.wait_with_output().unwrap().stderr).unwrap();
+    assert!(
+        run("doctor")
+            .1
+            .contains("dead jobs block 2 serial keys of `q`; job 1 blocks `a`")
+    );
+    assert_eq!(run("queue purge q 2").0, 1);
+    assert_eq!(run("queue purge q 1"), (0, "deleted 1\n".to_owned()));
+    assert_eq!(queue.claim_one("w").await.unwrap().unwrap().job().id, 2);
+    assert!(run("doctor").1.contains("job 3 blocks `b`"));
+}
 
-        let has_warning = |id: &i64| errors.contains(&format!("warning: job {id}:"));
-        let found: Vec<i64> = (1..=3).filter(has_warning).collect();
-        assert_eq!(found, warned, "{line}");
+#[tokio::test]
+async fn cs_27_the_commands_take_no_unhandled_event_from_a_consumer_unless_they_are_forced() {
+    let (folder, store) = new_store().await;
+    let stream = store.stream("s").unwrap();
+    stream.publish_batch(["x"; 5]).await.unwrap();
+    stream.save_offset("c", 2).await.unwrap();
+
+    for (line, code) in [
+        ("stream trim s 3", 1),
+        ("stream trim s 2", 0),
+        ("stream seek s c --start", 1),
+        ("stream trim s 3 --force", 0),
+        ("stream seek s c --start --force", 0),
+    ] {
+        let (found, output) = run(&folder, None, &words(line));
+        assert_eq!(found, code, "{line}: {output}");
     }
+    assert_eq!(stream.read_since(0, 9).await.unwrap().len(), 2);
 }
 
 #[tokio::test]
@@ -421,21 +435,23 @@ async fn cj_49_queue_work_serves_the_metrics_of_its_jobs() {
 }
 
 #[tokio::test]
-async fn ci_16_show_and_redrive_warn_of_later_steps() {
-    let ok = with_dead_orders().await;
-    for (line, warnings) in [
-        ("queue show orders 1", 0),
-        ("queue show orders 2", 1),
-        ("queue redrive orders 2", 1),
-        ("queue show orders 2", 0),
-        ("queue redrive orders 3 --from ship", 1),
-        ("queue redrive orders --all", 1),
+async fn ci_16_show_warns_of_later_steps_and_a_redrive_needs_force() {
+    let run = with_dead_orders().await;
+    for (line, code, warnings) in [
+        ("queue show orders 1", 0, 0),
+        ("queue show orders 2", 0, 1),
+        ("queue redrive orders 2", 1, 1),
+        ("queue redrive orders 2 --force", 0, 0),
+        ("queue show orders 2", 0, 0),
+        ("queue redrive orders --all", 1, 0),
+        ("queue show orders 3", 0, 1),
+        ("queue redrive orders --all --force", 0, 0),
     ] {
-        let output = ok(line);
-        let found = output.matches(r#"The step "refund" finished after "ship" had failed."#);
-        assert_eq!(found.count(), warnings, "{line}: {output}");
+        let (found, output) = run(line);
+        let warned = output.matches(r#"The step "refund" finished after "ship" had failed."#);
+        assert_eq!((found, warned.count()), (code, warnings), "{line}: {output}");
     }
-    assert_eq!(ok("queue dead orders --json").trim(), "[]");
+    assert_eq!(run("queue dead orders --json").1.trim(), "[]");
 }
 
 /// A folder whose `esker.db` has 1,001 dead jobs in the queue `q`, and a connection to that file.
@@ -584,9 +600,12 @@ async fn ci_18_the_other_bulk_commands_print_their_results_and_exit_with_130_at_
 async fn ci_18_an_interrupted_redrive_prints_its_exact_count() {
     let (folder, conn) = with_many_dead_jobs().await;
     conn.execute_batch("BEGIN IMMEDIATE").unwrap();
-    let mut child = start(&folder, &words("queue redrive q --all --json"));
+    let mut child = command(&folder, &words("queue redrive q --all --json"))
+        .env("ESKER_LOG_LEVEL", "esker_jobs::bulk=debug")
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("dead jobs were checked")));
+    assert!(lines.any(|line| line.unwrap().contains("a bulk command begins")));
 
     // The signal arrives before the first slice, or while that waits for the write lock. In the first case, the
     // command may answer it before it has printed that it is stopping.

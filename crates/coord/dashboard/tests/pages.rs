@@ -609,8 +609,13 @@ async fn ci_16_each_retry_asks_first_if_a_step_ran_after_the_failed_one() {
         browser.sees(query, &[WARNING]).await;
     }
 
+    browser
+        .send("", Some("action=retry_or_ask&name=orders"), &[])
+        .await;
+    assert_eq!(count_dead(&store).await, 1, "a retry of all jobs leaves it out");
+
     // In the second round, the refund is older than the step's latest attempts.
-    for job in ["&job=1", ""] {
+    for job in ["&job=1"; 2] {
         let press = format!("action=retry_or_ask&name=orders{job}");
         let (_, question) = browser.send("", Some(&press), &[]).await;
         browser.sees(&question, &[WARNING, "value=\"retry\""]).await;
@@ -644,19 +649,23 @@ async fn ci_16_other_retries_need_no_question() {
 }
 
 #[tokio::test]
-async fn ci_16_retry_all_says_if_it_has_not_checked_every_job() {
-    for (dead, left) in [(1000, 0), (1001, 1001)] {
-        let (store, queue, mut browser) = open("mails").await;
-        for _ in 0..dead {
-            add_dead_job(&queue).await;
-        }
-
-        let (_, next) = browser
-            .send("", Some("action=retry_or_ask&name=mails"), &[])
-            .await;
-        assert_eq!(count_dead(&store).await, left);
-        assert_eq!(browser.sees(&next, &[]).await.contains("Only 1,000"), left > 0);
-    }
+async fn cj_64_the_overview_shows_a_blocked_serial_key() {
+    let (_store, queue, mut browser) = open("orders").await;
+    queue
+        .enqueue(NewJob::new("x").serial("<order 7>", 1))
+        .await
+        .unwrap();
+    queue
+        .claim_one("w")
+        .await
+        .unwrap()
+        .unwrap()
+        .fail(None)
+        .await
+        .unwrap();
+    browser
+        .sees("", &["blocks the serial key <code>&lt;order 7&gt;"])
+        .await;
 }
 
 async fn add_dead_job(queue: &Queue) {

@@ -118,6 +118,7 @@ impl Jobs {
     /// A new id. Ids are never used twice.
     pub(crate) fn next_id(&mut self) -> i64 {
         self.last_id += 1;
+        self.removals.note_drawn(self.last_id);
         self.last_id
     }
 
@@ -125,6 +126,7 @@ impl Jobs {
         self.queues.insert(row.job.queue.clone());
         row.in_journal = self.journals.contains(&row.job.queue);
         self.idempotency_keys.remember(&row);
+        self.removals.forget(row.job.id);
         self.rows.insert(row.job.id, row);
     }
 
@@ -452,7 +454,7 @@ impl Jobs {
     /// past their retention (CQ-06). Returns how many it has marked.
     pub(crate) fn sweep(&mut self, queue: &Name, now: i64, wanted: impl Fn(i64) -> bool) -> u64 {
         let moved = self.move_to_dead(queue, now, true, usize::MAX, &wanted).len() as u64;
-        self.delete_dead_if(queue, usize::MAX, |Row { job, .. }| {
+        self.delete_dead_if(queue, .., usize::MAX, |Row { job, .. }| {
             wanted(job.id) && is_past_retention(job, now)
         });
         moved
@@ -551,11 +553,11 @@ impl Jobs {
 
     /// Deletes the queue's dead jobs, and returns their number.
     pub(crate) fn purge(&mut self, queue: &Name) -> u64 {
-        self.delete_dead_if(queue, usize::MAX, |_| true) as u64
+        self.delete_dead_if(queue, .., usize::MAX, |_| true) as u64
     }
 
     pub(crate) fn delete_dead(&mut self, queue: &Name, id: i64) -> bool {
-        self.delete_dead_if(queue, 1, |row| row.job.id == id) > 0
+        self.delete_dead_if(queue, id..=id, 1, |_| true) > 0
     }
 
     /// Shortens the claims that seem to have begun in the future, because the clock was set back (CX-14). Each then

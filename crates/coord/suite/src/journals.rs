@@ -2,7 +2,7 @@
 
 use esker_coord_runtime::{
     ChangedTo::{self, Cancelled, Dead, Done, Pending, Processing},
-    Error, JobChange, JobOutcome, NewJob, Queue, Repeat,
+    JobChange, JobOutcome, NewJob, Queue, Repeat,
 };
 use serde_json::json;
 
@@ -176,11 +176,7 @@ pub async fn cj_15_a_queue_without_a_journal_writes_none(world: World) {
     world.queue("other").enqueue("x").await.unwrap();
     let first = claim(&queue, "w").await;
     assert!(first.report("nothing").await.unwrap() && first.ack().await.unwrap());
-    let missing = queue.outcome(before).await;
-    assert!(
-        matches!(missing, Err(Error::InvalidOption { option: "job", .. })),
-        "{missing:?}"
-    );
+    assert_eq!(queue.outcome(before).await.unwrap(), JobOutcome::Done(None));
     let noted = queue.enqueue("x").await.unwrap();
     queue.keep_journal(false).await.unwrap();
     queue.enqueue("x").await.unwrap();

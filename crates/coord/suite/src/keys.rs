@@ -229,17 +229,23 @@ pub async fn cj_12_any_end_of_a_job_lets_the_next_one_go(world: World) {
         next
     };
 
+    // A dead job keeps its key until it is deleted (CJ-64).
+    let purge = async || assert_eq!(queue.purge_in_slices().await.unwrap().finish().await.unwrap(), 1);
     assert!(next("a").await.fail(None).await.unwrap());
+    purge().await;
     assert!(
         next("b").await.retry(None, None).await.unwrap(),
         "no attempt is left"
     );
+    purge().await;
     let cancelled = next("c").await.job().id;
     assert!(queue.cancel(cancelled).await.unwrap());
 
     let lost = next("d").await;
     assert_eq!(queue.next_ready_at().await.unwrap(), Some(NOW + 11));
     world.advance(11).await;
+    assert!(queue.claim_one("w").await.unwrap().is_none());
+    purge().await;
     let after = next("e").await;
     assert!(!lost.ack().await.unwrap());
 
@@ -257,7 +263,7 @@ pub async fn cj_12_any_end_of_a_job_lets_the_next_one_go(world: World) {
     assert_eq!(queue.next_ready_at().await.unwrap(), Some(world.now()));
     let running = next("g").await;
 
-    assert!(queue.redrive_all().await.unwrap() > 1);
+    assert_eq!(queue.redrive_all().await.unwrap(), 1);
     assert!(queue.claim_one("w").await.unwrap().is_none());
     assert!(running.ack().await.unwrap());
     assert_eq!(claimable(&queue).await.len(), 1);

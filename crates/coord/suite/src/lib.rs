@@ -311,7 +311,7 @@ macro_rules! all_rules {
             ],
             working: [
                 cj_10_a_type_names_the_queue_the_options_and_the_payload_of_its_jobs,
-                cj_10_a_payload_of_another_type_becomes_a_dead_job_with_the_reason,
+                cj_10_a_payload_of_another_type_is_retried_with_the_reason,
                 cj_11_a_job_ends_with_the_transaction_of_its_handler,
                 cj_14_the_handler_of_a_cancelled_job_learns_of_it_at_once,
                 cj_14_a_handler_that_does_not_ask_is_dropped_at_once,
@@ -431,7 +431,7 @@ macro_rules! all_rules {
                 cp_05_a_join_returns_when_each_child_is_done_dead_or_cancelled,
                 cp_05_children_that_could_never_be_joined_are_refused,
                 cp_05_a_child_may_share_its_parents_queue_or_its_serial_key,
-                cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_its_children,
+                cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_loses_them,
             ],
             combining: [
                 cp_07_any_branch_of_a_select_wakes_the_job_and_each_replay_takes_it,
@@ -455,7 +455,7 @@ macro_rules! all_rules {
                 cj_10_a_type_may_leave_a_step_that_it_cannot_decode_to_a_newer_worker,
                 cp_10_a_parent_sees_its_repaired_child_unless_it_has_acted_on_the_failure,
                 cp_10_a_redrive_from_a_step_repeats_it_and_the_later_ones_and_keeps_later_signals,
-                cp_11_attempts_count_for_each_step_only_if_the_job_says_so,
+                cp_11_attempts_count_for_each_step,
                 cp_12_a_join_can_time_out_and_children_have_ids_and_results,
                 cp_12_a_job_is_cancelled_with_all_of_its_descendants,
                 ci_05_running_a_job_now_ends_a_delay_or_a_sleep_but_no_wait,

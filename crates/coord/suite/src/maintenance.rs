@@ -29,8 +29,8 @@ pub async fn cq_17_done_jobs_are_kept_with_their_steps_for_the_retention(world: 
         Ok(())
     };
 
-    jobs.enqueue("false").await.unwrap();
-    work(&jobs, handler).await;
+    jobs.enqueue("plain").await.unwrap();
+    work(&jobs, async |_| Ok(())).await;
 
     let mut kept = vec![jobs.enqueue("running").await.unwrap()];
     let running = claim(&jobs, "w").await;
@@ -67,14 +67,17 @@ pub async fn cq_17_done_jobs_are_kept_with_their_steps_for_the_retention(world: 
         );
     }
 
-    // Without the setting, none stays.
-    jobs.enqueue("false").await.unwrap();
-    work(&jobs, handler).await;
+    // Without the setting, jobs with steps stay for a day.
     jobs.configure(SettingsChange::new().keep_done(None))
         .await
         .unwrap();
-    world.inner().prune(name("q")).await.unwrap();
-    assert!(listed(&world, JobList::Done).await.is_empty());
+    jobs.enqueue_batch(["false", "true"]).await.unwrap();
+    work(&jobs, handler).await;
+    for (passes, left) in [(86_399, 2), (1, 0)] {
+        world.advance(passes).await;
+        world.inner().prune(name("q")).await.unwrap();
+        assert_eq!(listed(&world, JobList::Done).await.len(), left);
+    }
 }
 
 pub async fn cq_17_dead_jobs_go_only_with_the_setting_and_by_their_own_retention(world: World) {

@@ -6,8 +6,8 @@ use std::sync::{
 };
 
 use esker_coord_runtime::{
-    Attempt, CancellationToken, ChangedTo, Claim, Error, JobError, JobState, Joined, NewJob, Repeat, Task,
-    WorkOptions, channels,
+    Attempt, CancellationToken, ChangedTo, Claim, Error, JobError, JobState, JoinOptions, Joined, NewJob,
+    Repeat, Task, WorkOptions, channels,
 };
 use serde::{Deserialize, Serialize};
 
@@ -108,12 +108,28 @@ pub async fn cj_20_a_job_that_is_stopped_between_steps_has_begun(world: World) {
     assert_eq!(jobs.enqueue(new(Repeat::Skip)).await.unwrap(), next);
 }
 
+/// A negative one cannot be read back.
+#[derive(Serialize, Deserialize)]
+#[serde(try_from = "f64")]
+struct Ratio(f64);
+
+impl TryFrom<f64> for Ratio {
+    type Error = &'static str;
+
+    fn try_from(ratio: f64) -> Result<Self, Self::Error> {
+        (ratio >= 0.0).then_some(Self(ratio)).ok_or("it is negative")
+    }
+}
+
 pub async fn cp_10_a_signal_corrects_the_value_that_a_job_has_died_of(world: World) {
     let jobs = world.queue("q");
     let id = jobs.enqueue("x").await.unwrap();
     let handler = async |job: &Attempt| {
         assert_eq!(job.wait::<bool>("approval", secs(100)).await?, Some(true));
-        assert_eq!(job.step("ratio", async || Ok(f64::NAN)).await?.to_string(), "0.5");
+        assert_eq!(
+            job.step("ratio", async || Ok(Ratio(-1.0))).await?.0.to_string(),
+            "0.5"
+        );
         job.sleep("rest", secs(10)).await
     };
     assert!(jobs.signal(id, "approval", "yes").await.unwrap());
@@ -177,7 +193,11 @@ pub async fn cp_10_a_parent_sees_its_repaired_child_unless_it_has_acted_on_the_f
     let ids = jobs.enqueue_batch(["false", "true"]).await.unwrap();
     let handler = async |job: &Attempt| {
         job.spawn("parts", &parts, ["a"]).await?;
-        if job.join("parts").await? == Joined::new(1, 0, 0) {
+        if job
+            .join_with("parts", JoinOptions::new().allow_dead(true))
+            .await?
+            == Some(Joined::new(1, 0, 0))
+        {
             return Ok(());
         }
         if job.payload_as()? {
@@ -236,7 +256,7 @@ pub async fn cp_10_a_redrive_from_a_step_repeats_it_and_the_later_ones_and_keeps
     assert_eq!(parts.claim_batch("w", 9).await.unwrap().len(), 2);
 }
 
-pub async fn cp_11_attempts_count_for_each_step_only_if_the_job_says_so(world: World) {
+pub async fn cp_11_attempts_count_for_each_step(world: World) {
     let (jobs, tries) = (world.queue_with("q", options(300, 3)), AtomicUsize::new(0));
     let handler = async |job: &Attempt| {
         let failures: usize = job.payload_as()?;
@@ -249,19 +269,17 @@ pub async fn cp_11_attempts_count_for_each_step_only_if_the_job_says_so(world: W
         }
         Ok(())
     };
-    for (job, expected) in [
-        (NewJob::new("2"), (2, 0, 1)),
-        (NewJob::new("2").attempts_per_step(), (6, 1, 0)),
-        (NewJob::new("3").attempts_per_step(), (2, 0, 1)),
-    ] {
+    for (job, expected) in [("2", (0, 1, 0)), ("3", (0, 0, 1))] {
         tries.store(0, SeqCst);
         jobs.enqueue(job).await.unwrap();
         let report = jobs.work_ready(handler).await.unwrap();
         assert_eq!((report.retried, report.acked, report.failed), expected);
     }
-    // The option outlives a redrive, and the step counts although its worker then dies.
-    let (id, crash) = (dead(&jobs).await[1].id, CancellationToken::new());
-    assert!(jobs.redrive(id).await.unwrap());
+    assert_eq!(dead(&jobs).await.len(), 1);
+
+    // A saved step counts although its worker then dies.
+    let crash = CancellationToken::new();
+    jobs.enqueue("x").await.unwrap();
     for _ in 0..2 {
         claim(&jobs, "dies").await;
         world.advance(301).await;
@@ -284,7 +302,8 @@ pub async fn cp_12_a_join_can_time_out_and_children_have_ids_and_results(world: 
         assert_eq!(job.join_within("parts", secs(100)).await?, None);
         is_late.store(true, SeqCst);
         assert_eq!(
-            job.join_within("parts", secs(100)).await?,
+            job.join_with("parts", JoinOptions::new().timeout(secs(100)).allow_dead(true))
+                .await?,
             Some(Joined::new(2, 1, 0))
         );
         let results: Vec<_> = job

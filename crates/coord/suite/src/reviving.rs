@@ -113,13 +113,16 @@ pub async fn ci_02_a_redriven_job_with_steps_has_begun(world: World) {
 
 pub async fn ci_02_a_redriven_job_with_steps_waits_for_its_serial_key(world: World) {
     let jobs = world.queue("q");
-    let new = || keyed(Repeat::Skip).serial("s", 1);
+    let new = || keyed(Repeat::Skip).serial("s", 2);
     let old = dead_after_a_step(&jobs, new()).await;
-    jobs.enqueue(new()).await.unwrap();
-    let running = claim(&jobs, "w").await;
+    let mut running = Vec::new();
+    for _ in 0..2 {
+        jobs.enqueue(new()).await.unwrap();
+        running.push(claim(&jobs, "w").await);
+    }
     assert!(jobs.redrive(old).await.unwrap());
     assert!(jobs.enqueue(new()).await.unwrap() > old);
     assert!(jobs.claim_one("w").await.unwrap().is_none());
-    assert!(running.ack().await.unwrap());
+    assert!(running[0].ack().await.unwrap());
     assert_eq!(claim(&jobs, "w").await.job().id, old);
 }

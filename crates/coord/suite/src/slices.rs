@@ -88,6 +88,13 @@ pub async fn cx_16_a_redrive_keeps_the_order_and_takes_no_job_twice(world: World
     assert_eq!(redrive.finish().await.unwrap(), 252);
     assert_eq!(dead_ids(&jobs).await, [ids[0]]);
     assert_eq!(job(&jobs, ids[251]).await.run_at, selected_at);
+    assert!(
+        world
+            .inner()
+            .delete_dead(crate::world::name("q"), ids[0])
+            .await
+            .unwrap()
+    );
     for expected in [ids[249], ids[250], ids[251], newer] {
         let held = claim(&jobs, "w").await;
         assert_eq!(held.job().id, expected);

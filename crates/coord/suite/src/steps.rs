@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use esker_coord_runtime::{
-    Attempt, CancellationToken, JobError, JobState, Joined, Name, NewJob, Queue, Repeat, WorkOptions, engine,
+    Attempt, CancellationToken, JobError, JobState, JoinOptions, Joined, Name, NewJob, Queue, Repeat,
+    WorkOptions, engine,
 };
 
 use crate::{
@@ -38,13 +39,16 @@ pub async fn cp_01_a_saved_step_does_not_run_again_and_a_failed_one_does(world: 
             }
         };
         job.step("ship", ship).await?;
-        assert_eq!(names(&jobs, id).await, ["charge", "ship"]);
+        assert_eq!(
+            names(&jobs, id).await,
+            ["charge", "ship", "ship (attempt 2)", "ship (attempt 3)"]
+        );
         Ok(())
     };
     let report = jobs.work_ready(handler).await.unwrap();
     assert_eq!(
         (report.retried, report.acked, runs.map(AtomicUsize::into_inner)),
-        (2, 1, [1, 3])
+        (0, 1, [1, 3])
     );
 }
 
@@ -231,7 +235,12 @@ pub async fn cp_05_a_join_returns_when_each_child_is_done_dead_or_cancelled(worl
         .await?;
         job.spawn("none", &parts, [""; 0]).await?;
         assert_eq!(
-            [job.join("none").await?, job.join("parts").await?],
+            [
+                job.join("none").await?,
+                job.join_with("parts", JoinOptions::new().allow_dead(true))
+                    .await?
+                    .unwrap()
+            ],
             [Joined::new(0, 0, 0), Joined::new(2, 2, 1)]
         );
         Ok(())
@@ -300,7 +309,7 @@ pub async fn cp_05_a_child_may_share_its_parents_queue_or_its_serial_key(world: 
     }
 }
 
-pub async fn cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_its_children(world: World) {
+pub async fn cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_loses_them(world: World) {
     let (jobs, parts, runs) = (world.queue("q"), world.queue("parts"), AtomicUsize::new(0));
     let id = jobs.enqueue("x").await.unwrap();
     let handler = async |job: &Attempt| {
@@ -313,6 +322,6 @@ pub async fn cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_its_children(w
     assert_eq!(jobs.work_ready(handler).await.unwrap().failed, 1);
     assert!(names(&jobs, id).await == ["parts"] && jobs.redrive(id).await.unwrap());
     assert_eq!(jobs.work_ready(handler).await.unwrap().released, 1);
-    assert!(jobs.cancel(id).await.unwrap() && names(&jobs, id).await.is_empty());
+    assert!(jobs.cancel_without_children(id).await.unwrap() && names(&jobs, id).await.is_empty());
     assert_eq!(parts.work_ready(async |_| Ok(())).await.unwrap().acked, 1);
 }

@@ -242,10 +242,15 @@ impl Scene {
                 _ => None,
             };
             let Some(first) = first else {
-                assert!(self.orders.redrive(job.id).await.unwrap());
+                assert!(self.orders.force_redrive(job.id, None).await.unwrap());
                 continue;
             };
-            assert!(self.orders.redrive_from(job.id, &first.name).await.unwrap());
+            assert!(
+                self.orders
+                    .force_redrive(job.id, Some(&first.name))
+                    .await
+                    .unwrap()
+            );
             self.ledger
                 .forget_all_but(job.id, &self.orders.steps(job.id).await.unwrap());
         }

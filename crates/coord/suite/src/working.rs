@@ -58,14 +58,14 @@ pub async fn cj_10_a_type_names_the_queue_the_options_and_the_payload_of_its_job
     assert_eq!(received.into_inner().unwrap(), ["ada", "grace", "joan"]);
 }
 
-pub async fn cj_10_a_payload_of_another_type_becomes_a_dead_job_with_the_reason(world: World) {
+pub async fn cj_10_a_payload_of_another_type_is_retried_with_the_reason(world: World) {
     let mails = world.store().tasks::<SendMail>().unwrap();
     let id = mails.queue().enqueue("{\"from\":\"ada\"}").await.unwrap();
     let report = mails.work_ready(async |_, _| Ok(())).await.unwrap();
-    assert_eq!((report.failed, report.acked), (1, 0));
-    let dead = job(mails.queue(), id).await;
-    assert_eq!((dead.state, dead.attempts), (JobState::Dead, 1));
-    let reason = dead.last_error.unwrap();
+    assert_eq!((report.retried, report.failed, report.acked), (1, 0, 0));
+    let waiting = job(mails.queue(), id).await;
+    assert_eq!((waiting.state, waiting.attempts), (JobState::Pending, 1));
+    let reason = waiting.last_error.unwrap();
     assert!(reason.contains("missing field `to`"), "{reason}");
 }
 

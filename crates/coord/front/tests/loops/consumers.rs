@@ -138,7 +138,7 @@ fn cs_13_batches_begin_at_the_stored_offset_and_follow_the_stream() {
 }
 
 #[test]
-fn cs_13_a_batch_has_100_events_by_default_and_reports_a_trim() {
+fn cs_13_a_batch_has_100_events_by_default() {
     run(async {
         let (world, stream) = with_events(&["a"; 104]).await;
         stream.save_offset("c", 1).await.unwrap();
@@ -174,7 +174,9 @@ fn cs_13_a_new_consumer_begins_at_the_oldest_event_and_stops_at_the_others_after
         assert_eq!(replica.after(2).await, ["[3]"]);
 
         stream.seek("c", 0).await.unwrap();
-        assert!(replica.after(2).await.is_empty());
+        let stopped =
+            "2-2 attempt 1: events were deleted before the consumer had handled them: 2 up to offset 2";
+        assert_eq!(replica.after(0).await, [stopped]);
         assert!(stream.skip("c", 2).await.unwrap());
         assert_eq!(replica.after(2).await, ["[3]"]);
 
@@ -625,5 +627,19 @@ fn co_03_a_worker_delivers_an_outbox_in_the_order_of_a_serial_key() {
         world.clock.advance(5);
         let report = worker.run_until(sleep(MOMENT)).await.unwrap();
         assert_eq!((log.take(), report.acked), (vec!["a1".into(), "a2".into()], 2));
+    });
+}
+
+#[test]
+fn cs_15_a_consumer_that_fails_on_one_worker_moves_to_another() {
+    run(async {
+        let (world, _) = with_events(&["a"]).await;
+        let broken = Worker::new(&world.store).consumer("s", "c", async |_| Err(JobError::retry("no disk")));
+        let _broken = spawn(broken.run_until(pending::<()>()));
+        sleep(MOMENT).await;
+
+        let healthy = Replica::start(&world.another().0).await;
+        assert!(healthy.after(2).await.is_empty());
+        assert_eq!(healthy.after(10).await, ["[1]"]);
     });
 }

@@ -274,7 +274,7 @@ fn cj_48_a_worker_that_starts_during_an_outage_waits_for_its_end() {
 
     assert_eq!(
         log.text()
-            .matches("could not store the worker's schedules")
+            .matches("could not store the worker's options and schedules")
             .count(),
         2
     );

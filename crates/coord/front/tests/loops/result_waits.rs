@@ -1,4 +1,4 @@
-//! The warning for handlers that wait for jobs which need their slots.
+//! The error for handlers that wait for jobs which need their slots.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ enum Awaited {
     FirstClaimedElsewhere,
 }
 
-/// Fills both slots of a worker with parents, which wait for jobs in these queues. Returns the warnings of a stall.
+/// Fills both slots of a worker with parents, which wait for jobs in these queues. Returns the logged errors of a stall.
 fn work(awaited_queues: [Option<&str>; 2], state: Awaited, milliseconds: u64) -> Vec<String> {
     let (log, _guard) = Log::of_thread();
     run_within(Duration::from_mins(4), async {
@@ -100,17 +100,17 @@ fn work(awaited_queues: [Option<&str>; 2], state: Awaited, milliseconds: u64) ->
 const CHILDREN: Option<&str> = Some("children");
 
 #[test]
-fn cj_44_a_worker_warns_each_minute_if_all_of_its_slots_wait_for_its_own_queues() {
-    for (milliseconds, count) in [(1_900, 0), (2_100, 1), (61_000, 1), (65_000, 2), (200_000, 2)] {
+fn cj_44_a_worker_fails_one_run_if_all_of_its_slots_wait_for_its_own_queues() {
+    for (milliseconds, count) in [(1_900, 0), (2_100, 1), (200_000, 1)] {
         assert_eq!(work([CHILDREN; 2], Awaited::Pending, milliseconds).len(), count);
     }
 
     let warning = &work([CHILDREN; 2], Awaited::Prefetched, 2_100)[0];
-    assert!(warning.contains("use `spawn` and `join`") && warning.contains("awaited_queue=\"children\""));
+    assert!(warning.contains("use `spawn` and `join`") && warning.contains("`children` cannot start"));
 }
 
 #[test]
-fn cj_44_a_worker_that_can_still_make_progress_does_not_warn() {
+fn cj_44_a_worker_that_can_still_make_progress_fails_no_run() {
     for (queues, state) in [
         ([CHILDREN, None], Awaited::Pending),
         ([CHILDREN, Some("of another worker")], Awaited::Pending),

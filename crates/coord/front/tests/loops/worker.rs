@@ -79,7 +79,11 @@ fn cj_27_each_task_reaches_its_handler_and_a_bad_payload_only_kills_its_job() {
     run(async {
         let world = World::new();
         let log = Log::default();
-        let broken = world.queue().enqueue("{").await.unwrap();
+        let broken = world
+            .queue()
+            .enqueue(esker_coord::NewJob::new("{").max_attempts(1))
+            .await
+            .unwrap();
         let pictures = world.store.tasks::<Resize>().unwrap();
         let picture = pictures.enqueue(Resize(64)).await.unwrap();
 
@@ -181,36 +185,20 @@ fn cj_27_a_stop_lets_handlers_finish_and_drops_the_others_before_their_release()
 }
 
 #[test]
-fn cj_27_a_result_is_kept_under_the_settings_that_hold_when_its_job_ends() {
+fn cj_27_a_result_that_is_not_json_does_not_fail_its_job() {
     run(async {
         let world = World::new();
         let pictures = world.store.tasks::<Resize>().unwrap();
-        let worker = Worker::new(&world.store)
-            .task(async |Mail(text), _| Ok(text.len()))
-            // JSON has no such keys.
-            .task(async |_: Resize, _| Ok(BTreeMap::from([((1, 2), 3)])));
+        // JSON has no such keys.
+        let worker = Worker::new(&world.store).task(async |_: Resize, _| Ok(BTreeMap::from([((1, 2), 3)])));
 
-        let scenario = async {
-            job_gone(&world.queue(), enqueue_mail(&world, "first").await).await;
-            job_gone(pictures.queue(), pictures.enqueue(Resize(1)).await.unwrap()).await;
-            assert_eq!(world.script.calls("step"), 0);
-
-            for queue in [&world.queue(), pictures.queue()] {
-                queue
-                    .configure(SettingsChange::new().keep_done(Duration::from_mins(1)))
-                    .await
-                    .unwrap();
-            }
-            let mail = enqueue_mail(&world, "second").await;
-            job_gone(&world.queue(), mail).await;
-            let steps = world.queue().steps(mail).await.unwrap();
-            assert_eq!(steps[0].value, Some("6".into()));
-
-            let picture = pictures.enqueue(Resize(1)).await.unwrap();
-            let dead = job_in(pictures.queue(), picture, JobState::Dead).await;
-            assert!(dead.last_error.unwrap().contains("is not JSON"));
-        };
-        worker.run_until(scenario).await.unwrap();
+        for has_journal in [false, true] {
+            pictures.queue().keep_journal(has_journal).await.unwrap();
+            let id = pictures.enqueue(Resize(1)).await.unwrap();
+            assert_eq!(worker.run_ready().await.unwrap().acked, 1);
+            let error = pictures.queue().outcome(id).await.unwrap_err();
+            assert!(error.to_string().contains("is not JSON"), "{error}");
+        }
     });
 }
 
@@ -507,7 +495,7 @@ fn cj_30_run_ready_goes_on_after_a_snooze_and_runs_the_jobs_that_handlers_add() 
 }
 
 #[test]
-fn cj_30_only_a_worker_with_schedules_runs_those_of_the_store() {
+fn cj_30_every_worker_runs_its_schedules_and_those_of_the_store() {
     run(async {
         let world = World::new();
         let log = Log::default();
@@ -520,7 +508,7 @@ fn cj_30_only_a_worker_with_schedules_runs_those_of_the_store() {
         let moment = || sleep(Duration::from_secs(1));
 
         logging_worker(&world, &log).run_until(moment()).await.unwrap();
-        assert!(log.take().is_empty());
+        assert_eq!(log.take(), ["other"]);
 
         let scheduling = logging_worker(&world, &log)
             .schedule("small", "@every 10s", Resize(1))
@@ -531,7 +519,6 @@ fn cj_30_only_a_worker_with_schedules_runs_those_of_the_store() {
             moment().await;
         };
         scheduling.run_until(scenario).await.unwrap();
-        assert_eq!(log.take(), ["other"]);
 
         let pictures = world.store.tasks::<Resize>().unwrap();
         let fired = pictures.queue().claim_batch("w", 9).await.unwrap();

@@ -87,7 +87,7 @@ impl Shop {
 
     async fn redrive(&self) {
         self.calls.take();
-        assert!(self.queue.redrive(self.order).await.unwrap());
+        assert!(self.queue.force_redrive(self.order, None).await.unwrap());
     }
 
     async fn repair_and_redrive(&self) {

@@ -1,6 +1,6 @@
 //! What remains of jobs that have ended: the serial keys of dead ones (CJ-64), and the notes about removed ones (CJ-63).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeBounds};
 
 use esker_coord_api::{Absence, BlockedKeys, JobState, Name, REMEMBERED_IDS};
 
@@ -13,6 +13,15 @@ pub(super) struct Removals(BTreeMap<i64, bool>);
 impl Removals {
     pub(super) fn note_cancelled(&mut self, id: i64) {
         self.note(id, true);
+    }
+
+    /// A new id has a note until its job is committed.
+    pub(super) fn note_drawn(&mut self, id: i64) {
+        self.note(id, false);
+    }
+
+    pub(super) fn forget(&mut self, id: i64) {
+        self.0.remove(&id);
     }
 
     fn note(&mut self, id: i64, was_cancelled: bool) {
@@ -56,6 +65,7 @@ impl Jobs {
     pub(super) fn delete_dead_if(
         &mut self,
         queue: &Name,
+        ids: impl RangeBounds<i64>,
         limit: usize,
         wanted: impl Fn(&Row) -> bool,
     ) -> usize {
@@ -63,7 +73,7 @@ impl Jobs {
             row.job.queue == *queue && row.job.state == JobState::Dead && wanted(row)
         };
         let mut deleted = 0;
-        for (id, row) in self.rows.extract_if(.., is_deleted).take(limit) {
+        for (id, row) in self.rows.extract_if(ids, is_deleted).take(limit) {
             self.removals.note(id, false);
             self.woken.extend(row.holds_key().then(|| queue.clone()));
             deleted += 1;

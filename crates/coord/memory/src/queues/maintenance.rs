@@ -82,7 +82,7 @@ impl Jobs {
             MAX_PRUNED,
             now.saturating_sub(settings.keep_done_s.unwrap_or(DEFAULT_KEEP_DONE_S)),
         );
-        let dead = self.delete_dead_if(queue, MAX_PRUNED, is_old_dead);
+        let dead = self.delete_dead_if(queue, .., MAX_PRUNED, is_old_dead);
         let keys = self.idempotency_keys.sweep(queue, &self.rows, now);
         done.max(dead).max(keys)
     }

@@ -155,7 +155,7 @@ impl MemoryTransaction {
     /// Records a new job and returns its id. If the job is a duplicate by its idempotency key or its unique key, this
     /// returns the id of the existing job instead. The caller must hold both keys.
     fn enqueue_one(&mut self, queue: &Name, job: CheckedJob) -> Result<i64> {
-        let job = self.view(|state| state.jobs.with_declared(queue, job))?;
+        let job = self.shared.state().jobs.with_declared(queue, job);
         let now = self.shared.clock.now();
         if job.extras.idempotency_key.is_some()
             && let Some(first) = self.view(|state| state.jobs.idempotency_keys.first_job(queue, &job, now))?

@@ -88,7 +88,7 @@ async fn cj_61_a_transaction_that_locks_its_job_gets_keepalives_until_it_ends() 
             .await
             .unwrap()
     );
-    assert_eq!(limits(&transaction).await, "10 2 30000 0");
+    assert_eq!(limits(&transaction).await, "10 2 30000 5min");
     transaction.commit().await.unwrap();
     assert_eq!(limits(&client).await, before);
 }
@@ -114,7 +114,7 @@ async fn cj_61_a_joined_transaction_that_saves_a_step_gets_keepalives() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL; slow"]
-async fn cj_61_the_job_of_a_dead_host_runs_again_and_that_of_a_living_one_does_not() {
+async fn cj_61_the_job_of_a_dead_host_runs_again_and_that_of_a_working_one_does_not() {
     let database = Database::with_tables();
     let store = database.open().await;
     let options = QueueOptions {
@@ -146,6 +146,10 @@ async fn cj_61_the_job_of_a_dead_host_runs_again_and_that_of_a_living_one_does_n
     let mut again = None;
     poll_while!(again.is_none(), {
         sleep(Duration::from_millis(500)).await;
+        transactions[0]
+            .batch_execute("SELECT 'still working'")
+            .await
+            .unwrap();
         again = queue.claim_one("other").await.unwrap();
     });
     assert_eq!(again.unwrap().job().id, ids[1]);

@@ -167,6 +167,7 @@ async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
         "queue_activity fillfactor=70".to_owned(),
         format!("queue_settings {often}=20"),
         "queues".to_owned(),
+        "removed_jobs".to_owned(),
         "schedules".to_owned(),
         "schema".to_owned(),
         "secrets".to_owned(),

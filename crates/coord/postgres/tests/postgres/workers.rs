@@ -193,6 +193,12 @@ async fn cp_06_jobs_that_are_gone_leave_no_steps_on_postgres() {
         (1, 1)
     );
 
+    // Finished workflows are kept for a day.
+    let age = "UPDATE esker.done_jobs SET done_at = done_at - 86400";
+    database.client().await.batch_execute(age).await.unwrap();
+    let (engine, queue) = esker_coord_runtime::engine_of(&jobs);
+    engine.prune(queue.clone()).await.unwrap();
+
     let rows = "SELECT count(*) FROM (SELECT FROM esker.job_steps UNION ALL SELECT FROM esker.job_children UNION ALL SELECT FROM esker.unsettled_keys) r";
     assert_eq!(
         ask(&database.client().await, rows).await,

@@ -259,6 +259,8 @@ async fn cj_22_another_program_saves_steps_and_sends_signals_and_no_step_outlive
     )
     .unwrap();
     assert_eq!(jobs.purge_dead().await.unwrap(), 1);
+    // Finished workflows are kept for a day.
+    assert_eq!(conn.execute("DELETE FROM esker_done_jobs", []).unwrap(), 2);
     let rows = "SELECT (SELECT count(*) FROM esker_job_steps) + (SELECT count(*) FROM esker_job_children)";
     assert_eq!(first(&conn, rows).as_deref(), Some("0"));
 }

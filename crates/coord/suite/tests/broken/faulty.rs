@@ -13,7 +13,7 @@ use esker_coord_runtime::{
     Engine, EngineEffects, EngineTransaction, Exchange, ExchangeReply, Firing, Job, LocalName, LockAttempt,
     LockEngine as _, Name, NewEvent, NextTime, Payload, QueueEngine as _, ReadFrom, Result, SavedOffset,
     ScheduleEngine as _, StepCall, StepReply, Store, StreamEngine as _, StreamEvent, TransactionEngine as _,
-    WakeEngine as _,
+    WakeEngine as _, WorkflowEngine as _,
 };
 use esker_coord_suite::{Wrapped, Wrapper};
 
@@ -219,6 +219,12 @@ impl<F: Fault> Wrapper for Inner<F> {
     }
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
         Box::pin(F::cancel(&self.memory, queue, id))
+    }
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let with_children = self.memory.cancel_with_children(queue.clone(), id).await?;
+            Ok(with_children + u64::from(F::cancel(&self.memory, queue, id).await?))
+        })
     }
     fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         Box::pin(F::sweep_expired(&self.memory, queue))

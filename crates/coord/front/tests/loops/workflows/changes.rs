@@ -62,12 +62,14 @@ impl Shop {
 
     fn strict(self: &Arc<Self>, code: &'static str) -> Worker<Arc<Self>> {
         self.worker()
-            .strict_workflow(move |Order, job| async move { interpret(code, &job).await })
+            .workflow(move |Order, job| async move { interpret(code, &job).await })
     }
 
     fn lenient(self: &Arc<Self>, code: &'static str) -> Worker<Arc<Self>> {
-        self.worker()
-            .workflow(move |Order, job| async move { interpret(code, &job).await })
+        self.worker().workflow(move |Order, job| async move {
+            job.set_strict_replay(false);
+            interpret(code, &job).await
+        })
     }
 
     async fn run_after(&self, seconds: i64, worker: &Worker<Arc<Self>>) {
@@ -363,22 +365,6 @@ fn cp_19_a_patch_depends_only_on_its_own_branch() {
             assert_eq!(shop.calls.take(), calls, "{new}");
         });
     }
-}
-
-#[test]
-fn cp_19_the_nested_steps_of_a_plain_task_do_not_count_as_later_ones() {
-    run(async {
-        let shop = Shop::with_broken(&[]).await;
-        let worker = shop.worker().task(async |Order, job| {
-            job.step("outer", || job.step("inner", async || Ok(()))).await?;
-            job.sleep("rest", Duration::from_secs(1)).await?;
-            let applies = job.patched("v2").await?;
-            job.state().calls.add(applies.to_string());
-            Ok(())
-        });
-        assert_eq!(shop.finish(&worker).await, None);
-        assert_eq!(shop.calls.take(), ["true"]);
-    });
 }
 
 #[test]

@@ -297,7 +297,7 @@ async fn drive_to_end(trial: &Trial, queue: &Queue, id: i64) {
             };
             assert!(error.contains(expected), "{error}");
             trial.deaths.add(error);
-            queue.redrive(id).await.unwrap();
+            queue.force_redrive(id, None).await.unwrap();
         } else if job.worker.is_none() {
             for name in trial.awaited_signals.take() {
                 queue.signal(id, &name, &name).await.unwrap();

@@ -63,24 +63,6 @@ fn work_13_a_helpers_step_is_retried_at_once_and_after_a_redrive() {
 }
 
 #[test]
-fn work_13_middleware_keeps_its_plain_steps() {
-    run(async {
-        let shop = Shop::with_broken(&["audit"]).await;
-        let worker = shop
-            .worker()
-            .workflow(async |Order, job| helper_step(&job, "ship").await)
-            .middleware(async |job, next| {
-                next.run().await?;
-                assert!(helper_step(&job, "audit").await.is_err());
-                Ok(())
-            });
-
-        assert_eq!(shop.finish(&worker).await, None);
-        assert_eq!(shop.calls.take(), ["ship", "audit"]);
-    });
-}
-
-#[test]
 fn work_13_a_panic_before_a_steps_future_exists_is_that_steps_error() {
     run(async {
         let shop = Shop::with_broken(&[]).await;

@@ -147,12 +147,26 @@ impl<'a> ConsumerProgress<'a> {
 
     /// Reads the events after the stored offset, or returns `None` if there are none.
     pub(super) async fn next_batch(&mut self) -> Result<Option<EventBatch>> {
-        let Consumer {
-            stream,
-            name,
-            options,
-            ..
-        } = self.consumer;
+        loop {
+            let events = self.next_events().await?;
+            if events.is_empty() {
+                return Ok(None);
+            }
+            if let Some(missed) = self.count_missed(&events).await? {
+                return Ok(Some(EventBatch {
+                    stream: self.consumer.stream.clone(),
+                    consumer: self.consumer.name.clone(),
+                    saved_offset: self.offset,
+                    missed,
+                    attempt: self.failures + 1,
+                    events,
+                }));
+            }
+        }
+    }
+
+    async fn next_events(&mut self) -> Result<Vec<StreamEvent>> {
+        let Consumer { stream, options, .. } = self.consumer;
         if !std::mem::take(&mut self.is_offset_fresh) {
             self.load().await?;
         }
@@ -170,26 +184,15 @@ impl<'a> ConsumerProgress<'a> {
             self.failures = 0;
             self.store_failure(None).await;
         }
-
-        if events.is_empty() {
-            return Ok(None);
-        }
-        Ok(Some(EventBatch {
-            stream: stream.clone(),
-            consumer: name.clone(),
-            saved_offset: self.offset,
-            missed: self.count_missed(&events).await?,
-            attempt: self.failures + 1,
-            events,
-        }))
+        Ok(events)
     }
 
     /// Returns the number of events that were deleted between the offset and these. Offsets that a jump has left out do not
-    /// count (CX-12).
-    async fn count_missed(&self, events: &[StreamEvent]) -> Result<u64> {
+    /// count (CX-12). Returns `None` if the consumer has moved meanwhile.
+    async fn count_missed(&self, events: &[StreamEvent]) -> Result<Option<u64>> {
         let Consumer { stream, name, .. } = self.consumer;
         if events[0].offset == self.offset + 1 {
-            return Ok(0);
+            return Ok(Some(0));
         }
 
         let found = stream.engine.inspect_streams(stream.name.to_string(), 1).await?;
@@ -198,10 +201,12 @@ impl<'a> ConsumerProgress<'a> {
                 .consumers
                 .iter()
                 .find(|consumer| consumer.name == name.as_str());
-            consumer.map(|consumer| found.missed(consumer).unsigned_abs())
+            consumer.map(|consumer| {
+                (consumer.offset == self.offset).then(|| found.missed(consumer).unsigned_abs())
+            })
         });
         // Without its row, the consumer's stream was deleted just now.
-        Ok(missed.unwrap_or(events[0].offset.abs_diff(self.offset) - 1))
+        Ok(missed.unwrap_or(Some(events[0].offset.abs_diff(self.offset) - 1)))
     }
 
     /// Fails instead of passing over deleted events (CS-27).

@@ -35,7 +35,7 @@ impl Dispatcher {
                 continue;
             }
 
-            // All slots wait. It is a stall if nothing changes for a while, and an awaited job has yet to start.
+            // All slots wait. It is a stall if nothing changes for a while, and the awaited jobs have yet to start.
             let began = Instant::now();
             loop {
                 sleep(STALL_TIMEOUT).await;
@@ -43,7 +43,7 @@ impl Dispatcher {
                     break;
                 }
                 if let Some((job, (queue, awaited))) = before.last_key_value()
-                    && self.needs_slot(queue, *awaited).await
+                    && self.all_need_slots(before.values()).await
                     && (began.elapsed() >= SHARED_STALL_TIMEOUT || !self.has_other_worker(queue).await)
                     && let Some(run) = waits.run_of(*job)
                 {
@@ -56,6 +56,15 @@ impl Dispatcher {
                 }
             }
         }
+    }
+
+    async fn all_need_slots(&self, jobs: impl Iterator<Item = &(Name, i64)>) -> bool {
+        for (queue, id) in jobs {
+            if !self.needs_slot(queue, *id).await {
+                return false;
+            }
+        }
+        true
     }
 
     async fn has_other_worker(&self, queue: &Name) -> bool {

@@ -1,5 +1,6 @@
 //! Saved results that a replay does not reach: which are excused, and which show a change.
 
+use esker_coord_runtime::{StepReset, engine_of};
 use std::{sync::Arc, time::Duration};
 
 use esker_coord::{JobContext, JobError, Worker};
@@ -56,6 +57,22 @@ impl Shop {
         });
 
         shop.run_after(0, &plain_task).await;
+        // Only a redrive can delete the note.
+        shop.clock.advance(3600);
+        shop.queue
+            .claim_one("w")
+            .await
+            .unwrap()
+            .unwrap()
+            .fail(None)
+            .await
+            .unwrap();
+        let reset = StepReset {
+            forget: vec!["wallet (lost)".into()],
+            reopen: Vec::new(),
+        };
+        let (engine, queue) = engine_of(&shop.queue);
+        assert!(engine.redrive(queue.clone(), shop.order, reset).await.unwrap());
         assert_eq!(shop.step_names().await, ["book", "card", "rest", "wallet"]);
         shop.calls.take();
         shop
@@ -197,6 +214,7 @@ fn cp_17_a_lenient_workflow_presumes_a_loser_only_beside_other_work() {
         run(async {
             let shop = Shop::after(OLD).await;
             let worker = shop.worker().workflow(move |Order, job| async move {
+                job.set_strict_replay(false);
                 if has_other_work {
                     beside_other_work(CODE, &job).await
                 } else {

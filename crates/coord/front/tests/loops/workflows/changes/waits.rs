@@ -41,12 +41,10 @@ async fn beside(work: OtherWork, code: &str, job: &Context) -> Result<(), JobErr
 
 /// Returns the whole seconds that the next run of the order takes with this code.
 async fn seconds_of_run(shop: &Arc<Shop>, is_strict: bool, work: OtherWork, code: &'static str) -> u64 {
-    let handler = move |Order, job: Context| async move { beside(work, code, &job).await };
-    let worker = if is_strict {
-        shop.worker().strict_workflow(handler)
-    } else {
-        shop.worker().workflow(handler)
-    };
+    let worker = shop.worker().workflow(move |Order, job| async move {
+        job.set_strict_replay(is_strict);
+        beside(work, code, &job).await
+    });
 
     let began = Instant::now();
     shop.run_after(DAY, &worker).await;
