@@ -24,7 +24,8 @@ def work(name, dies=False):
         while name != "short" and not Path("go").exists():
             time.sleep(0.02)
     except esker.Interrupted:
-        log("interrupted")
+        if name == "long":
+            log("interrupted")
         raise
 
 
