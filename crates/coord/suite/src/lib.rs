@@ -498,6 +498,7 @@ macro_rules! all_rules {
                 cj_64_no_other_dead_job_holds_anything,
             ],
             step_safety: [
+                cp_15_a_death_by_changed_code_does_not_revive_a_step_whose_error_was_handled,
                 cp_18_a_renamed_step_does_not_pay_again_unless_strict_replay_is_off,
                 work_13_a_plain_handler_that_catches_a_steps_error_takes_the_same_branch_again,
                 cp_05_a_join_fails_if_a_child_is_dead_unless_that_is_allowed,

@@ -202,3 +202,27 @@ pub async fn cp_24_a_job_does_not_lose_its_lock_between_two_steps_unnoticed(worl
     );
     assert_eq!(ledger.entries(), ["read", "read"]);
 }
+
+pub async fn cp_15_a_death_by_changed_code_does_not_revive_a_step_whose_error_was_handled(world: World) {
+    let (jobs, ledger) = (world.queue("q"), Ledger::default());
+    let id = jobs.enqueue("x").await.unwrap();
+    let run = async |other| {
+        let handler = async |job: &Attempt| {
+            let (card, _) =
+                tokio::join!(biased; ledger.step(job, "card", false), ledger.step(job, other, true));
+            if card.is_err() {
+                ledger.step(job, "wallet", true).await?;
+            }
+            job.sleep("rest", secs(5)).await
+        };
+        let report = jobs.work_ready(handler).await.unwrap();
+        world.advance(5).await;
+        report.acked
+    };
+
+    run("book").await;
+    run("renamed").await;
+    assert!(jobs.redrive(id).await.unwrap());
+    assert_eq!(run("book").await, 1);
+    assert_eq!(ledger.entries().len(), 3, "{:?}", ledger.entries());
+}

@@ -210,7 +210,7 @@ fn events_are_published_read_followed_and_trimmed() {
     assert_eq!(next()["payload"], "honey");
     assert_eq!(running.stop(), Some(130));
 
-    assert_eq!(folder.ok(&["stream", "trim", "orders", "3"]), "deleted 3\n");
+    assert_eq!(folder.ok(&["stream", "trim", "orders", "3", "--force"]), "deleted 3\n");
     let streams = folder.json(&["stream", "list"]);
     assert_eq!(
         (&streams[0]["first"], &streams[0]["last"]),
@@ -254,9 +254,9 @@ fn cs_09_a_consumer_is_moved_and_the_effect_is_told() {
     );
     assert_eq!(seek(&[]).code, Some(2));
     // Trimmed events are not read again.
-    folder.ok(&["stream", "trim", "orders", "3"]);
+    folder.ok(&["stream", "trim", "orders", "3", "--force"]);
     seek(&["--end"]);
-    let moved = folder.json(&["stream", "seek", "orders", "billing", "--start"]);
+    let moved = folder.json(&["stream", "seek", "orders", "billing", "--start", "--force"]);
     let expected = serde_json::json!({ "from": 5, "to": 0, "read_again": 2, "skipped": 0 });
     assert_eq!(moved, expected);
 }
@@ -308,7 +308,7 @@ fn cs_17_consumed_events_consumers_and_streams_are_deleted() {
             .run(&["stream", "seek", "a", "new", "--after", after])
             .stderr
     };
-    assert!(seek("1").contains("`--after 2` moves the consumer to where it was"));
+    assert!(seek("1").contains("`--after 2` replays the rest"));
     assert_eq!(seek("2"), "");
 
     for (after, warns) in [("1", true), ("2", false)] {

@@ -386,11 +386,11 @@ fn cj_23_with_ack_in_sql_a_cancellation_stops_the_program_and_an_acknowledgement
 }
 
 #[test]
-fn cd_07_a_worker_runs_the_schedules_of_the_store_if_it_is_told_to() {
+fn cd_07_a_worker_runs_the_schedules_of_the_store() {
     let folder = Folder::new();
     folder.ok(&["schedule", "add", "tick", "@every 1s", "q", "x", "--latest-only"]);
     assert_eq!(folder.json(&words("schedule list"))[0]["latest_only"], true);
-    let (worker, _errors) = work(&folder, "--run-schedules", "touch ran");
+    let (worker, _errors) = work(&folder, "--concurrency 1", "touch ran");
     poll_while!(!folder.path("ran").exists());
     assert_eq!(worker.stop(), Some(0));
     assert_eq!(folder.json(&words("lock list")), json!([]));

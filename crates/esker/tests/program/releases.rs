@@ -460,6 +460,7 @@ async fn check_report(released: &Released, change: impl AsyncFnOnce(&str)) {
     for part in [
         "1 jobs whose code has changed",
         "1 dead jobs have run steps",
+        "unless it allows dead ones: 10\n",
         "must not fire: digest for ada\n",
         "skip the gap: billing of orders\n",
     ] {

@@ -100,7 +100,7 @@ async fn repair_in_the_terminal(folder: &Folder, url: &str) {
     ok("queue enqueue orders coffee");
     ok("queue send orders 5 approval true");
     work().await;
-    ok("queue cancel orders 5 --children");
+    ok("queue cancel orders 5");
     assert_eq!(folder.json(&words("queue jobs parcels")), json!([]));
 }
 

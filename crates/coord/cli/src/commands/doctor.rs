@@ -154,9 +154,7 @@ fn blocked_warning(
         "dead jobs block {keys} of `{queue}`; job {job} blocks `{}`",
         printable(key)
     );
-    QUEUES
-        .warning(found)
-        .remedy("later jobs with such a key wait until you redrive or delete the dead one")
+    QUEUES.warning(found).remedy(format!("later jobs with that key wait until you run `esker queue redrive {queue} {job}`, or delete it with `esker queue purge {queue} {job}`"))
 }
 
 /// The warning of a job that the workers keep giving back, because their code cannot run it (CI-21).

@@ -83,7 +83,8 @@ impl Attempt {
         self.find_lock(|HeldLock { name, .. }| {
             Some(JobError::fail(format!(
                 "the job would release the lock {name:?} while it sleeps or waits; \
-                 wait outside of the lock, or give the job a serial key, which it keeps meanwhile"
+                 wait outside of the lock, or give the job a serial key, which it keeps meanwhile; \
+                 then redrive it from its first step under the lock"
             )))
         })
     }

@@ -259,6 +259,10 @@ impl Failures {
             }
         }
 
+        // A replay that has not reached all saved steps cannot tell which errors an earlier run has handled.
+        if job.missed_step().is_some() {
+            return Ok(error);
+        }
         for failure in self.received.into_values() {
             if !failure.is_handled(job) {
                 job.save_note(&AttemptNote::Fatal.name(&failure.last_attempt), None)

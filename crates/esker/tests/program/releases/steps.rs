@@ -1,6 +1,6 @@
 //! The queue settings and the sleeping jobs that `fixtures/coordination.rs` wrote.
 
-use esker_coord::{Attempt, JobError, JobState, Joined, QueueOptions, Rate, Store};
+use esker_coord::{JoinOptions, Attempt, JobError, JobState, Joined, QueueOptions, Rate, Store};
 
 use super::{CENTURY, LONG_WAIT};
 
@@ -18,7 +18,8 @@ pub(super) async fn check(store: &Store) {
             }
             _ => {
                 job.spawn("parts", &parts, ["spawned again"]).await?;
-                assert_eq!(job.join("parts").await?, Joined::new(2, 1, 0));
+                let joined = job.join_with("parts", JoinOptions::new().allow_dead(true)).await?;
+                assert_eq!(joined, Some(Joined::new(2, 1, 0)));
             }
         }
         Ok(())

@@ -11,7 +11,7 @@
 //! same key. In all functions, `json` selects JSON output.
 
 use anyhow::Context as _;
-use esker_coord::{DeadPage, Queue, Store};
+use esker_coord::{Error, DeadPage, Queue, Store};
 use serde_json::Value;
 
 use super::{ChangedJobs, JobAddress, ensure_queue_exists, report};
@@ -81,7 +81,11 @@ pub(super) async fn redrive(
         Some(step) => queue.redrive_from(id, step).await,
         None => queue.redrive(id).await,
     })
-    .await?;
+    .await
+    .map_err(|error| match error {
+        Error::RedriveRefused { .. } => anyhow::anyhow!("{error} (`--from STEP`, `--force`)"),
+        error => error.into(),
+    })?;
 
     // `missing` has all ids that were not redriven. If such a job is still dead, its unique key has blocked it.
     for &id in &changed.missing {

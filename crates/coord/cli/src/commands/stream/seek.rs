@@ -77,6 +77,10 @@ pub(super) async fn skip(store: &Store, args: &Skip, json: bool) -> anyhow::Resu
         let consumers = super::find(store, &args.stream).await?.consumers;
         unknown_name::find("consumer", &args.consumer, consumers, |one| &one.name)?;
         match stream.read_from_consumer(&args.consumer, 1).await?.first() {
+            Some(next) if next.offset - 1 > stream.get_offset(&args.consumer).await? => anyhow::bail!(
+                "nothing was skipped: the consumer is behind deleted events; to pass them, skip {}",
+                next.offset - 1
+            ),
             Some(next) => anyhow::bail!(
                 "nothing was skipped: the consumer's next event is {}",
                 next.offset

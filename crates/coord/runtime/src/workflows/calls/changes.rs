@@ -125,7 +125,7 @@ impl Attempt {
     }
 
     /// Returns the first saved step that the handler should have asked for by now, but has not.
-    fn missed_step(&self) -> Option<MissedStep> {
+    pub(crate) fn missed_step(&self) -> Option<MissedStep> {
         self.sequencer.catch_up(|state| state.missed_step())
     }
 
