@@ -323,7 +323,11 @@ async fn cs_27_the_commands_take_no_unhandled_event_from_a_consumer_unless_they_
         let (found, output) = run(&folder, None, &words(line));
         assert_eq!(found, code, "{line}: {output}");
     }
-    assert!(run(&folder, None, &words("stream skip s c 1")).1.ends_with("to pass them, skip 3\n"));
+    assert!(
+        run(&folder, None, &words("stream skip s c 1"))
+            .1
+            .ends_with("to pass them, skip 3\n")
+    );
     assert_eq!(stream.read_since(0, 9).await.unwrap().len(), 2);
 }
 

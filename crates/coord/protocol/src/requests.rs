@@ -226,11 +226,9 @@ impl Session<'_> {
             Request::Pause { queue } => self.set_paused(&queue, true).await?,
             Request::Resume { queue } => self.set_paused(&queue, false).await?,
             // A redrive makes dead jobs pending again.
-            Request::Redrive {
-                queue,
-                id,
-                force: true,
-            } => to_json(&self.queue(&queue)?.force_redrive(id, None).await?),
+            Request::Redrive { queue, id, force } if force => {
+                to_json(&self.queue(&queue)?.force_redrive(id, None).await?)
+            }
             Request::Redrive { queue, id, .. } => to_json(&self.queue(&queue)?.redrive(id).await?),
             Request::Outcome { queue, id } => to_json(&outcome(&self.queue(&queue)?, id).await?),
             Request::RedriveAll { queue } => {

@@ -350,7 +350,7 @@ impl ForwardedRun<'_> {
             RunMessage::Stuck { stack } => self.note_stack(&stack),
             RunMessage::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
             RunMessage::Workflow { strict_replay } => {
-                self.job.set_strict_replay(strict_replay != Some(false))
+                self.job.set_strict_replay(strict_replay != Some(false));
             }
             RunMessage::Locked { name } => {
                 let hold = LockHold::begin(self.job, &name);

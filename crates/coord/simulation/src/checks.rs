@@ -144,7 +144,7 @@ fn check_ending(entries: &[Entry]) -> Result<(), Breach> {
             Event::OptionsIgnored(_) => Breach::at(position, "CQ-27: a declared option is ignored", "")?,
             Event::OldScheduleWrong(true) => Breach::at(position, "CD-06: a dropped schedule stays", "")?,
             Event::OldScheduleWrong(false) => {
-                Breach::at(position, "CD-06: a declared schedule has ended", "")?
+                Breach::at(position, "CD-06: a declared schedule has ended", "")?;
             }
             Event::Exited(Some(error)) => Breach::at(position, "CQ-09: a worker has given up", error)?,
             _ => {}

@@ -210,7 +210,10 @@ fn events_are_published_read_followed_and_trimmed() {
     assert_eq!(next()["payload"], "honey");
     assert_eq!(running.stop(), Some(130));
 
-    assert_eq!(folder.ok(&["stream", "trim", "orders", "3", "--force"]), "deleted 3\n");
+    assert_eq!(
+        folder.ok(&["stream", "trim", "orders", "3", "--force"]),
+        "deleted 3\n"
+    );
     let streams = folder.json(&["stream", "list"]);
     assert_eq!(
         (&streams[0]["first"], &streams[0]["last"]),

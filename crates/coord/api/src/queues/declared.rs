@@ -36,6 +36,7 @@ impl Explicit {
         }
     }
 
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
     pub(crate) fn is_none(&self) -> bool {
         *self == Self::default()
     }
@@ -119,6 +120,7 @@ impl CheckedJob {
     }
 
     /// Takes the omitted options from those that are declared for the queue.
+    #[must_use]
     pub fn with_declared(&self, queue: &Name, declared: &JobOptions) -> Self {
         let options = self.given(queue).or(declared);
         Self {

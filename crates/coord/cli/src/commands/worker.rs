@@ -19,7 +19,6 @@ schedules, and replaces processes that die or hang.
 
 Example:
   esker worker --store app.db --processes 8 --exec ruby jobs.rb")]
-#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct Worker {
     /// Work only on this queue of the program; repeat it for more
     #[arg(long, value_name = "NAME")]

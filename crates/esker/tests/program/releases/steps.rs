@@ -1,6 +1,6 @@
 //! The queue settings and the sleeping jobs that `fixtures/coordination.rs` wrote.
 
-use esker_coord::{JoinOptions, Attempt, JobError, JobState, Joined, QueueOptions, Rate, Store};
+use esker_coord::{Attempt, JobError, JobState, JoinOptions, Joined, QueueOptions, Rate, Store};
 
 use super::{CENTURY, LONG_WAIT};
 
@@ -18,7 +18,9 @@ pub(super) async fn check(store: &Store) {
             }
             _ => {
                 job.spawn("parts", &parts, ["spawned again"]).await?;
-                let joined = job.join_with("parts", JoinOptions::new().allow_dead(true)).await?;
+                let joined = job
+                    .join_with("parts", JoinOptions::new().allow_dead(true))
+                    .await?;
                 assert_eq!(joined, Some(Joined::new(2, 1, 0)));
             }
         }

@@ -11,7 +11,7 @@
 //! same key. In all functions, `json` selects JSON output.
 
 use anyhow::Context as _;
-use esker_coord::{Error, DeadPage, Queue, Store};
+use esker_coord::{DeadPage, Error, Queue, Store};
 use serde_json::Value;
 
 use super::{ChangedJobs, JobAddress, ensure_queue_exists, report};
