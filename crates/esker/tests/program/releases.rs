@@ -3,6 +3,7 @@
 mod community;
 mod files;
 mod mirror;
+mod new_defaults;
 mod requests;
 mod steps;
 mod worker;
@@ -445,47 +446,4 @@ async fn relay_117_the_answers_in_a_store_of_084b191_join_their_rooms() {
         released.configure_as("084b191");
         community::check_audiences(&released).await;
     }
-}
-
-/// Damages a store of 0.1.4 with `change`, in which `esker.` begins the name of each table.
-async fn check_report(released: &Released, change: impl AsyncFnOnce(&str)) {
-    change(
-        "INSERT INTO esker.job_steps (job_id, name, created_at) SELECT min(id), '(changed)', 0 FROM esker.jobs;
-        INSERT INTO esker.job_steps (job_id, name, created_at) SELECT min(id), '(compensated)', 0 FROM esker.dead_jobs;
-        UPDATE esker.schedules SET next_at = CASE name WHEN 'digest for ada' THEN 5 ELSE 9000000000 END;
-        UPDATE esker.consumers SET saved_offset = 0 WHERE consumer = 'billing'",
-    )
-    .await;
-    let log = released.folder.run(&["migrate"]).stderr;
-    for part in [
-        "1 jobs whose code has changed",
-        "1 dead jobs have run steps",
-        "unless it allows dead ones: 10\n",
-        "must not fire: digest for ada\n",
-        "skip the gap: billing of orders\n",
-    ] {
-        assert!(log.contains(part), "{part}: {log}");
-    }
-    assert!(!released.folder.run(&["migrate"]).stderr.contains("jobs"));
-}
-
-#[tokio::test]
-async fn db_70_the_upgrade_reports_what_the_new_defaults_stop_or_wake_on_sqlite() {
-    let released = Released::on_sqlite("eceda847");
-    let change = async |sql: &str| {
-        let connection = esker_coord::sqlite::rusqlite::Connection::open(&released.url).unwrap();
-        connection
-            .execute_batch(&sql.replace("esker.", "esker_"))
-            .unwrap();
-    };
-    check_report(&released, change).await;
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn db_70_the_upgrade_reports_what_the_new_defaults_stop_or_wake_on_postgres() {
-    let database = database_of("eceda847").await;
-    let client = database.client().await;
-    let released = Released::with(database.url(), Folder::new(), Some(database));
-    check_report(&released, async |sql| client.batch_execute(sql).await.unwrap()).await;
 }
