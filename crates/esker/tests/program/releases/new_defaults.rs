@@ -29,7 +29,7 @@ async fn check(released: &Released) {
     ] {
         assert!(log.contains(part), "{part}: {log}");
     }
-    assert!(!released.folder.run(&["migrate"]).stderr.contains("jobs"));
+    assert!(!released.folder.run(&["migrate"]).stderr.contains("force"));
 
     let store = esker_coord::open_existing(&released.url).await.unwrap();
     let queue = |name| store.queue(name, QueueOptions::default()).unwrap();
