@@ -54,11 +54,11 @@ pub use payload::Payload;
 #[cfg(feature = "opentelemetry")]
 pub use queues::telemetry;
 pub use queues::{
-    absence::{Absence, REMEMBERED_IDS},
+    absence::{AbsenceReason, REMEMBERED_IDS},
     backoff::backoff,
     checked_job::{CheckedJob, JobExtras},
     claim_end::{ClaimEnd, Crash},
-    declared::Explicit,
+    declared::ExplicitOptions,
     engine::QueueEngine,
     exchange::{
         Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob, is_spared,

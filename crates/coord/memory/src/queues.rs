@@ -61,7 +61,7 @@ pub(crate) struct Jobs {
     /// The deadlines of the claims whose jobs were cancelled, by job id and `Row::token`. They let `was_cancelled` tell
     /// a worker why its claim has ended.
     cancelled_claims: BTreeMap<(i64, i64), i64>,
-    removals: ended::Removals,
+    removals: ended::RemovalNotes,
     /// The settings of each queue, with the state of its rate limit and its count of claims.
     pub(crate) gates: BTreeMap<Name, Gate>,
     /// The apps that have declared each queue's settings.

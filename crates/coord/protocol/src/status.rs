@@ -63,19 +63,19 @@ pub(super) async fn status(
     }))
 }
 
-/// How a job has ended.
+/// The reply for a job that is done or dead.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Outcome {
+pub(super) enum OutcomeReply {
     Done(Option<Json>),
     Dead(String),
 }
 
 /// Returns `None` while the job lives. Fails if it was cancelled, or if its result is unknown.
-pub(super) async fn outcome(queue: &Queue, id: i64) -> anyhow::Result<Option<Outcome>> {
+pub(super) async fn outcome(queue: &Queue, id: i64) -> anyhow::Result<Option<OutcomeReply>> {
     Ok(match stored_outcome(queue, id).await? {
-        Some(StoredOutcome::Done(result)) => Some(Outcome::Done(result.as_ref().and_then(json_of))),
-        Some(StoredOutcome::Dead(error)) => Some(Outcome::Dead(error)),
+        Some(StoredOutcome::Done(result)) => Some(OutcomeReply::Done(result.as_ref().and_then(json_of))),
+        Some(StoredOutcome::Dead(error)) => Some(OutcomeReply::Dead(error)),
         Some(StoredOutcome::Cancelled) => anyhow::bail!("job {id} was cancelled, or replaced by another"),
         None => None,
     })

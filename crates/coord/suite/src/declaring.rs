@@ -154,9 +154,9 @@ pub async fn work_32_an_operators_limit_lasts_until_the_code_declares_another(wo
 }
 
 #[derive(Serialize, Deserialize)]
-struct Payout;
+struct PayoutTask;
 
-impl Task for Payout {
+impl Task for PayoutTask {
     const QUEUE: &'static str = "payouts";
 
     fn options() -> QueueOptions {
@@ -169,13 +169,13 @@ impl Task for Payout {
 
 pub async fn cd_07_a_worker_without_schedules_fires_those_of_the_store(world: World) {
     let has_run = CancellationToken::new();
-    let worker = Worker::with_state(world.store(), has_run.clone()).task(async |Payout, job| {
+    let worker = Worker::with_state(world.store(), has_run.clone()).task(async |PayoutTask, job| {
         job.state().cancel();
         Ok(())
     });
     world
-        .queue(Payout::QUEUE)
-        .schedule("daily", "@daily", Payout.job().unwrap())
+        .queue(PayoutTask::QUEUE)
+        .schedule("daily", "@daily", PayoutTask.job().unwrap())
         .await
         .unwrap();
     world.advance(86_400).await;
@@ -197,14 +197,14 @@ pub async fn cd_09_a_task_cannot_take_the_schedule_of_another(world: World) {
 }
 
 pub async fn cq_27_a_tasks_options_hold_whoever_enqueues(world: World) {
-    let worker = Worker::new(world.store()).task(async |Payout, _| Ok(()));
+    let worker = Worker::new(world.store()).task(async |PayoutTask, _| Ok(()));
     worker.run_ready().await.unwrap();
 
-    let jobs = world.queue(Payout::QUEUE);
+    let jobs = world.queue(PayoutTask::QUEUE);
     jobs.enqueue("directly").await.unwrap();
     let mut transaction = world.store().begin().await.unwrap();
     transaction
-        .enqueue(Payout::QUEUE, "in a transaction")
+        .enqueue(PayoutTask::QUEUE, "in a transaction")
         .await
         .unwrap();
     transaction.commit().await.unwrap();

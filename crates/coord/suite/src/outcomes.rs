@@ -11,19 +11,19 @@ use crate::{
 
 /// Returns a text of this length, nothing for 0, and fails for 1.
 #[derive(Serialize, Deserialize)]
-struct Render(usize);
+struct RenderTask(usize);
 
-impl Task for Render {
+impl Task for RenderTask {
     const QUEUE: &'static str = "q";
 }
 
 async fn render(world: &World, length: usize) -> i64 {
     let id = world
         .queue("q")
-        .enqueue(Render(length).job().unwrap())
+        .enqueue(RenderTask(length).job().unwrap())
         .await
         .unwrap();
-    let worker = Worker::new(world.store()).task(async |Render(length), _| match length {
+    let worker = Worker::new(world.store()).task(async |RenderTask(length), _| match length {
         1 => Err(JobError::fail("too short")),
         _ => Ok((length > 0).then(|| "x".repeat(length))),
     });
@@ -38,7 +38,8 @@ async fn is_stored(world: &World, id: i64) -> bool {
 
 pub async fn cj_63_a_result_is_kept_for_a_day_and_a_job_without_one_not_at_all(world: World) {
     let jobs = world.queue("q");
-    let (plain, with_result) = (render(&world, 0).await, render(&world, 2).await);
+    let plain = render(&world, 0).await;
+    let with_result = render(&world, 2).await;
     assert!(!is_stored(&world, plain).await);
     assert_eq!(jobs.outcome(plain).await.unwrap(), JobOutcome::Done(None));
 

@@ -111,9 +111,9 @@ pub async fn cj_20_a_job_that_is_stopped_between_steps_has_begun(world: World) {
 /// A negative one cannot be read back.
 #[derive(Serialize, Deserialize)]
 #[serde(try_from = "f64")]
-struct Ratio(f64);
+struct NonNegativeRatio(f64);
 
-impl TryFrom<f64> for Ratio {
+impl TryFrom<f64> for NonNegativeRatio {
     type Error = &'static str;
 
     fn try_from(ratio: f64) -> Result<Self, Self::Error> {
@@ -127,7 +127,10 @@ pub async fn cp_10_a_signal_corrects_the_value_that_a_job_has_died_of(world: Wor
     let handler = async |job: &Attempt| {
         assert_eq!(job.wait::<bool>("approval", secs(100)).await?, Some(true));
         assert_eq!(
-            job.step("ratio", async || Ok(Ratio(-1.0))).await?.0.to_string(),
+            job.step("ratio", async || Ok(NonNegativeRatio(-1.0)))
+                .await?
+                .0
+                .to_string(),
             "0.5"
         );
         job.sleep("rest", secs(10)).await

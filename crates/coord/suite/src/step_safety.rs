@@ -11,10 +11,10 @@ use crate::{
 
 /// The names of the steps whose work has run.
 #[derive(Default)]
-struct Ledger(Mutex<Vec<&'static str>>);
+struct StepLog(Mutex<Vec<&'static str>>);
 
-impl Ledger {
-    /// A step that fails for good unless it `succeeds`.
+impl StepLog {
+    /// Runs a step, which fails permanently if `succeeds` is false.
     async fn step(&self, job: &Attempt, name: &'static str, succeeds: bool) -> Result<(), JobError> {
         let work = async || {
             self.0.lock().unwrap().push(name);
@@ -35,14 +35,15 @@ async fn error_of(jobs: &Queue, id: i64) -> String {
 }
 
 pub async fn cp_18_a_renamed_step_does_not_pay_again_unless_strict_replay_is_off(world: World) {
-    let (jobs, ledger) = (world.queue("q"), Ledger::default());
+    let jobs = world.queue("q");
+    let log = StepLog::default();
     let id = jobs.enqueue("x").await.unwrap();
     let run = async |name, is_lenient: bool| {
         let handler = async |job: &Attempt| {
             if is_lenient {
                 job.set_strict_replay(false);
             }
-            ledger.step(job, name, true).await?;
+            log.step(job, name, true).await?;
             job.sleep("rest", secs(5)).await
         };
         jobs.work_ready(handler).await.unwrap();
@@ -52,20 +53,21 @@ pub async fn cp_18_a_renamed_step_does_not_pay_again_unless_strict_replay_is_off
     run("charge", false).await;
     run("pay", false).await;
     assert!(error_of(&jobs, id).await.contains("the workflow has changed"));
-    assert_eq!(ledger.entries(), ["charge"]);
+    assert_eq!(log.entries(), ["charge"]);
 
     jobs.redrive(id).await.unwrap();
     run("pay", true).await;
-    assert_eq!(ledger.entries(), ["charge", "pay"]);
+    assert_eq!(log.entries(), ["charge", "pay"]);
 }
 
 pub async fn work_13_a_plain_handler_that_catches_a_steps_error_takes_the_same_branch_again(world: World) {
-    let (jobs, ledger) = (world.queue("q"), Ledger::default());
+    let jobs = world.queue("q");
+    let log = StepLog::default();
     jobs.enqueue("x").await.unwrap();
     for card_works in [false, true] {
         let handler = async |job: &Attempt| {
-            if ledger.step(job, "card", card_works).await.is_err() {
-                ledger.step(job, "wallet", true).await?;
+            if log.step(job, "card", card_works).await.is_err() {
+                log.step(job, "wallet", true).await?;
             }
             job.sleep("rest", secs(5)).await
         };
@@ -75,18 +77,20 @@ pub async fn work_13_a_plain_handler_that_catches_a_steps_error_takes_the_same_b
         );
         world.advance(5).await;
     }
-    assert_eq!(ledger.entries(), ["card", "wallet"]);
+    assert_eq!(log.entries(), ["card", "wallet"]);
 }
 
 pub async fn cp_05_a_join_fails_if_a_child_is_dead_unless_that_is_allowed(world: World) {
-    let (jobs, copies, ledger) = (world.queue("q"), world.queue("copies"), Ledger::default());
+    let jobs = world.queue("q");
+    let copies = world.queue("copies");
+    let log = StepLog::default();
     let careful = jobs.enqueue("careful").await.unwrap();
     jobs.enqueue("counting").await.unwrap();
     let handler = async |job: &Attempt| {
         job.spawn("copy", &copies, ["x"]).await?;
         if job.id == careful {
             job.join("copy").await?;
-            return ledger.step(job, "delete", true).await;
+            return log.step(job, "delete", true).await;
         }
         let joined = job.join_with("copy", JoinOptions::new().allow_dead(true)).await?;
         assert_eq!(joined.unwrap().dead, 1);
@@ -103,18 +107,19 @@ pub async fn cp_05_a_join_fails_if_a_child_is_dead_unless_that_is_allowed(world:
             .await
             .contains("1 of 1 children are dead")
     );
-    assert!(ledger.entries().is_empty());
+    assert!(log.entries().is_empty());
 
     // The error names this repair.
     copies.redrive_all().await.unwrap();
     copies.work_ready(async |_| Ok(())).await.unwrap();
     jobs.redrive(careful).await.unwrap();
     jobs.work_ready(handler).await.unwrap();
-    assert_eq!(ledger.entries(), ["delete"]);
+    assert_eq!(log.entries(), ["delete"]);
 }
 
 pub async fn cp_12_cancelling_a_parent_cancels_its_children_unless_they_are_kept(world: World) {
-    let (jobs, children) = (world.queue("q"), world.queue("children"));
+    let jobs = world.queue("q");
+    let children = world.queue("children");
     let parents = jobs.enqueue_batch(["a", "b"]).await.unwrap();
     let handler = async |job: &Attempt| {
         job.spawn("parts", &children, [job.payload.clone()]).await?;
@@ -135,14 +140,15 @@ pub async fn cp_12_cancelling_a_parent_cancels_its_children_unless_they_are_kept
 
 pub async fn cp_23_a_refunded_order_stays_dead_unless_it_is_forced_or_starts_over(world: World) {
     for (queue, from) in [("forced", None), ("started over", Some("charge"))] {
-        let (jobs, ledger) = (world.queue(queue), Ledger::default());
+        let jobs = world.queue(queue);
+        let log = StepLog::default();
         let id = jobs.enqueue("x").await.unwrap();
         let run = async |is_in_stock| {
             let handler = async |job: &Attempt| {
-                ledger.step(job, "charge", true).await?;
-                let shipped = ledger.step(job, "ship", is_in_stock).await;
+                log.step(job, "charge", true).await?;
+                let shipped = log.step(job, "ship", is_in_stock).await;
                 if shipped.is_err() {
-                    ledger.step(job, "refund", true).await?;
+                    log.step(job, "refund", true).await?;
                 }
                 shipped
             };
@@ -167,23 +173,24 @@ pub async fn cp_23_a_refunded_order_stays_dead_unless_it_is_forced_or_starts_ove
         };
         assert!(is_redriven.unwrap());
         assert_eq!(run(true).await, 1);
-        assert_eq!(ledger.entries()[3..], *again);
+        assert_eq!(log.entries()[3..], *again);
     }
 }
 
 pub async fn cp_24_a_job_does_not_lose_its_lock_between_two_steps_unnoticed(world: World) {
-    let (jobs, ledger) = (world.queue("q"), Ledger::default());
+    let jobs = world.queue("q");
+    let log = StepLog::default();
     let ids = jobs.enqueue_batch(["sleeps", "fails"]).await.unwrap();
     let handler = async |job: &Attempt| {
         let lock = world.store().hold_lock(&job.id.to_string(), secs(60)).await?;
-        ledger.step(job, "read", true).await?;
+        log.step(job, "read", true).await?;
         if job.id == ids[0] {
             job.sleep("rest", secs(5)).await?;
         } else if job.attempts == 1 {
             lock.release().await.unwrap();
             return Err(JobError::retry("between the steps"));
         }
-        ledger.step(job, "write", true).await
+        log.step(job, "write", true).await
     };
 
     for _ in 0..2 {
@@ -200,18 +207,18 @@ pub async fn cp_24_a_job_does_not_lose_its_lock_between_two_steps_unnoticed(worl
             .await
             .contains("redrive the job from \"read\"")
     );
-    assert_eq!(ledger.entries(), ["read", "read"]);
+    assert_eq!(log.entries(), ["read", "read"]);
 }
 
 pub async fn cp_15_a_death_by_changed_code_does_not_revive_a_step_whose_error_was_handled(world: World) {
-    let (jobs, ledger) = (world.queue("q"), Ledger::default());
+    let jobs = world.queue("q");
+    let log = StepLog::default();
     let id = jobs.enqueue("x").await.unwrap();
     let run = async |other| {
         let handler = async |job: &Attempt| {
-            let (card, _) =
-                tokio::join!(biased; ledger.step(job, "card", false), ledger.step(job, other, true));
+            let (card, _) = tokio::join!(biased; log.step(job, "card", false), log.step(job, other, true));
             if card.is_err() {
-                ledger.step(job, "wallet", true).await?;
+                log.step(job, "wallet", true).await?;
             }
             job.sleep("rest", secs(5)).await
         };
@@ -224,5 +231,5 @@ pub async fn cp_15_a_death_by_changed_code_does_not_revive_a_step_whose_error_wa
     run("renamed").await;
     assert!(jobs.redrive(id).await.unwrap());
     assert_eq!(run("book").await, 1);
-    assert_eq!(ledger.entries().len(), 3, "{:?}", ledger.entries());
+    assert_eq!(log.entries().len(), 3, "{:?}", log.entries());
 }

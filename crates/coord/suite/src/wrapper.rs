@@ -3,9 +3,9 @@
 use std::{any::Any, ops::RangeInclusive, time::Duration};
 
 use esker_coord_runtime::{
-    Absence, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel, CheckedJob,
-    CheckedSchedule, Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus, Controls,
-    Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange,
+    AbsenceReason, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel,
+    CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
+    Controls, Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange,
     ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job, JobCount,
     JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName, LockAttempt, LockEngine,
     LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine, QueuePoll, QueueSettings,
@@ -101,7 +101,7 @@ calls! {
         set_attempts(queue: Name, claim: Claim, attempts: i64) -> Reply<'_, ()>;
         add_options(queue: Name, claim: Claim, options: JobExtras) -> Reply<'_, ()>;
         was_cancelled(claim: Claim) -> Reply<'_, bool>;
-        absence(id: i64) -> Reply<'_, Absence>;
+        absence(id: i64) -> Reply<'_, AbsenceReason>;
         blocked_keys() -> Reply<'_, Vec<BlockedKeys>>;
         report_result(queue: Name, claim: Claim, result: String) -> Reply<'_, ()>;
         cut_leases(queue: Name) -> Reply<'_, ()>;

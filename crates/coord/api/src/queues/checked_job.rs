@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{declared::Explicit, idempotency::DEFAULT_TTL_S};
+use super::{declared::ExplicitOptions, idempotency::DEFAULT_TTL_S};
 use crate::{JobKeys, NewJob, Payload, QueueOptions, Result, Start};
 
 /// A new job as an engine stores it: validated, and combined with its queue's options.
@@ -28,7 +28,7 @@ pub struct CheckedJob {
     /// The options that have no column of their own.
     pub extras: JobExtras,
     /// The options that override a declared one even with their default value.
-    pub explicit: Explicit,
+    pub explicit: ExplicitOptions,
 }
 
 impl CheckedJob {

@@ -13,7 +13,7 @@ use crate::{CheckedJob, JobExtras, JobOptions, Name, OUTBOX_PREFIX, QueueOptions
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "one for each option with a default")]
-pub struct Explicit {
+pub struct ExplicitOptions {
     priority: bool,
     max_attempts: bool,
     visibility_timeout_s: bool,
@@ -23,7 +23,7 @@ pub struct Explicit {
     idempotency_ttl_s: bool,
 }
 
-impl Explicit {
+impl ExplicitOptions {
     pub(super) fn of(options: &JobOptions) -> Self {
         Self {
             priority: options.priority.is_some(),

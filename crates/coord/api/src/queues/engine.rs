@@ -1,8 +1,8 @@
 //! The calls of an engine for queues and their claims.
 
 use crate::{
-    Absence, BlockedKeys, BoxFuture, CheckedJob, Claim, Controls, DeadPage, Job, JobPage, LocalName, Name,
-    NextTime, QueueSettings, Result, StreamEvent,
+    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, Controls, DeadPage, Job, JobPage, LocalName,
+    Name, NextTime, QueueSettings, Result, StreamEvent,
     queues::{
         checked_job::JobExtras,
         claim_end::{ClaimEnd, Crash},
@@ -126,7 +126,7 @@ pub trait QueueEngine: Send + Sync {
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>>;
 
     /// Returns why a job is not stored (CJ-63).
-    fn absence(&self, id: i64) -> BoxFuture<'_, Result<Absence>>;
+    fn absence(&self, id: i64) -> BoxFuture<'_, Result<AbsenceReason>>;
 
     /// Returns the queues in which dead jobs hold serial keys, ordered by name (CJ-64).
     fn blocked_keys(&self) -> BoxFuture<'_, Result<Vec<BlockedKeys>>>;

@@ -6,7 +6,9 @@
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use serde_json::Number;
 
-use super::{checked_job::JobExtras, declared::Explicit, idempotency::DEFAULT_TTL_S, options::positive};
+use super::{
+    checked_job::JobExtras, declared::ExplicitOptions, idempotency::DEFAULT_TTL_S, options::positive,
+};
 use crate::{CheckedJob, Error, JobKeys, Name, NewJob, Payload, QueueOptions, Repeat, Result, Start};
 
 /// The options of one job, with the names of the SQL interface (CJ-04). [`NewJob`] documents them.
@@ -114,7 +116,7 @@ impl JobOptions {
     }
 
     pub(super) fn resolve(self, payload: Payload, queue: QueueOptions) -> CheckedJob {
-        let explicit = Explicit::of(&self);
+        let explicit = ExplicitOptions::of(&self);
         let start = match (self.delay, self.run_at) {
             (Some(delay), _) => Start::After(delay),
             (None, Some(time)) => Start::At(time),

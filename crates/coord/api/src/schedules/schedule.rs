@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Budget, CatchUp, CheckedJob, Error, Explicit, Name, NewJob, QueueOptions, Result, Spec,
+    Budget, CatchUp, CheckedJob, Error, ExplicitOptions, Name, NewJob, QueueOptions, Result, Spec,
     queues::checked_job::JobExtras,
 };
 
@@ -51,8 +51,8 @@ pub struct ScheduleOptions {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub app_queues: BTreeSet<String>,
     /// The job's [`explicit`](CheckedJob::explicit) options.
-    #[serde(skip_serializing_if = "Explicit::is_none")]
-    pub explicit: Explicit,
+    #[serde(skip_serializing_if = "ExplicitOptions::is_none")]
+    pub explicit: ExplicitOptions,
 }
 
 #[derive(Default, Serialize, Deserialize)]

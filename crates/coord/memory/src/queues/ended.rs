@@ -2,15 +2,15 @@
 
 use std::{collections::BTreeMap, ops::RangeBounds};
 
-use esker_coord_api::{Absence, BlockedKeys, JobState, Name, REMEMBERED_IDS};
+use esker_coord_api::{AbsenceReason, BlockedKeys, JobState, Name, REMEMBERED_IDS};
 
 use super::{Jobs, Row};
 
 /// The notes about removed jobs: whether each was cancelled.
 #[derive(Clone, Default)]
-pub(super) struct Removals(BTreeMap<i64, bool>);
+pub(super) struct RemovalNotes(BTreeMap<i64, bool>);
 
-impl Removals {
+impl RemovalNotes {
     pub(super) fn note_cancelled(&mut self, id: i64) {
         self.note(id, true);
     }
@@ -41,10 +41,10 @@ impl Row {
 }
 
 impl Jobs {
-    pub(crate) fn absence(&self, id: i64) -> Absence {
+    pub(crate) fn absence(&self, id: i64) -> AbsenceReason {
         let is_stored = self.rows.contains_key(&id) || self.done.contains_key(&id);
         let note = self.removals.0.get(&id);
-        Absence::of(id, self.last_id, note == Some(&true), is_stored || note.is_some())
+        AbsenceReason::of(id, self.last_id, note == Some(&true), is_stored || note.is_some())
     }
 
     pub(crate) fn blocked_keys(&self) -> Vec<BlockedKeys> {

@@ -1,7 +1,7 @@
 //! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    Absence, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
+    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
     Exchange, ExchangeReply, Job, JobChange, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime,
     QueueEngine, QueuePoll, QueueSettings, Result, SettingsEdit, StepReset, StreamEvent, channels,
 };
@@ -222,7 +222,7 @@ impl QueueEngine for MemoryEngine {
         self.view(|state, _| state.jobs.was_cancelled(&claim))
     }
 
-    fn absence(&self, id: i64) -> BoxFuture<'_, Result<Absence>> {
+    fn absence(&self, id: i64) -> BoxFuture<'_, Result<AbsenceReason>> {
         self.view(move |state, _| state.jobs.absence(id))
     }
 

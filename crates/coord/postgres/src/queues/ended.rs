@@ -1,6 +1,6 @@
 //! Reads what `ended.sql` keeps of jobs that have ended.
 
-use esker_coord_api::{Absence, BlockedKeys};
+use esker_coord_api::{AbsenceReason, BlockedKeys};
 use esker_db_postgres::Database;
 use tokio_postgres::{Row, types::Type};
 
@@ -11,10 +11,10 @@ const ABSENCE: &str = "SELECT {schema}.last_job_id(), \
 const BLOCKED_KEYS: &str = "SELECT DISTINCT ON (queue) queue, count(*) OVER (PARTITION BY queue), id, serial_key \
     FROM {schema}.dead_jobs WHERE holds_key ORDER BY queue, id";
 
-pub(crate) async fn absence(database: &Database, id: i64) -> Result<Absence, Error> {
+pub(crate) async fn absence(database: &Database, id: i64) -> Result<AbsenceReason, Error> {
     let rows = database.read(ABSENCE, &[(&id, Type::INT8)]).await?;
-    let absence = |row: &Row| Absence::of(id, row.get(0), row.get(1), row.get(2));
-    Ok(rows.first().map_or(Absence::Unknown, absence))
+    let absence = |row: &Row| AbsenceReason::of(id, row.get(0), row.get(1), row.get(2));
+    Ok(rows.first().map_or(AbsenceReason::Unknown, absence))
 }
 
 pub(crate) async fn blocked_keys(database: &Database) -> Result<Vec<BlockedKeys>, Error> {

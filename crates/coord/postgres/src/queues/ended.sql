@@ -1,5 +1,5 @@
 -- What remains of jobs that have ended: the serial keys of dead ones (CJ-64), and the notes about removed ones (CJ-63).
--- `Absence` in Rust explains the notes. Removals only insert them, so that none waits for another.
+-- `AbsenceReason` in Rust explains the notes. Removals only insert them, so that none waits for another.
 
 CREATE OR REPLACE FUNCTION {schema}.note_cancelled(job bigint) RETURNS void LANGUAGE plpgsql
 AS $$ BEGIN INSERT INTO {schema}.removed_jobs VALUES ('cancelled', job) ON CONFLICT DO NOTHING; END $$;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use esker_coord_api::{
-    Absence, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
+    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
     Exchange, ExchangeReply, Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine,
     QueuePoll, QueueSettings, Result, SettingsEdit, StreamEvent,
 };
@@ -163,7 +163,7 @@ impl QueueEngine for PostgresEngine {
         self.run(move |database| async move { queues::was_cancelled(&database, &claim).await })
     }
 
-    fn absence(&self, id: i64) -> BoxFuture<'_, Result<Absence>> {
+    fn absence(&self, id: i64) -> BoxFuture<'_, Result<AbsenceReason>> {
         self.run(move |database| async move { queues::ended::absence(&database, id).await })
     }
 

@@ -137,7 +137,7 @@ pub async fn override_warnings(queue: &Queue) -> Result<Vec<String>> {
     Ok(warnings.collect())
 }
 
-/// What one worker has declared.
+/// The declarations that a worker stored at its start.
 pub struct Declarations {
     schedules: DeclaredSchedules,
     /// The app's stored settings that its code lacks.

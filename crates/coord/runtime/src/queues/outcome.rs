@@ -6,7 +6,7 @@ use esker_db_api::sleep;
 use serde_json::Value;
 
 use crate::{
-    Absence, ChangedTo, Error, ErrorRecord, FailedAttempt, JobList, Payload, Phase, Queue, RESULT_STEP,
+    AbsenceReason, ChangedTo, Error, ErrorRecord, FailedAttempt, JobList, Payload, Phase, Queue, RESULT_STEP,
     Result, ResultWait, channels,
     wakes::wait::{Woken, WorkWaiter},
     workflows::reading::read_all,
@@ -65,9 +65,9 @@ pub async fn stored_outcome(queue: &Queue, id: i64) -> Result<Option<StoredOutco
     }
 
     match queue.engine.absence(id).await? {
-        Absence::Done => Ok(Some(StoredOutcome::Done(None))),
-        Absence::Cancelled => Ok(Some(StoredOutcome::Cancelled)),
-        Absence::Unknown => {
+        AbsenceReason::Done => Ok(Some(StoredOutcome::Done(None))),
+        AbsenceReason::Cancelled => Ok(Some(StoredOutcome::Cancelled)),
+        AbsenceReason::Unknown => {
             let name = queue.name();
             let reason =
                 format!("it is not committed, is not in the queue {name:?}, or has ended too long ago");

@@ -25,7 +25,7 @@ use crate::{
 /// The most queues that a schedule names in `app_queues`.
 const MAX_APP_QUEUES: usize = 32;
 
-/// The time between two looks at the registry while an older worker declares a dropped schedule.
+/// How often to check the registry while another worker still declares a dropped schedule.
 const DROPPED_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time after which a worker looks for the store's first schedule without a wake.

@@ -3,9 +3,9 @@
 use std::{any::Any, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_runtime::{
-    Absence, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel, CheckedJob,
-    CheckedSchedule, Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus, Controls,
-    Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange,
+    AbsenceReason, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel,
+    CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
+    Controls, Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange,
     ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job, JobCount,
     JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName, LockAttempt, LockEngine,
     LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine, QueuePoll, QueueSettings,
@@ -124,7 +124,7 @@ impl QueueEngine for FaultyEngine {
         set_attempts(queue: Name, claim: Claim, attempts: i64) -> ();
         add_options(queue: Name, claim: Claim, options: JobExtras) -> ();
         was_cancelled(claim: Claim) -> bool;
-        absence(id: i64) -> Absence;
+        absence(id: i64) -> AbsenceReason;
         blocked_keys() -> Vec<BlockedKeys>;
         report_result(queue: Name, claim: Claim, result: String) -> ();
         cut_leases(queue: Name) -> ();

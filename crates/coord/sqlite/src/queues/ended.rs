@@ -1,6 +1,6 @@
 //! What remains of jobs that have ended: the serial keys of dead ones (CJ-64), and the notes about removed ones (CJ-63).
 
-use esker_coord_api::{Absence, BlockedKeys};
+use esker_coord_api::{AbsenceReason, BlockedKeys};
 use rusqlite::Connection;
 
 use crate::Error;
@@ -12,10 +12,10 @@ const ABSENCE: &str = "SELECT last_id, EXISTS (SELECT 1 FROM esker_removed_jobs 
 const BLOCKED_KEYS: &str = "SELECT name, count(*), min(d.id), serial_key FROM esker_dead_jobs d INDEXED BY esker_dead_jobs_holding \
      CROSS JOIN esker_queues q ON q.id = queue_id WHERE holds_key GROUP BY name ORDER BY name";
 
-pub(crate) fn absence(conn: &Connection, id: i64) -> Result<Absence, Error> {
+pub(crate) fn absence(conn: &Connection, id: i64) -> Result<AbsenceReason, Error> {
     let mut select = conn.prepare_cached(ABSENCE)?;
     Ok(select.query_one([id], |row| {
-        Ok(Absence::of(id, row.get(0)?, row.get(1)?, row.get(2)?))
+        Ok(AbsenceReason::of(id, row.get(0)?, row.get(1)?, row.get(2)?))
     })?)
 }
 

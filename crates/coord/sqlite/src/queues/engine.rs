@@ -1,7 +1,7 @@
 //! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    Absence, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
+    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
     Exchange, ExchangeReply, Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine,
     QueuePoll, QueueSettings, Result, SettingsEdit, StreamEvent, channels,
 };
@@ -148,7 +148,7 @@ impl QueueEngine for SqliteEngine {
         self.read_at(move |snapshot, _| queues::was_cancelled(snapshot.connection(), &claim))
     }
 
-    fn absence(&self, id: i64) -> BoxFuture<'_, Result<Absence>> {
+    fn absence(&self, id: i64) -> BoxFuture<'_, Result<AbsenceReason>> {
         self.read_at(move |snapshot, _| queues::ended::absence(snapshot.connection(), id))
     }
 

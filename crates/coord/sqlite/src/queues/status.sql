@@ -24,7 +24,7 @@ BEGIN
             AND NOT EXISTS (SELECT 1 FROM esker_job_progress WHERE id = job_id);
 END;
 
--- `Absence` in Rust explains the notes about removed jobs (CJ-63).
+-- `AbsenceReason` in Rust explains the notes about removed jobs (CJ-63).
 CREATE TRIGGER esker_removed_jobs_insert AFTER INSERT ON esker_removed_jobs
 BEGIN
     DELETE FROM esker_removed_jobs WHERE job_id < NEW.job_id - 1000000;

@@ -3,7 +3,7 @@
 use std::{fmt, ops::RangeInclusive};
 
 use esker_coord_runtime::{
-    CheckedJob, CheckedSchedule, Explicit, JobExtras, JobKeys, Name, NewEvent, Payload, QueueOptions,
+    CheckedJob, CheckedSchedule, ExplicitOptions, JobExtras, JobKeys, Name, NewEvent, Payload, QueueOptions,
     ScheduleOptions, Start,
 };
 use esker_testing::histories;
@@ -349,7 +349,7 @@ impl NewJobStep {
             keys: self.keys.clone(),
             trace_context: self.trace_context.map(str::to_owned),
             extras: JobExtras::default(),
-            explicit: Explicit::default(),
+            explicit: ExplicitOptions::default(),
         }
     }
 }

@@ -68,7 +68,7 @@ INSERT INTO {schema}.job_steps (job_id, name, created_at, value, begin_order)
                 AND later.value NOT LIKE '{"(failed)"%'))
     ON CONFLICT DO NOTHING;
 
--- The idempotency key of a Django job begins with its task's path. The old key stays for processes that still use it.
+-- The idempotency key of a Django job begins with its task's path.
 INSERT INTO {schema}.idempotency_keys
     SELECT k.queue, convert_from(substr(payload, 10, position('","args":' IN payload) - 10), 'UTF8') || ' ' || idempotency_key,
         job_id, ttl_s, has_ended, due_at

@@ -49,7 +49,7 @@ INSERT OR IGNORE INTO esker_job_steps (job_id, name, created_at, value, begin_or
             OR later.answer_order IS NOT NULL AND later.deadline IS NULL AND later.signal_order IS NULL
                 AND CAST(later.value AS TEXT) NOT GLOB '{"(failed)"*'));
 
--- The idempotency key of a Django job begins with its task's path. The old key stays for processes that still use it.
+-- The idempotency key of a Django job begins with its task's path.
 INSERT OR IGNORE INTO esker_idempotency_keys
     SELECT queue_id, substr(text, 10, instr(text, '","args":') - 10) || ' ' || idempotency_key, job_id, ttl_s, has_ended, due_at
     FROM (SELECT k.*, CAST(coalesce(j.payload, p.payload, dead.payload, done.payload) AS TEXT) AS text
