@@ -17,7 +17,7 @@ use futures_util::{FutureExt as _, future::join};
 
 pub(crate) use self::{
     chores::{Chore, Ending, Tick},
-    orders::{APPROVAL, Flow, Lenient, Order, Strict},
+    orders::{APPROVAL, Flow, Lenient, Order, PARCELS, Strict},
 };
 use crate::{
     clock::Pace,

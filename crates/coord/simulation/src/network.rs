@@ -26,6 +26,9 @@ use crate::{
 /// The interval at which workers poll if wakes are lost, in the scenario's milliseconds.
 const SAFETY_INTERVAL_MS: u64 = 20_000;
 
+/// The most that a slow call is delayed.
+pub(crate) const SLOWEST_CALL_MS: u64 = 40_000;
+
 /// The rates of one history's faults. Each history leaves some faults out, so that they do not mask the others.
 #[derive(Debug)]
 pub(crate) struct FaultRates {
@@ -186,7 +189,7 @@ impl Faults for Connection {
                 }
             }
             None if network.happens(network.rates.slow) => {
-                let delay = network.draw_delay(40_000);
+                let delay = network.draw_delay(SLOWEST_CALL_MS);
                 if random(Rng::bool) {
                     plan.request_delay += delay;
                 } else {

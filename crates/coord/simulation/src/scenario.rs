@@ -16,7 +16,7 @@ use esker_db_api::{Instant, since_epoch};
 use fastrand::Rng;
 
 use crate::{
-    app::{APPROVAL, App, Chore, Ending, Flow, Lenient, Order, Release, Strict, Tick, Work},
+    app::{APPROVAL, App, Chore, Ending, Flow, Lenient, Order, PARCELS, Release, Strict, Tick, Work},
     clock::Pace,
     cluster::Cluster,
     history::{CLIENT, Event, History, ProcessId},
@@ -186,8 +186,15 @@ impl Scenario<'_> {
             }
             Action::Cancel(queue, job) => {
                 let queue = self.queue(queue);
-                self.history.record(CLIENT, Event::Cancelled(job));
-                self.cluster.call(async move { queue.cancel(job).await.unwrap() });
+                let history = self.history.clone();
+                self.cluster.call(async move {
+                    let children = queue.children(job, PARCELS).await.unwrap();
+                    let live = children.iter().filter(|child| child.ended.is_none());
+                    for cancelled in live.map(|child| child.id).chain([job]) {
+                        history.record(CLIENT, Event::Cancelled(cancelled));
+                    }
+                    queue.cancel(job).await.unwrap()
+                });
             }
             Action::Redrive => {
                 for queue in QUEUES.map(|queue| self.queue(queue)) {

@@ -12,6 +12,9 @@ use crate::history::{Event, RunId};
 /// The signal that the client sends.
 pub(crate) const APPROVAL: &str = "approval";
 
+/// The step that spawns children.
+pub(crate) const PARCELS: &str = "parcels";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Flow {
     // These are the same in both releases.
@@ -229,10 +232,8 @@ impl OrderRun<'_> {
         let chores = self.app.store.queue(Chore::QUEUE, options)?;
         let parcel = Chore::default().job()?;
 
-        self.job
-            .spawn("parcels", &chores, [parcel.clone(), parcel])
-            .await?;
-        self.job.join("parcels").await.map(drop)
+        self.job.spawn(PARCELS, &chores, [parcel.clone(), parcel]).await?;
+        self.job.join(PARCELS).await.map(drop)
     }
 
     async fn rest(&self) -> HandlerResult {

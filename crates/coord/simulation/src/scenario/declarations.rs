@@ -9,6 +9,7 @@ use super::{Process, Scenario};
 use crate::{
     app::{OLD_SCHEDULE, Release, Strict},
     history::{CLIENT, Event},
+    network::SLOWEST_CALL_MS,
 };
 
 /// Longer than the registry lists a killed worker.
@@ -39,6 +40,9 @@ impl Scenario<'_> {
             self.expect_old_schedule(true);
         }
         if self.next_boundary(OLD_SCHEDULE).is_some() {
+            // A declaration that arrives after the deploy looks like a rollback, so slow calls must end first.
+            self.cluster
+                .run_until(Instant::now() + self.pace.millis(SLOWEST_CALL_MS));
             (0..self.hosts.len()).for_each(|host| self.stop(host));
             self.release = Release::New;
             self.start(0, false);
