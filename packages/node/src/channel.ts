@@ -41,6 +41,7 @@ export class Channel {
   protected readonly listenerTags = new Set<string>();
   #requests = 0;
   #unsent = '';
+  #flushing?: Promise<void>;
   #afterTurn?: (() => void)[];
 
   constructor(source: Readable, private readonly sink: Writable, private readonly acceptor?: Acceptor) {
@@ -73,6 +74,15 @@ export class Channel {
   send(tag: string, kind: string, body: Body = {}): void {
     this.#unsent += lineOf(tag, kind, body);
     this.#flush();
+  }
+
+  /** Sends a message after the promise callbacks that are queued already, so that jobs which end together share one write. */
+  sendSoon(tag: string, kind: string, body: Body = {}): void {
+    this.#unsent += lineOf(tag, kind, body);
+    this.#flushing ??= Promise.resolve().then(() => {
+      this.#flushing = undefined;
+      this.#flush();
+    });
   }
 
   /** Sends a message together with all others of this turn of the event loop. */

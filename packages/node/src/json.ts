@@ -28,9 +28,9 @@ export type JsonifiedOrMissing<T> = unknown extends T ? T : T extends Omitted ? 
 export type WithJsonPayload<P> = [JsonifiedOrMissing<P>] extends [P] ? unknown : { 'the payload arrives as JSON, so declare it as': Jsonified<P> };
 
 /** Returns the JSON of a result, or throws `Fail`. */
-export function encode(value: unknown, what: string): string {
+export function encode(value: unknown, what: string, replacer?: (key: string, value: unknown) => unknown): string {
   try {
-    return JSON.stringify(value) ?? 'null';
+    return JSON.stringify(value, replacer) ?? 'null';
   } catch (error) {
     const { type, message } = recordError(error);
     throw new Fail(`${what} is not JSON: ${type}: ${message}`);

@@ -171,6 +171,11 @@ export function toJson(value: unknown): string {
 /** The classes whose content is not in their fields. The tag also fits those of another realm, such as Jest's. */
 const OPAQUE = /^\[object (Map|Set|WeakMap|WeakSet|RegExp|Error|Promise|ArrayBuffer|DataView|Blob|File|FormData|Headers|URLSearchParams|Generator|\w+ Iterator)]$/;
 
+/** For a task's result. A library's answer, such as that of pg, may have functions among its fields. */
+export function refuseLossOfData(this: Fields, key: string, value: unknown): unknown {
+  return typeof value === 'function' ? undefined : refuseLoss.call(this, key, value);
+}
+
 function refuseLoss(this: Fields, key: string, value: unknown): unknown {
   let lost: string | undefined;
   if (typeof value === 'number') lost = Number.isFinite(value) ? undefined : String(value);

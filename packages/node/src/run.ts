@@ -7,7 +7,7 @@ import { EskerError, Fail, Interrupted, Retry, Snooze, StepError } from './error
 import { Job } from './job.js';
 import { encode, withPayload } from './json.js';
 import type { Observers } from './observers.js';
-import { type Fields, finite } from './options.js';
+import { type Fields, finite, refuseLossOfData } from './options.js';
 import type { Definition, Runner } from './runner.js';
 import { type SentryScope, type SentrySdk, inJobScope } from './sentry.js';
 import { forever } from './timers.js';
@@ -90,8 +90,8 @@ export class Run {
     // Replacing the process is the only way to stop the timers, threads and programs that the task has started.
     if (this.#watchdog && (this.#watchdog.stop() || this.#isCutOff)) this.channel.tell('retire');
     this.channel.forget(this.tag);
-    // At once, before another job can block or kill this process.
-    this.channel.send(this.tag, ...end);
+    // Before the timers and I/O of other jobs, which could block or kill this process.
+    this.channel.sendSoon(this.tag, ...end);
   }
 
   post(kind: string, body: Body): void {
@@ -204,7 +204,7 @@ export class Run {
 /** The body of `done`. Only Esker knows whether anybody reads the result, and so whether a bad one matters. */
 function resultOf(value: unknown): Body {
   try {
-    const json = encode(value, "the task's result");
+    const json = encode(value, "the task's result", refuseLossOfData);
     const isTooLarge = json.length * 3 > MAX_RESULT_BYTES && Buffer.byteLength(json) > MAX_RESULT_BYTES;
     return isTooLarge ? { result_error: "the task's result is larger than 16 MiB" } : `{"result":${json}}`;
   } catch (error) {

@@ -135,7 +135,7 @@ export function takeWriteLock<C extends Connection>(connection: C, schema: Schem
 }
 
 function noTransaction(): Fail {
-  return new Fail('the connection has no open transaction, so this call would commit without your writes; pass your transaction, not the pool or the client');
+  return new Fail('the connection has no open transaction, so this call would commit without your writes; begin a transaction, and pass that or its connection, not a pool');
 }
 
 function firstColumn(row: unknown): unknown {

@@ -1,7 +1,7 @@
 // Tasks, and the handles of their jobs.
 import type { Channel } from './channel.js';
 import { scope } from './context.js';
-import { JobFailed } from './errors.js';
+import { EskerError, JobFailed } from './errors.js';
 import { decodePayload, withPayload } from './json.js';
 import { type Fields, type JobOptions, booleanOption, merged, only, refuseInapplicable, translate } from './options.js';
 import type { Run } from './run.js';
@@ -235,7 +235,9 @@ export class JobHandle<R> {
 
   async #poll(signal: AbortSignal | undefined, run: Run | undefined): Promise<R> {
     const wasInterrupted = run?.interruption !== undefined;
+    const { url } = this.#store;
     for (let pause = 5; ; pause = Math.min(pause * 1.5, 500)) {
+      if (this.#store.url !== url) throw new EskerError(`a test has begun or ended while \`result\` was waiting for job ${this.id}; in a test, call \`runReady\` first`);
       const outcome = await this.#ask<{ done: R } | { dead: string } | null>('outcome', {});
       if (outcome && 'dead' in outcome) throw new JobFailed(outcome.dead);
       if (outcome) return outcome.done;

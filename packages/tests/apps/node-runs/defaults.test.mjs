@@ -132,6 +132,16 @@ test('WORK-06 a test leaves the app\'s own store alone', async (context) => {
   assert.deepEqual([greeted, (await real.status()).state], [['a mock'], 'pending']);
 });
 
+onOneEngine('WORK-06 a wait for a result ends with its test', async (context) => {
+  const { app } = observedApp(context);
+  const jobs = await app.test();
+  const job = await app.task('never', String).enqueue({});
+  const waiting = assert.rejects(job.result(), EskerError);
+  await job.status();
+  await jobs.close();
+  await waiting;
+});
+
 test('WORK-67 a lock inside itself throws', async (context) => {
   const { app } = observedApp(context);
   await app.withLock('outer', () => app.withLock('inner', async () => {
@@ -333,6 +343,15 @@ test('CJ-63 each job can be asked for its result', async (context) => {
   for (const [job, reason] of [[noJson, /not JSON/], [tooLarge, /large/], [tooLong, /16 MiB/], [cancelled, /cancelled/], [task.job(9999), /9999/]]) {
     await assert.rejects(job.result(), (error) => error instanceof EskerError && !(error instanceof JobFailed) && reason.test(error.message));
   }
+});
+
+onOneEngine('CJ-63 a result loses its functions, but no data', async (context) => {
+  const { app, jobs, failures } = await testApp(context);
+  const results = [{ rows: [1], parse: String }, new Set([1]), [NaN]];
+  const task = app.task('computes', (index) => results[index]);
+  const [rows, ...lossy] = await Promise.all(results.map((_, index) => task.enqueue(index)));
+  assert.deepEqual([await jobs.runReady(), failures, await rows.result()], [3, [], { rows: [1] }]);
+  for (const job of lossy) await assert.rejects(job.result(), /JSON would lose/);
 });
 
 onOneEngine('WORK-66 an option without its key is refused', async (context) => {
