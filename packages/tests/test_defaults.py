@@ -183,6 +183,16 @@ def test_work_06_a_test_leaves_the_app_s_own_store_alone(on_sqlite):
     assert (greeted, real.status().state) == (["a mock"], "pending")
 
 
+def test_work_06_a_test_that_waits_for_a_job_which_it_has_not_run_raises(on_sqlite):
+    add = on_sqlite.app.task(name="add")(lambda a, b: a + b)
+    with Jobs(on_sqlite.app) as jobs:
+        job = add.enqueue(1, 2)
+        with pytest.raises(esker.Error, match="only `run_ready` runs it"):
+            job.result()
+        jobs.run_ready()
+        assert job.result() == 3
+
+
 def test_work_40_the_jobs_of_an_outbox_can_be_found_and_listed(on_sqlite):
     deliver = on_sqlite.app.outbox("hooks")(lambda: None)
     job = deliver.using(unique_key="k").enqueue()

@@ -48,7 +48,7 @@ def test_work_09_migrate_and_a_worker_are_all_that_a_task_needs(world):
 )
 def test_work_09_the_tests_of_a_site_pass(world, flags):
     done = world.run(*MANAGE, "test", "shop", *flags)
-    assert (done.returncode, "Ran 6 tests" in done.stderr) == (0, True), done.stderr
+    assert (done.returncode, "Ran 7 tests" in done.stderr) == (0, True), done.stderr
 
 
 def test_work_26_a_task_derives_its_idempotency_key_from_its_arguments(on_sqlite):

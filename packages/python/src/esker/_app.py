@@ -80,6 +80,8 @@ class App(_StreamCalls):
         self._opened: Channel | None = None
         self._opening_locks: dict[object, threading.Lock] = {}
         self._of_test: tuple[Any, ...] = (None,)
+        self._test_thread: threading.Thread | None = None
+        """The thread of a test whose store no worker knows."""
         """What takes a test's jobs, and the flags of its process."""
         self._clock: int | None = None
         self._use(url)

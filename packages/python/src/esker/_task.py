@@ -6,6 +6,7 @@ import copy
 import functools
 import inspect
 import json
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import InitVar, dataclass, field
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVa
 from . import _sql
 from ._arguments import Arguments
 from ._channel import Body, payload_of
-from ._errors import JobFailed
+from ._errors import Error, JobFailed
 from ._options import Duration, JobOptions, RetryOn, TaskOptions, checked, merged, plain, refuse_inapplicable
 from ._run import current, refuse_if_interrupted
 from ._tracing import traced
@@ -311,6 +312,8 @@ class JobHandle:
         pauses = _pauses(timeout)
         with self._waiting():
             while (outcome := self._outcome()) is None:
+                if timeout is None and self._app._test_thread is threading.current_thread() and not current.get(None):
+                    raise Error(f"job {self.id} has not ended, and in a test only `run_ready` runs it")
                 time.sleep(next(pauses))
         return self._result_of(outcome)
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import tempfile
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Self
@@ -33,6 +34,7 @@ class Jobs:
         app._use(self._url or Path(self._folder.name, "esker.db"))
         if not self._url:
             app._schema = _sql.UNREACHABLE
+            app._test_thread = threading.current_thread()
         app._of_test = (self._runner.accept, "--manual-clock")
         self.advance(0)
         return self
@@ -43,6 +45,7 @@ class Jobs:
         self._runner.close()
         app._url, app._schema, app._write_lock = self._before
         app._of_test = (None,)
+        app._test_thread = None
         app._set_clock(None)
         self._folder.cleanup()
 

@@ -21,6 +21,10 @@ class InTransaction(TestCase):
         for unknown in (gone.id, "x"):
             self.assertRaises(TaskResultDoesNotExist, count.get_result, unknown)
 
+    def test_no_job_can_run(self):
+        with self.assertRaisesRegex(esker.Error, "TransactionTestCase|in memory"):
+            Jobs(default_task_backend.app())
+
 
 class Flushed(TransactionTestCase):
     def test_no_job_is_left_from_another_test(self):

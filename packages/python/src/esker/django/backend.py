@@ -218,7 +218,10 @@ class _BackendApp(App):
                 "outside of Django's tests, `Jobs` would run your real jobs; name the store in `Jobs(app, url)`"
             )
         # They refuse a cursor in a test for which they have not made a database.
-        connections[self._backend.database].cursor().close()
+        connection = connections[self._backend.database]
+        connection.cursor().close()
+        if connection.in_atomic_block:
+            raise Error("`Jobs` cannot see the jobs of an open transaction; use `TransactionTestCase`, not `TestCase`")
         return self._backend.url()
 
     def _set_clock(self, now: int | None) -> None:
