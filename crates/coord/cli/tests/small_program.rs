@@ -300,6 +300,11 @@ async fn cj_64_doctor_names_a_blocked_serial_key_and_purge_frees_it() {
             .1
             .contains("dead jobs block 2 serial keys of `q`; job 1 blocks `a`")
     );
+    let (_, shown) = run("queue show q 2");
+    assert!(
+        shown.contains("until you redrive or delete the dead job 1."),
+        "{shown}"
+    );
     assert_eq!(run("queue purge q 2").0, 1);
     assert_eq!(run("queue purge q 1"), (0, "deleted 1\n".to_owned()));
     assert_eq!(queue.claim_one("w").await.unwrap().unwrap().job().id, 2);

@@ -10,7 +10,7 @@
 
 use axum::http::StatusCode;
 use esker_coord_runtime::{
-    JobChange, JobDetails, JobList, Phase, Queue, Reason, RetryWarning, StepHistory, engine_of,
+    JobChange, JobDetails, JobList, Phase, Queue, Reason, RetryWarning, StepHistory, engine_of, job_reasons,
     queue_reasons, replay_warning,
 };
 use maud::{Markup, html};
@@ -54,7 +54,7 @@ async fn stored_job(queue: &Queue, details: &JobDetails) -> Result<Markup, Probl
     let job = &details.job;
     let steps = queue.steps(job.id).await?;
     // The reasons why the job waits include those of its whole queue, such as a pause or a rate limit.
-    let reasons = details.reasons(&steps, &queue_reasons(queue).await?);
+    let reasons = job_reasons(queue, details, &steps, &queue_reasons(queue).await?).await?;
     let replay_warnings: Vec<_> = steps.iter().filter_map(replay_warning).collect();
     let retry_warning = RetryWarning::of_steps(&steps, None);
     // Group the stored attempts of each step into one history.

@@ -6,7 +6,8 @@
 use axum::http::StatusCode;
 use esker_coord_runtime::{
     DeadPage, JobCount, JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Phase, Queue, QueueSettings,
-    Reason, Store, engine, engine_of, live_workers, override_warnings, queue_reasons, worker_waits,
+    Reason, Store, engine, engine_of, job_reasons, live_workers, override_warnings, queue_reasons,
+    worker_waits,
 };
 use maud::{Markup, html};
 
@@ -214,6 +215,7 @@ async fn row(queue: &Queue, id: i64, held_back: &[Reason], names_queue: bool) ->
     } else {
         Vec::new()
     };
+    let reasons = job_reasons(queue, &details, &steps, held_back).await?;
 
     // The time at which the job has entered its state.
     let since = facts
@@ -233,7 +235,7 @@ async fn row(queue: &Queue, id: i64, held_back: &[Reason], names_queue: bool) ->
                 @if names_queue { div.small { (queue_name(queue.name())) ", " (details.list().as_str()) } }
             }
             td.wide {
-                @for why in details.reasons(&steps, held_back).iter().take(3) { div { (reason(queue.name(), why)) } }
+                @for why in reasons.iter().take(3) { div { (reason(queue.name(), why)) } }
                 @if let Some(worker) = &job.worker { div.small { "Worker " (worker) } }
                 @if let (Some(error), None) = (&job.last_error, facts.done_at) { div.alarm { (excerpt(error.as_bytes(), SHORT)) } }
             }

@@ -7,10 +7,7 @@ use esker_coord_runtime::{CheckedJob, JobOptions, Name, QueueOptions, Store, eng
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{
-    messages::{Json, to_json},
-    options,
-};
+use super::messages::{Json, to_json};
 
 /// The requests `enqueue` and `enqueue_or_find`.
 #[derive(Deserialize)]
@@ -24,7 +21,7 @@ pub(super) struct SingleJob {
 
 impl SingleJob {
     pub(super) async fn enqueue(&self, store: &Store) -> anyhow::Result<i64> {
-        let queue = options::queue(store, &self.queue)?;
+        let queue = store.inspected_queue(&self.queue)?;
         Ok(queue
             .enqueue(self.options.job(self.payload.get().to_owned())?)
             .await?)
@@ -32,7 +29,7 @@ impl SingleJob {
 
     /// Like `enqueue`, but also says whether an earlier job with the same key was found instead (`is_repeat`).
     pub(super) async fn enqueue_or_find(&self, store: &Store) -> anyhow::Result<Json> {
-        let queue = options::queue(store, &self.queue)?;
+        let queue = store.inspected_queue(&self.queue)?;
         let job = queue
             .enqueue_or_find(self.options.job(self.payload.get().to_owned())?)
             .await?;

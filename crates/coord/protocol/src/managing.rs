@@ -6,10 +6,7 @@ use anyhow::Context as _;
 use esker_coord_runtime::{JobOptions, JobPage, Phase, Store, schedule_task};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    messages::{Json, text_of},
-    options,
-};
+use super::messages::{Json, text_of};
 
 /// The most jobs in one page of a list.
 const MAX_LISTED: i64 = 1000;
@@ -25,7 +22,7 @@ pub(super) struct Find {
 
 impl Find {
     pub(super) async fn job_id(&self, store: &Store) -> anyhow::Result<Option<i64>> {
-        let queue = options::queue(store, &self.queue)?;
+        let queue = store.inspected_queue(&self.queue)?;
         Ok(match (&self.unique_key, &self.idempotency_key) {
             (Some(key), None) => queue.find_by_unique_key(key).await?,
             (None, Some(key)) => queue.find_by_idempotency_key(key).await?,
@@ -72,7 +69,7 @@ impl Listing {
         );
 
         let page = JobPage::default().phase(phase).after(*after).limit(*limit);
-        let jobs = options::queue(store, queue)?.jobs(page).await?;
+        let jobs = store.inspected_queue(queue)?.jobs(page).await?;
         let listed = jobs.into_iter().map(|job| ListedJob {
             id: job.id,
             payload_json: text_of(&job.payload),
@@ -110,7 +107,7 @@ impl NewSchedule {
             job = job.latest_only();
         }
 
-        let queue = options::queue(store, &self.queue)?;
+        let queue = store.inspected_queue(&self.queue)?;
         Ok(schedule_task(&queue, &self.name, &self.spec, job)
             .await?
             .next_at())

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use esker_coord_runtime::{
-    AppCode, Error, JobOptions, Outbox, Queue, QueueOptions, SettingsChange, Store, queue_or_outbox,
-};
+use esker_coord_runtime::{AppCode, JobOptions, SettingsChange, Store};
 use serde::Deserialize;
 
 use super::{consumers::ConsumerSpec, messages::Json};
@@ -18,20 +16,6 @@ pub(super) fn ceil_seconds(seconds: f64) -> i64 {
 /// Negative times count as zero, and huge ones as forever.
 pub(super) fn duration(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX)
-}
-
-/// The queue or outbox with this name. Jobs get the default options, apart from their own.
-pub(super) fn queue(store: &Store, name: &str) -> Result<Queue, Error> {
-    let is_outbox = Outbox::of_queue_name(name).is_some();
-    queue_or_outbox(
-        store,
-        name,
-        if is_outbox {
-            QueueOptions::OUTBOX
-        } else {
-            QueueOptions::default()
-        },
-    )
 }
 
 /// A queue whose jobs the program handles, or a consumer (a named reader of a stream) whose batches it handles.
@@ -122,14 +106,15 @@ impl QueueSpec {
             attempts_per_step: self.options.attempts_per_step.or(Some(self.workflow)),
             ..self.options.clone()
         };
-        code.add_queue(store.inspected_queue(&self.name)?, change, options)?;
+        let queue = store.inspected_queue(&self.name)?;
+        code.add_queue(queue.clone(), change, options)?;
         for schedule in self.schedule.iter().chain(&self.schedules) {
             let mut job = schedule.options.job(schedule.payload.get().to_owned())?;
             if schedule.latest_only {
                 job = job.latest_only();
             }
             let name = schedule.name.as_ref().unwrap_or(&self.name);
-            code.add_schedule(&queue(store, &self.name)?, name, &schedule.spec, job)?;
+            code.add_schedule(&queue, name, &schedule.spec, job)?;
         }
         Ok(())
     }

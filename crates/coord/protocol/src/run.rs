@@ -43,7 +43,7 @@ use super::{
     failures::{ReportSender, ReportedCause, RunObserver},
     link::{Link, OnHang, Parsed, RunChannel},
     messages::{AttemptFields, CancelReason, Json, Outgoing, RunMessage, json_of, to_json},
-    options::{self, QueueSpec, ceil_seconds, duration},
+    options::{QueueSpec, ceil_seconds, duration},
 };
 
 /// The most calls that one run may have open. Each poll goes through all of them.
@@ -214,8 +214,9 @@ impl ForwardedRun<'_> {
     /// The error of a job whose process has ended during the run.
     fn lost_process(&self) -> JobError {
         let link = &self.channel.link;
-        // Esker has killed the process because another job was stuck, so this attempt does not count.
-        if link.is_stuck.is_cancelled() {
+        // Esker has killed the process because another job was stuck, so this attempt does not count. But a job that allows
+        // only one attempt must not begin again.
+        if link.is_stuck.is_cancelled() && self.job.options.max_attempts > 1 {
             return JobError::release();
         }
 
@@ -478,8 +479,10 @@ impl ForwardedRun<'_> {
                 options,
                 ..
             } => {
-                let queue =
-                    options::queue(self.store, &queue).map_err(|error| JobError::fail(error.report()))?;
+                let queue = self
+                    .store
+                    .inspected_queue(&queue)
+                    .map_err(|error| JobError::fail(error.report()))?;
                 let jobs: Result<Vec<_>, _> = payloads
                     .iter()
                     .map(|payload| options.job(payload.get().to_owned()))

@@ -20,7 +20,7 @@ mod workflows;
 
 pub use admin::{
     declarations::{AppCode, Declarations, Undeclared, override_warnings},
-    findings::{check_counters, old_snapshot, queue_reasons},
+    findings::{check_counters, job_reasons, old_snapshot, queue_reasons},
     slices::{BulkOperation, Trim, prepare_trim},
 };
 pub use esker_coord_api::*;
@@ -29,7 +29,7 @@ pub use locks::{
     lock::Lock,
 };
 pub use queues::{
-    outbox::{Outbox, queue_or_outbox},
+    outbox::Outbox,
     outcome::{JobOutcome, StoredOutcome, stored_outcome},
     queue::{JobHandle, Queue, engine_of, without_isolation},
     task::{Task, Tasks},

@@ -470,7 +470,9 @@ pub async fn cs_27_a_workers_consumer_stops_at_deleted_events_until_they_are_ski
         .unwrap();
     assert!(failure.error.contains("3 up to offset 7"), "{failure:?}");
 
-    assert!(!orders.skip("c", 6).await.unwrap() && orders.skip("c", 7).await.unwrap());
+    for (offset, is_skipped) in [(6, false), (8, false), (7, true)] {
+        assert_eq!(orders.skip("c", offset).await.unwrap(), is_skipped, "{offset}");
+    }
     fail_at(&world, "s", 9).await;
     assert_eq!(orders.get_offset("c").await.unwrap(), 8);
 }

@@ -1,6 +1,8 @@
 //! What the commands and the dashboard find wrong with a store or a queue.
 
-use crate::{HeldSnapshot, JobList, LaggingCounter, Phase, Queue, Reason, Result, Store, engine};
+use crate::{
+    HeldSnapshot, JobDetails, JobList, LaggingCounter, Phase, Queue, Reason, Result, Step, Store, engine,
+};
 
 /// Returns the lagging counters of a store. With `repair`, it also moves them forward.
 pub async fn check_counters(store: &Store, repair: bool) -> Result<Vec<LaggingCounter>> {
@@ -36,6 +38,28 @@ pub async fn queue_reasons(queue: &Queue) -> Result<Vec<Reason>> {
     if let Some(rate) = settings.rate {
         let text = format!("The queue starts at most {} in {} s.", rate.jobs, rate.seconds);
         reasons.push(Reason::new("rate", text));
+    }
+    Ok(reasons)
+}
+
+/// Why a job waits. `of_queue` is the result of [`queue_reasons`].
+pub async fn job_reasons(
+    queue: &Queue,
+    details: &JobDetails,
+    steps: &[Step],
+    of_queue: &[Reason],
+) -> Result<Vec<Reason>> {
+    let mut reasons = details.reasons(steps, of_queue);
+    for reason in reasons.iter_mut().filter(|reason| reason.kind == "serial_key") {
+        if let ([holder], Some(key)) = (&reason.jobs[..], &details.facts.serial_key)
+            && queue
+                .get_job(*holder)
+                .await?
+                .is_some_and(|job| job.died_at.is_some())
+        {
+            reason.text =
+                format!("The serial key {key:?} is blocked until you redrive or delete the dead job");
+        }
     }
     Ok(reasons)
 }

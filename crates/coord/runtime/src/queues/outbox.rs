@@ -9,7 +9,7 @@ use esker_db_api::RESERVED;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Attempt, Effects, Engine, Job, JobError, Name, NewJob, OUTBOX_PREFIX, Queue, QueueOptions, Result, Store,
+    Attempt, Effects, Engine, Job, JobError, Name, NewJob, OUTBOX_PREFIX, Queue, QueueOptions, Result,
     WorkOptions, WorkReport, worker::outcomes::Observers,
 };
 
@@ -19,15 +19,6 @@ use crate::{
 pub struct Outbox {
     name: Name,
     queue: Queue,
-}
-
-/// Like [`Store::queue`], but also accepts the reserved name of an outbox's queue. The Python and Node packages need
-/// this, because they treat an outbox as a task with that queue (CO-03).
-pub fn queue_or_outbox(store: &Store, name: &str, options: QueueOptions) -> Result<Queue> {
-    match Outbox::of_queue_name(name) {
-        Some(outbox) => Queue::new(store.0.clone(), Outbox::queue_name(outbox)?, options),
-        None => store.queue(name, options),
-    }
 }
 
 impl Outbox {

@@ -5,8 +5,8 @@
 //! transactions, so that other writes can run in between.
 
 use crate::{
-    ConsumerDeletion, ConsumerQuery, ConsumerStatus, Error, LocalName, MAX_LISTED_CONSUMERS, Name, ReadFrom,
-    Result, Store, Stream, StreamEvent, StreamInspection,
+    ConsumerDeletion, ConsumerQuery, ConsumerStatus, Error, LocalName, MAX_LISTED_CONSUMERS, Name, Result,
+    Store, Stream, StreamInspection,
     admin::slices::{Trim, prepare_trim},
     channels,
 };
@@ -24,6 +24,30 @@ impl Stream {
         let newest = self.newest_offset().await?;
         let oldest = self.read_since(0, 1).await?;
         Ok(oldest.first().map_or(newest, |event| event.offset - 1))
+    }
+
+    /// Returns the number of events that were deleted between a consumer's `saved` offset and its `next` event. Offsets that a
+    /// jump has left out do not count (CX-12). Returns `None` if the consumer has moved meanwhile.
+    pub(crate) async fn count_missed(
+        &self,
+        consumer: &LocalName,
+        saved: i64,
+        next: i64,
+    ) -> Result<Option<u64>> {
+        if next == saved + 1 {
+            return Ok(Some(0));
+        }
+
+        let found = self.engine.inspect_streams(self.name.to_string(), 1).await?;
+        let missed = found.iter().find_map(|stream| {
+            let stored = stream
+                .consumers
+                .iter()
+                .find(|one| one.name == consumer.as_str())?;
+            Some((stored.offset == saved).then(|| stream.missed(stored).unsigned_abs()))
+        });
+        // Without its row, the consumer's stream was deleted just now.
+        Ok(missed.unwrap_or(Some(next.abs_diff(saved) - 1)))
     }
 
     /// Lets a consumer handle all events again, for example to rebuild a projection, and returns its previous
@@ -49,33 +73,28 @@ impl Stream {
         Err(Error::rewind_refused(&self.name, consumer, reason))
     }
 
-    /// Moves a consumer past the event at `offset`, if that is its next one, and returns whether it was (CS-16).
+    /// Moves a consumer past the event at `offset`, if that is its next one, and returns whether it was (CS-16). If its
+    /// next events were deleted, the offset of the last one passes them all (CS-27).
     ///
     /// Use this for an event that a [consumer](crate::Worker::consumer) cannot handle. Unlike a
     /// [seek](Self::seek), it changes nothing if the consumer has moved meanwhile.
     pub async fn skip(&self, consumer: &str, offset: i64) -> Result<bool> {
         let consumer = LocalName::new(consumer)?;
-        let stored = self.engine.consumer(self.name.clone(), consumer.clone()).await?;
-        if stored.is_none() {
+        let Some(stored) = self.engine.consumer(self.name.clone(), consumer.clone()).await? else {
+            return Ok(false);
+        };
+        let saved = stored.offset;
+        let Some(next) = self.read_since(saved, 1).await?.pop() else {
+            return Ok(false);
+        };
+        // Deleted events are skipped together, by the offset of the last, and before the event that follows them.
+        let to_skip = (self.count_missed(&consumer, saved, next.offset).await?)
+            .map(|missed| next.offset - i64::from(missed > 0));
+        if to_skip != Some(offset) {
             return Ok(false);
         }
 
-        // Reading the offset in the transaction also locks the consumer until the commit.
         let mut transaction = self.engine.begin().await?;
-        let saved = transaction
-            .get_offset(self.name.clone(), consumer.clone())
-            .await?;
-        let next = transaction
-            .read(self.name.clone(), ReadFrom::After(saved), 1)
-            .await?;
-        // Deleted events are skipped together, by the offset of the last.
-        let is_next =
-            |event: &StreamEvent| event.offset == offset || event.offset - 1 == offset && offset > saved;
-        if !next.first().is_some_and(is_next) {
-            transaction.rollback().await?;
-            return Ok(false);
-        }
-
         // Save only if the offset is still `saved`. The wake-up, sent at the commit, then tells a running consumer
         // that it has moved.
         let now_saved = transaction

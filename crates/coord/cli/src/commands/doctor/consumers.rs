@@ -66,7 +66,10 @@ fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Findin
 
         let first = failure.first_offset;
         let last = failure.last_offset;
-        let (events, remedy) = if first == last {
+        let (events, remedy) = if consumer.missed > 0 && first == consumer.offset + consumer.missed {
+            let remedy = format!("to go on without them, run `esker stream skip {names} {first}`");
+            ("deleted events".to_owned(), remedy)
+        } else if first == last {
             let remedy = format!("fix its handler, or run `esker stream skip {names} {first}`");
             (format!("event {first}"), remedy)
         } else {
@@ -135,12 +138,21 @@ mod tests {
 
     #[test]
     fn ci_23_a_failing_consumer_is_reported_however_small_its_lag_is() {
-        for (last_offset, remedy) in [(4, "stream skip orders billing 4"), (5, "one at a time")] {
+        for (last_offset, missed, remedy) in [
+            (
+                4,
+                0,
+                "fix its handler, or run `esker stream skip orders billing 4`",
+            ),
+            (4, 1, "without them, run `esker stream skip orders billing 4`"),
+            (5, 0, "one at a time"),
+        ] {
             let json = format!(
                 r#"{{"stream":"","consumer":"","first_offset":4,"last_offset":{last_offset},"attempt":1,"error":"down"}}"#
             );
             let failing = ConsumerStatus {
                 failure: esker_coord::ConsumerFailure::from_json(&json),
+                missed,
                 ..behind(0)
             };
 

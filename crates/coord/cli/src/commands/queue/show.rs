@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use esker_coord::{ChangedTo, Child, Step, Store};
 use esker_coord_runtime::{
-    JobDetails, Reason, RetryWarning, StepHistory, engine_of, queue_reasons, replay_warning,
+    JobDetails, Reason, RetryWarning, StepHistory, engine_of, job_reasons, queue_reasons, replay_warning,
 };
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
     };
 
     let steps = queue.steps(id).await?;
-    let reasons = details.reasons(&steps, &queue_reasons(&queue).await?);
+    let reasons = job_reasons(&queue, &details, &steps, &queue_reasons(&queue).await?).await?;
     let replay_warnings: Vec<_> = steps.iter().filter_map(replay_warning).collect();
     let mut children = BTreeMap::new();
     for step in steps.iter().filter(|step| step.children.is_some()) {

@@ -152,10 +152,11 @@ impl<'a> ConsumerProgress<'a> {
             if events.is_empty() {
                 return Ok(None);
             }
-            if let Some(missed) = self.count_missed(&events).await? {
+            let Consumer { stream, name, .. } = self.consumer;
+            if let Some(missed) = stream.count_missed(name, self.offset, events[0].offset).await? {
                 return Ok(Some(EventBatch {
-                    stream: self.consumer.stream.clone(),
-                    consumer: self.consumer.name.clone(),
+                    stream: stream.clone(),
+                    consumer: name.clone(),
                     saved_offset: self.offset,
                     missed,
                     attempt: self.failures + 1,
@@ -185,28 +186,6 @@ impl<'a> ConsumerProgress<'a> {
             self.store_failure(None).await;
         }
         Ok(events)
-    }
-
-    /// Returns the number of events that were deleted between the offset and these. Offsets that a jump has left out do not
-    /// count (CX-12). Returns `None` if the consumer has moved meanwhile.
-    async fn count_missed(&self, events: &[StreamEvent]) -> Result<Option<u64>> {
-        let Consumer { stream, name, .. } = self.consumer;
-        if events[0].offset == self.offset + 1 {
-            return Ok(Some(0));
-        }
-
-        let found = stream.engine.inspect_streams(stream.name.to_string(), 1).await?;
-        let missed = found.iter().find_map(|found| {
-            let consumer = found
-                .consumers
-                .iter()
-                .find(|consumer| consumer.name == name.as_str());
-            consumer.map(|consumer| {
-                (consumer.offset == self.offset).then(|| found.missed(consumer).unsigned_abs())
-            })
-        });
-        // Without its row, the consumer's stream was deleted just now.
-        Ok(missed.unwrap_or(Some(events[0].offset.abs_diff(self.offset) - 1)))
     }
 
     /// Fails instead of passing over deleted events (CS-27).
