@@ -116,14 +116,16 @@ def test_work_04_a_cancellation_ends_a_handler_with_its_subprocesses_and_others_
 
 def test_work_04_a_stuck_process_is_killed_and_its_other_jobs_lose_no_attempt(on_sqlite, language):
     on_sqlite.work(language)
-    other = on_sqlite.enqueue("steady", {"max_attempts": 1})
-    until(on_sqlite.read)
+    other, once = (on_sqlite.enqueue("steady", {"max_attempts": attempts}) for attempts in (2, 1))
+    until(lambda: len(on_sqlite.read()) == 2)
     job = on_sqlite.enqueue("stuck")
     until(lambda: "stuck" in on_sqlite.read())
     assert job.cancel()
     on_sqlite.touch("go")
     other.result(MAX_WAIT)
-    assert on_sqlite.read() == ["steady 1", "stuck", "steady 1"]
+    assert "process ended" in dead(once)
+    assert on_sqlite.read() == ["steady 1", "steady 1", "stuck", "steady 1"]
+    assert any("ignored its cancellation" in line for line in on_sqlite.read("stderr"))
 
 
 def test_work_04_only_the_job_that_kills_its_process_dies(world, language):

@@ -183,6 +183,9 @@ async fn serve_child(
     };
 
     if link.is_stuck.is_cancelled() {
+        tracing::warn!(
+            "a job has ignored its cancellation or timeout, so its process is killed with all of its jobs"
+        );
         program.signal(Signal::Kill);
     }
     link.close();

@@ -139,6 +139,9 @@ async fn cj_61_the_job_of_a_dead_host_runs_again_and_that_of_a_working_one_does_
                 .await
                 .unwrap()
         );
+        // Only the keepalives may end the transaction.
+        let no_idle_limit = "SET LOCAL idle_in_transaction_session_timeout = 0";
+        transaction.batch_execute(no_idle_limit).await.unwrap();
         transactions.push(transaction);
     }
     wire.drop_packets();

@@ -95,9 +95,8 @@ pub struct Worker<S = ()> {
     /// The store and the app's state, which every handler gets.
     shared: Arc<Shared<S>>,
     options: WorkOptions,
-    /// The handlers, by the names of their queues.
-    handlers: BTreeMap<String, Handler<S>>,
-    task_options: BTreeMap<String, QueueOptions>,
+    /// The handlers and the options of their tasks, by the names of their queues.
+    handlers: BTreeMap<String, (Handler<S>, QueueOptions)>,
     consumers: Vec<ConsumerSetup>,
     middleware: Vec<Middleware<S>>,
     /// The callbacks for failed jobs and consumers.
@@ -133,7 +132,6 @@ impl<S: Send + Sync + 'static> Worker<S> {
             shared: Arc::new(Shared { store, state }),
             options: WorkOptions::default(),
             handlers: BTreeMap::new(),
-            task_options: BTreeMap::new(),
             consumers: Vec::new(),
             middleware: Vec::new(),
             hooks: ErrorHooks::default(),
@@ -202,8 +200,11 @@ impl<S: Send + Sync + 'static> Worker<S> {
     }
 
     fn add_handler(mut self, queue: &str, options: QueueOptions, handler: Handler<S>) -> Self {
-        self.task_options.insert(queue.to_owned(), options);
-        if self.handlers.insert(queue.to_owned(), handler).is_some() {
+        if self
+            .handlers
+            .insert(queue.to_owned(), (handler, options))
+            .is_some()
+        {
             self.setup_error = Some(format!("the queue {queue:?} has two handlers"));
         }
         self
@@ -423,7 +424,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         let store = &self.shared.store;
         let mut queues = Vec::new();
         let mut code = AppCode::default();
-        for (name, options) in &self.task_options {
+        for (name, (_, options)) in &self.handlers {
             // Unlike `Store::queue`, this also accepts the name of an outbox's queue.
             let queue = store.inspected_queue(name)?;
             let job_options = JobOptions::of_queue(*options);
@@ -534,7 +535,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
         move |job| {
             let context = JobContext::new(job.shared(), Arc::clone(&shared));
 
-            let mut running = handlers[job.queue.as_str()](context.clone());
+            let (handler, _) = &handlers[job.queue.as_str()];
+            let mut running = handler(context.clone());
             for middleware in all_middleware.iter().rev().cloned() {
                 let context = context.clone();
                 running = Box::pin(async move { middleware(context, Next(running)).await });
