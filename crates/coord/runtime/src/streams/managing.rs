@@ -94,13 +94,19 @@ impl Stream {
             return Ok(false);
         }
 
+        // Reading the offset in the transaction locks the consumer until the commit.
         let mut transaction = self.engine.begin().await?;
-        // Save only if the offset is still `saved`. The wake-up, sent at the commit, then tells a running consumer
-        // that it has moved.
+        let locked = transaction.get_offset(self.name.clone(), consumer.clone());
+        if locked.await? != saved {
+            transaction.rollback().await?;
+            return Ok(false);
+        }
+
         let now_saved = transaction
             .save_offset(self.name.clone(), consumer, offset, saved..=saved)
             .await?
             .check(&self.name, offset)?;
+        // The wake tells a running consumer that it has moved.
         transaction.wake(channels::stream(&self.name)).await?;
         transaction.commit().await?;
         Ok(now_saved == offset)
