@@ -189,8 +189,9 @@ pub async fn cs_16_only_the_next_event_can_be_skipped(world: World) {
     events.trim_to(5).await.unwrap();
     assert!(!events.skip("c", 4).await.unwrap());
     assert_eq!(events.get_offset("c").await.unwrap(), 3);
-    assert!(events.skip("c", 6).await.unwrap());
-    assert!(!events.skip("c", 7).await.unwrap());
+    for (offset, is_next) in [(6, false), (5, true), (6, true), (7, false)] {
+        assert_eq!(events.skip("c", offset).await.unwrap(), is_next, "{offset}");
+    }
 }
 
 pub async fn cs_26_a_rewind_needs_a_known_consumer_and_the_first_event(world: World) {

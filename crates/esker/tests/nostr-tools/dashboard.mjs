@@ -35,14 +35,14 @@ try {
   await shows('cannot be read');
   await see(page, 'jobs-unreadable');
   await send('true', 'Correct');
-  // Order 1002 has the serial key now.
   await page.goto('/?queue=orders&job=2');
+  await shows('is blocked until you redrive or delete the dead job');
   await follow('Cancel…');
   await press('Cancel the job');
   await page.goto('/?queue=orders&job=1');
   await press('Retry');
 
-  await shows('a parcel was not sent');
+  await shows('1 of 2 children are dead');
   await see(page, 'jobs-parent');
   await follow('Job 4 in parcels');
   await shows('the label printer is offline');

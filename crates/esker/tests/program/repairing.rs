@@ -30,9 +30,7 @@ async fn order(job: &Attempt, parcels: &Queue) -> Result<(), JobError> {
     .await?;
     job.wait::<bool>("approval", Duration::from_hours(24)).await?;
     job.spawn("parcels", parcels, ["teapot", "cups"]).await?;
-    if job.join("parcels").await?.dead > 0 {
-        return Err(JobError::fail("a parcel was not sent"));
-    }
+    job.join("parcels").await?;
     job.sleep("cool-off", Duration::from_hours(1)).await
 }
 
