@@ -41,7 +41,7 @@ export class Channel {
   protected readonly listenerTags = new Set<string>();
   #requests = 0;
   #unsent = '';
-  #flushing?: Promise<void>;
+  #isFlushQueued = false;
   #afterTurn?: (() => void)[];
 
   constructor(source: Readable, private readonly sink: Writable, private readonly acceptor?: Acceptor) {
@@ -79,8 +79,10 @@ export class Channel {
   /** Sends a message after the promise callbacks that are queued already, so that jobs which end together share one write. */
   sendSoon(tag: string, kind: string, body: Body = {}): void {
     this.#unsent += lineOf(tag, kind, body);
-    this.#flushing ??= Promise.resolve().then(() => {
-      this.#flushing = undefined;
+    if (this.#isFlushQueued) return;
+    this.#isFlushQueued = true;
+    void Promise.resolve().then(() => {
+      this.#isFlushQueued = false;
       this.#flush();
     });
   }
