@@ -408,6 +408,29 @@ def test_cp_24_a_retried_step_keeps_its_lock(app, jobs):
     assert (jobs.run_ready(), fences, failures, job.status().state) == (1, [1], [], "pending")
 
 
+@pytest.mark.parametrize(("is_beside", "state"), [(True, "done"), (False, "dead")])
+def test_cp_24_only_a_replayed_step_in_the_block_of_a_lock_makes_its_job_dead(app, jobs, is_beside, state):
+    @app.task
+    async def update():
+        job, has_lock = esker.async_job(), asyncio.Event()
+
+        async def read():
+            await has_lock.wait()
+            await job.step("read", int)
+
+        reading = asyncio.create_task(read()) if is_beside else read()
+        async with app.alock("stock"):
+            has_lock.set()
+            await reading
+            if job.attempt == 1:
+                raise esker.Retry("again", delay=0)
+            await job.step("write", int)
+
+    job = update.enqueue()
+    jobs.run_ready()
+    assert job.status().state == state
+
+
 def test_cq_27_the_options_of_a_task_hold_whoever_enqueues(world):
     payouts = []
 

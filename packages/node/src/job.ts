@@ -1,5 +1,6 @@
 // The job as its task sees it: steps, sleeps, signals and children.
 import type { JsonifiedOrMissing } from './json.js';
+import { mayBeUnderLock } from './lock.js';
 import { type Fields, type JobOptions, booleanOption, finite, only, translateForStep } from './options.js';
 import type { Run } from './run.js';
 import * as sql from './sql.js';
@@ -76,7 +77,7 @@ export class Job {
    */
   step<T>(name: string, work: (attempt: StepAttempt) => T | Promise<T>, options?: StepOptions): Promise<T> {
     if (typeof work !== 'function') throw new TypeError(`the work of the step "${name}" is not a function`);
-    return this.#run.calls.make('step', { name, ...(options && translateForStep(options)) }, work) as Promise<T>;
+    return this.#run.calls.make('step', { name, under_lock: mayBeUnderLock() || undefined, ...(options && translateForStep(options)) }, work) as Promise<T>;
   }
 
   /**

@@ -10,6 +10,11 @@ import { forever } from './timers.js';
 /** The locks in whose functions the caller has started. Some may be released by now. */
 const enclosing = new AsyncLocalStorage<LockRequest[]>();
 
+/** True in the function of a lock, and if the caller has lost its context, which would tell. */
+export function mayBeUnderLock(): boolean {
+  return scope.getStore() === undefined || enclosing.getStore()?.some(({ isReleased }) => !isReleased) === true;
+}
+
 /** If the run of a calling workflow ends first, the lock is released and the promise stays pending (WORK-14). */
 export async function withLock<T>(channel: Channel, request: Fields & { name: string }, work: (lock: Lock) => T | Promise<T>, giveUp?: AbortSignal): Promise<T> {
   const held = enclosing.getStore()?.filter(({ isReleased }) => !isReleased) ?? [];

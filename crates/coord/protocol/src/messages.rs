@@ -62,6 +62,9 @@ pub(super) enum RunMessage {
         /// The step fails permanently if the process dies during it while no other job runs there.
         #[serde(default)]
         fail_on_crash: bool,
+        /// The call comes from the block of a lock, and not from a branch beside it.
+        #[serde(default)]
+        under_lock: bool,
     },
     /// The work of a step has failed. Esker saves the error. Unless it is `permanent` or the step has no
     /// attempt left, Esker retries the step after `delay` or the back-off.

@@ -424,12 +424,14 @@ impl ForwardedRun<'_> {
                 max_attempts,
                 backoff_base_s,
                 fail_on_crash,
+                under_lock,
                 ..
             } => {
                 let policy = StepPolicy {
                     max_attempts,
                     backoff_base_s: backoff_base_s.map(ceil_seconds),
                     fails_on_crash: fail_on_crash,
+                    is_outside_of_locks: !under_lock,
                 };
                 let work = |attempt| self.work(call, attempt).map(Ok);
                 Remote::step(self.job, &name, policy, work).await?.map(Some)

@@ -16,6 +16,7 @@ from . import _describe, _sql
 from ._branches import Branches
 from ._channel import Body, Message, Outgoing
 from ._errors import Error, Fail, Interrupted, Retry, Snooze, StepError
+from ._locks import is_under_lock
 from ._loop import Courier
 from ._options import Duration, StepOptions, checked, seconds, to_json
 from ._run import CANCEL, Run, current, is_permanent, log, outer_step
@@ -128,12 +129,13 @@ class _Base:
         """A synchronous job says that it is idle together with its next call."""
 
     def _beginning(self, call: int, name: str) -> Outgoing:
-        if not self._step_options:
+        under_lock = is_under_lock()
+        if not self._step_options and not under_lock:
             return ("step", f'{{"call":{call},"name":{to_json(name)}}}')
         options = {option: value for option, value in self._step_options.items() if option != "retry_on"}
         if options.get("fail_on_crash") is False:
             del options["fail_on_crash"]
-        return ("step", {"call": call, "name": name, **options})
+        return ("step", {"call": call, "name": name, "under_lock": under_lock, **options})
 
     def _attempt_outcome(
         self, name: str, attempt: Body, value: Any, error: Exception | None, is_alone: bool

@@ -41,6 +41,10 @@ _enclosing: ContextVar[tuple[Lock, ...]] = ContextVar("esker.locks", default=())
 """The locks in whose blocks the caller has started. Some may be released by now."""
 
 
+def is_under_lock() -> bool:
+    return any(not lock._is_released for lock in _enclosing.get())
+
+
 def _caller() -> object:
     """The task or the thread. One that a lock's block has started may wait for that lock, unlike the block itself."""
     try:

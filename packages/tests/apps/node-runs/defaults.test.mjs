@@ -299,6 +299,25 @@ onOneEngine('CP-24 a retried step keeps its lock', async (context) => {
   assert.deepEqual([await jobs.runReady(), seen, (await handle.status()).state], [1, [[1, 1], [2, 1]], 'pending']);
 });
 
+onOneEngine('CP-24 only a replayed step in the block of a lock makes its job dead', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const task = app.task('updates', ({ isBeside }, job) => {
+    const hasLock = gate();
+    const read = () => hasLock.then(() => job.step('read', () => 0));
+    const beside = isBeside && read();
+    return app.withLock('stock', async () => {
+      hasLock.open();
+      await (beside || read());
+      if (job.attempt === 1) throw new Retry('again', { delay: 0 });
+      await job.step('write', () => 0);
+    });
+  });
+  const handles = [await task.enqueue({ isBeside: true }), await task.enqueue({ isBeside: false })];
+  await jobs.runReady();
+  assert.equal(await handles[0].result(), null);
+  await assert.rejects(handles[1].result(), /interrupted under the lock "stock"/);
+});
+
 onOneEngine('WORK-16 a task without steps leaves the lock of its background work alone', async (context) => {
   const { app, jobs } = await testApp(context);
   const [hasLock, mayEnd] = [gate(), gate()];

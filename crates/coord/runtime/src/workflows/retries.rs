@@ -56,6 +56,8 @@ pub struct StepPolicy {
     pub backoff_base_s: Option<i64>,
     /// True if the step fails once it has crashed while its job ran alone (CP-16).
     pub fails_on_crash: bool,
+    /// True if the step is known to be outside of the blocks of all locks, which another branch may hold (CP-24).
+    pub is_outside_of_locks: bool,
 }
 
 /// One attempt of a step.
@@ -134,7 +136,7 @@ impl Attempt {
             // A value that does not encode a failure is the step's result. A failure with `retry_in` is retried after
             // that many seconds.
             let Some(failed) = FailedAttempt::decode(value.get().as_bytes()) else {
-                if is_replayed {
+                if is_replayed && !policy.is_outside_of_locks {
                     self.note_replayed_result(name);
                 }
                 return Ok(Ok(value));
