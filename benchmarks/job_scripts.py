@@ -46,9 +46,6 @@ def install_python_peers(tools: Path, requirements: Path) -> None:
 
 
 def install_peers() -> None:
-    version = tuple(map(int, harness.run("node", "--version").strip("v\n").split(".")))
-    if version < (22, 18):
-        sys.exit("graphile-worker needs Node 22.18 or newer")
     install_python_peers(TOOLS, FOLDER / "requirements.txt")
 
     wanted = digest([FOLDER / "package.json"])

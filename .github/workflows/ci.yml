@@ -19,7 +19,7 @@ defaults:
 
 env:
   # The `rust-version` of Cargo.toml. A newer clippy has further lints.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
   # Saves disk space.
   CARGO_PROFILE_DEV_DEBUG: "false"
 
@@ -30,6 +30,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - uses: Swatinem/rust-cache@v2
       - run: .ci/run
 

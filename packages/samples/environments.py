@@ -14,7 +14,7 @@ SAMPLES = Path(__file__).parent
 PACKAGES = SAMPLES.parent
 TARGET = PACKAGES.parent / "target"
 
-VERSIONS = {"python": {"oldest": "3.11", "newest": "3.14"}, "node": {"oldest": "20", "newest": "26"}}
+VERSIONS = {"python": {"oldest": "3.11", "newest": "3.14"}, "node": {"newest": "26"}}
 
 COMMAND_TIMEOUT = 900
 
@@ -43,7 +43,7 @@ class Sample:
 
 
 def install(source: Path, age: str, folder: Path, builds: bool = True) -> Sample:
-    """Copies the app into `folder`. `age` is `oldest` or `newest`."""
+    """Copies the app into `folder`. `age` is a key of its language in `VERSIONS`."""
     language = source.parent.name
     manifest = json.loads((source / "sample.json").read_text())
     version = (VERSIONS[language] | manifest.get("versions", {}))[age]

@@ -1,4 +1,4 @@
-"""The transactions and the types of Node's database libraries. Several of them need the newest Node."""
+"""The transactions and the types of Node's database libraries."""
 
 from contextlib import closing
 

@@ -4,14 +4,14 @@ from contextlib import ExitStack, closing
 
 import psycopg
 import pytest
-from environments import SAMPLES, install
+from environments import SAMPLES, VERSIONS, install
 from returns import Returns
 from services import Load, Release, query
 
 TASKS = 20
 MAX_BACKLOG = 8 * TASKS
 ORDER_EFFECTS = "(SELECT * FROM effects WHERE task NOT LIKE 'return.%') effects"
-APPS = [(file.parent, age) for file in sorted(SAMPLES.glob("*/*/sample.json")) for age in ("oldest", "newest")]
+APPS = [(file.parent, age) for file in sorted(SAMPLES.glob("*/*/sample.json")) for age in VERSIONS[file.parts[-3]]]
 
 
 @pytest.fixture(scope="module", params=APPS, ids=lambda app: f"{app[0].name}-{app[1]}")

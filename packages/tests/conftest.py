@@ -37,8 +37,8 @@ def hide_missing_tools(monkeypatch):
 
 def pytest_runtest_setup(item):
     """A test that needs Node has the word `node` or `js` in its name, its file's name or its parameters."""
-    if MISSING_TOOLS & {"Node", "C++"} and {"node", "js"} & set(re.findall("[a-z]+", item.nodeid)):
-        pytest.skip("needs Node and a C++ compiler")
+    if "Node" in MISSING_TOOLS and {"node", "js"} & set(re.findall("[a-z]+", item.nodeid)):
+        pytest.skip("needs Node")
 
 
 def until(condition):

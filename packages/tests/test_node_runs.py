@@ -158,7 +158,6 @@ def test_work_24_jobs_run_under_fake_timers(on_sqlite, tool):
 
 def test_work_24_the_types_of_workflows_are_those_of_json(on_sqlite):
     modules = ROOT / "packages/node/node_modules"
-    flags = ["--noEmit", "--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "es2023", "--types", "node"]
-    run_node(
-        on_sqlite, modules / "typescript/bin/tsc", *flags, "--typeRoots", modules / "@types", SCRIPTS / "types.mts"
-    )
+    flags = ["--noEmit", "--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "es2025", "--types", "node"]
+    compiler = modules / "@typescript/native/bin/tsc"
+    run_node(on_sqlite, compiler, *flags, "--typeRoots", modules / "@types", SCRIPTS / "types.mts")

@@ -280,10 +280,7 @@ mod tests {
         {
             assert!(usage.contains(&format!("|{all}>")), "{usage}");
         }
-        let epilogue = command
-            .get_after_help()
-            .map(ToString::to_string)
-            .unwrap_or_default();
+        let epilogue = command.get_after_help().map_or_default(ToString::to_string);
         let is_prose = |line: &&str| !line.is_empty() && !line.starts_with(' ') && !line.ends_with(':');
         let mut lines = epilogue.lines().peekable();
         while let Some(line) = lines.next() {

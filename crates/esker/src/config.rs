@@ -248,7 +248,7 @@ impl Config {
             icon: relay.icon.unwrap_or_default(),
             banner: relay.banner.unwrap_or_default(),
             color: relay.color.unwrap_or_default(),
-            pubkey: relay.pubkey.value.map(|key| key.to_string()).unwrap_or_default(),
+            pubkey: relay.pubkey.value.map_or_default(|key| key.to_string()),
             contact: relay.contact.unwrap_or_default(),
             posting_policy: relay.posting_policy.unwrap_or_default(),
             terms_of_service: relay.terms_of_service.unwrap_or_default(),

@@ -55,10 +55,17 @@ impl Connector {
     /// A connector that uses a proxy, except for the comma-separated domains, addresses and networks in
     /// `exceptions`. The error says what is wrong with the proxy's URL.
     pub fn with_proxy(url: &str, exceptions: &str) -> Result<Self, &'static str> {
-        let matcher = |exceptions| Matcher::builder().all(url).no(exceptions).build();
-        // The matcher ignores a URL that it cannot read, and connections would then bypass the proxy.
-        // So the URL is tested with a matcher without exceptions, and an arbitrary destination.
-        let parsed = matcher("").intercept(&Uri::from_static("http://localhost"));
+        const EXPECTED: &str = "expected `socks5://HOST:PORT` or `http://HOST:PORT`, optionally with a login whose \
+                                special characters are percent-encoded";
+        let matcher = |exceptions| {
+            Matcher::builder()
+                .all(url)
+                .no(exceptions)
+                .build_strict()
+                .map_err(|_| EXPECTED)
+        };
+        // A matcher shows its proxy only for a destination, so this one has no exceptions.
+        let parsed = matcher("")?.intercept(&Uri::from_static("http://localhost"));
         let is_valid = url.contains("://")
             && parsed.is_some_and(|proxy| {
                 let proxy = proxy.uri();
@@ -69,13 +76,10 @@ impl Connector {
             });
 
         if !is_valid {
-            return Err(
-                "expected `socks5://HOST:PORT` or `http://HOST:PORT`, optionally with a login whose \
-                        special characters are percent-encoded",
-            );
+            return Err(EXPECTED);
         }
         Ok(Self {
-            proxy: Some(Arc::new(matcher(exceptions))),
+            proxy: Some(Arc::new(matcher(exceptions)?)),
         })
     }
 

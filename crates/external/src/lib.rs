@@ -20,6 +20,8 @@ mod tls;
 pub use crate::client::{
     HttpClient, HttpError, RequestBody, ResponseBody, Retries, RetryPolicy, is_transient, requested_pause,
 };
+#[cfg(feature = "tls")]
+pub use crate::tls::crypto_provider;
 pub use crate::{
     connector::{ConnectError, Connection, Connector, Stream},
     http::{retry_after, send},

@@ -5,9 +5,15 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use rustls::{CertificateError, ClientConfig, Error, RootCertStore, crypto::ring};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, crypto::CryptoProvider};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
+
+/// The algorithms of TLS, for clients and servers.
+#[expect(deprecated, reason = "aws-lc-rs would add a long C build")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// Trusts the system's authorities, which may include a private one, and Mozilla's, because a container may
 /// have none.
@@ -19,7 +25,7 @@ static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
 
     let mut roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
     roots.add_parsable_certificates(system.certs);
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring has them");
     Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into()

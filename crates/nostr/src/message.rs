@@ -175,9 +175,7 @@ impl RelayMessage<'_> {
             Self::Closed(id, text) => format!("[\"CLOSED\",{},{}]", quoted(id), quoted(text)),
             Self::Notice(text) => format!("[\"NOTICE\",{}]", quoted(text)),
             Self::Count(id, count, authors) => {
-                let authors = authors
-                    .map(|authors| format!(",\"hll\":\"{authors}\""))
-                    .unwrap_or_default();
+                let authors = authors.map_or_default(|authors| format!(",\"hll\":\"{authors}\""));
                 format!("[\"COUNT\",{},{{\"count\":{count}{authors}}}]", quoted(id))
             }
             Self::ChangesEnd(id, offset) => format!("[\"CHANGES\",{},\"EOSE\",{offset}]", quoted(id)),
@@ -186,7 +184,7 @@ impl RelayMessage<'_> {
             }
             Self::NegMsg(id, message) => format!("[\"NEG-MSG\",{},{}]", quoted(id), quoted(message)),
             Self::NegErr(id, text, max) => {
-                let max = max.map(|max| format!(",{max}")).unwrap_or_default();
+                let max = max.map_or_default(|max| format!(",{max}"));
                 format!("[\"NEG-ERR\",{},{}{max}]", quoted(id), quoted(text))
             }
             Self::Auth(challenge) => format!("[\"AUTH\",{}]", quoted(challenge)),

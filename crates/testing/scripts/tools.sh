@@ -2,7 +2,7 @@
 # Finds and installs the tools that tests need besides Rust. Scripts source this file in the root of the checkout.
 
 # The names that `#[ignore = "needs …"]` may use.
-ALL_TOOLS=(PostgreSQL PgBouncer Python Node C++ Chromium Pebble OpenSSL root)
+ALL_TOOLS=(PostgreSQL PgBouncer Python Node Chromium Pebble OpenSSL root)
 CONDA_TOOLS=$PWD/target/conda/tools
 
 # Sets a tool's `programs`, its `oldest` usable version, its packages for `apt` and `conda`, and the `suites` that need it.
@@ -19,10 +19,9 @@ describe_tool() {
             suites='both packages and the Python programs'
             ;;
         Node)
-            programs='node npm' oldest=20.19 apt='nodejs npm' conda=nodejs=22
+            programs='node npm' oldest=26 apt='nodejs npm' conda=nodejs=26
             suites='the JavaScript clients and package'
             ;;
-        C++) programs='g++ make' apt='g++ make' suites='the Node package' ;;
         Chromium) programs=${CHROMIUM:-chromium} apt=chromium suites='the browser tours' ;;
         Pebble) programs='pebble pebble-challtestsrv' apt=pebble suites='certificate orders' ;;
         OpenSSL) programs=openssl apt=openssl conda=openssl suites='client certificates' ;;
@@ -50,7 +49,7 @@ extend_path() {
     hash -r
 }
 
-# is_at_least VERSION TEXT: whether the first number in the text, such as `v20.19.1`, is that version or a later one.
+# is_at_least VERSION TEXT: whether the first number in the text, such as `v26.1.0`, is that version or a later one.
 is_at_least() {
     [[ $2 =~ [0-9]+(\.[0-9]+)* ]] && printf '%s\n' "$1" "${BASH_REMATCH[0]}" | sort -CV
 }

@@ -114,6 +114,7 @@ impl FaultProxy {
     }
 
     /// Starts a proxy with TLS on both sides. The server needs a certificate for `localhost` from `authority`.
+    #[expect(deprecated, reason = "aws-lc-rs would add a long C build")]
     pub fn start_tls(server_port: u16, authority: &Authority) -> Self {
         let (certificate, key) = authority.issue(&["localhost", "127.0.0.1"]);
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());

@@ -89,9 +89,9 @@ fn a_missing_or_misspelt_mark_fails_the_run() {
 fn an_old_or_incomplete_tool_counts_as_missing() {
     let folder = tempfile::tempdir().unwrap();
     for (node, python, expected) in [
-        ("v20.19.0", "echo Python 3.11.0", ""),
-        ("v22.1.0", "echo Python 3.9.2", "Python"),
-        ("v20.18.3", "echo Python 3.10.12", "Node Python"),
+        ("v26.0.0", "echo Python 3.11.0", ""),
+        ("v28.1.0", "echo Python 3.9.2", "Python"),
+        ("v24.18.3", "echo Python 3.10.12", "Node Python"),
         // Without `python3-venv`, only this call succeeds.
         (
             "v18.20.4",
@@ -125,7 +125,7 @@ fn apt_installs_in_one_step_and_micromamba_gets_what_apt_lacks() {
         printed.lines().map(str::trim).collect::<Vec<_>>(),
         [
             "== installing with apt: postgresql python3 python3-venv",
-            "== installing with micromamba: nodejs=22",
+            "== installing with micromamba: nodejs=26",
             "missing: Chromium",
         ]
     );

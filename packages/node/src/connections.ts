@@ -6,7 +6,7 @@ export interface SqliteDatabase {
   prepare(sql: string): { readonly reader: boolean; get(...parameters: unknown[]): unknown; run(...parameters: unknown[]): unknown };
 }
 
-/** A `DatabaseSync` of `node:sqlite`, from Node 22.16 on. */
+/** A `DatabaseSync` of `node:sqlite`. */
 interface NodeSqliteDatabase {
   readonly isTransaction: boolean;
   prepare(sql: string): { get(...parameters: unknown[]): unknown; run(...parameters: unknown[]): unknown };

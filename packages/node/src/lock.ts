@@ -67,16 +67,15 @@ class LockRequest {
 
   constructor(readonly channel: Channel, request: Fields & { name: string }) {
     this.name = request.name;
-    const waiters: ((answer: Fields) => void)[] = [];
-    const first = new Promise<Fields>((resolve) => waiters.push(resolve));
-    const second = new Promise<Fields>((resolve) => waiters.push(resolve));
-    this.#tag = channel.open('lock', request, (_, answer) => waiters.shift()?.(answer));
-    this.fence = first.then(({ value, text }) => {
+    const [first, second] = [Promise.withResolvers<Fields>(), Promise.withResolvers<Fields>()];
+    const waiters = [first, second];
+    this.#tag = channel.open('lock', request, (_, answer) => waiters.shift()?.resolve(answer));
+    this.fence = first.promise.then(({ value, text }) => {
       if (typeof value !== 'number') throw new EskerError(typeof text === 'string' ? text : `the lock ${request.name} is taken`);
       return value;
     });
     const watch = async (): Promise<void> => {
-      if ((await second).value !== true) this.lost.abort(new EskerError(`the lock ${request.name} was lost`));
+      if ((await second.promise).value !== true) this.lost.abort(new EskerError(`the lock ${request.name} was lost`));
     };
     this.#ended = this.fence.then(watch, () => undefined);
   }

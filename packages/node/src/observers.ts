@@ -57,7 +57,7 @@ export class Observers {
       if ('transports' in logger) return logger[level](`${message}: ${err.message}`, { ...fields, stack: formatError(err) });
       return logger[level](`${message}:`, err);
     };
-    new Promise((resolve) => resolve(write())).catch(() => console[level](`${message}:`, err));
+    Promise.try(write).catch(() => console[level](`${message}:`, err));
   }
 
   /** Logs a failure, and waits for all hooks. */

@@ -5,7 +5,8 @@ import type { StepOptions } from './workflow.js';
 export interface JobOptions {
   priority?: number;
   delay?: number;
-  runAt?: Date;
+  /** A `Date`, a `Temporal.Instant` or a `Temporal.ZonedDateTime`. */
+  runAt?: Date | { readonly epochMilliseconds: number };
   expiresAfter?: number;
   maxAttempts?: number;
   visibilityTimeout?: number;
@@ -113,7 +114,9 @@ function isInMilliseconds(time: unknown): boolean {
 
 function unixSeconds(time: unknown): unknown {
   if (isInMilliseconds(time)) throw new TypeError('the option runAt takes a `Date`, not milliseconds');
-  return isDate(time) ? time.getTime() / 1000 : time;
+  if (isDate(time)) return time.getTime() / 1000;
+  const { epochMilliseconds } = Object(time) as { epochMilliseconds?: number };
+  return epochMilliseconds === undefined ? time : epochMilliseconds / 1000;
 }
 
 /** Returns the options of a call, unless it does not have one of them (WORK-66). */

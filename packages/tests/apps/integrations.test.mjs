@@ -96,9 +96,8 @@ test('WORK-24 import and require give the same classes', () => {
     const names = Object.keys(require('esker'));
     console.log(names.includes('Fail') && names.every((name) => imported[name] === require('esker')[name]));
   })`;
-  // Jest and Node before 20.19 cannot require an ES module.
-  const flags = process.features.require_module ? ['--no-experimental-require-module'] : [];
-  assert.equal(execFileSync(process.execPath, [...flags, '--eval', script], { cwd: PACKAGE, encoding: 'utf8' }), 'true\n');
+  // Jest cannot require an ES module.
+  assert.equal(execFileSync(process.execPath, ['--no-experimental-require-module', '--eval', script], { cwd: PACKAGE, encoding: 'utf8' }), 'true\n');
 });
 
 test('WORK-24 concurrent calls in one SQLite transaction get their own ids, also after an error', async () => {

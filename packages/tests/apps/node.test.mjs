@@ -97,6 +97,15 @@ test('a test runs all ready jobs and moves the clock', async () => {
   await jobs.close();
 });
 
+test('a start may be an instant or a zoned time of Temporal', async () => {
+  const queue = app.queue('temporal start');
+  const instant = Temporal.Instant.fromEpochMilliseconds(5e12);
+  for (const runAt of [instant, instant.toZonedDateTimeISO('Asia/Tokyo')]) await queue.enqueue({}, { runAt });
+  await assert.rejects(queue.enqueue({}, { runAt: Temporal.PlainDateTime.from('2128-06-11T09:00') }), /runAt|run_at/);
+
+  assert.deepEqual((await queue.jobs('scheduled')).map((job) => job.runAt.getTime()), [5e12, 5e12]);
+});
+
 test('a start overrides the other start of its task (CJ-62)', async () => {
   const runAt = new Date(5e12);
   const [delayed, timed] = [app.queue('delayed start', { delay: 60 }), app.queue('timed start', { runAt })];

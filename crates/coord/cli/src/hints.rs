@@ -19,10 +19,7 @@ pub(crate) fn add(error: &mut clap::Error, has_relay: bool) {
     };
 
     // The usage line is `Usage: PROGRAM COMMAND …`, or has a placeholder there if no command was recognised.
-    let usage = error
-        .get(ContextKind::Usage)
-        .map(ToString::to_string)
-        .unwrap_or_default();
+    let usage = error.get(ContextKind::Usage).map_or_default(ToString::to_string);
     let command = usage
         .split_whitespace()
         .nth(2)

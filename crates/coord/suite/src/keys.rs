@@ -77,7 +77,7 @@ pub async fn cj_12_a_job_is_skipped_until_the_other_is_done(world: World) {
     assert_eq!(job(&queue, first).await.state, JobState::Processing);
     assert!(running.ack().await.unwrap());
     let second = enqueue(Repeat::SkipUntilDone).await;
-    assert!(second != first);
+    assert_ne!(second, first);
     assert!(claim(&queue, "w").await.fail(None).await.unwrap());
     assert!(enqueue(Repeat::Skip).await != second, "a dead job has no key");
     // It stays dead while the new job has the key.

@@ -356,9 +356,7 @@ async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
         );
     }
     for (subject, entry, value) in found {
-        let until = until(subject, &entry)
-            .map(|at| format!("until {}", crate::table::time(at)))
-            .unwrap_or_default();
+        let until = until(subject, &entry).map_or_default(|at| format!("until {}", crate::table::time(at)));
         // This change is not made. It only names the entry for the two calls below. A file is banned like an event, by
         // its hash, and `files` shows whether the entry is one.
         let change = Change::new(subject, entry, None);

@@ -80,8 +80,7 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
         let group = rule
             .group
             .as_ref()
-            .map(|group| format!(" from group {group}"))
-            .unwrap_or_default();
+            .map_or_default(|group| format!(" from group {group}"));
         output::line(format_args!("{events} events {verb}: {kinds}{group}, {days}"))?;
     }
 

@@ -176,8 +176,7 @@ async fn codes(settings: &Settings, id: &str) -> anyhow::Result<()> {
     let to_line = |code: &ListedCode| {
         let end = code
             .expires
-            .map(|end| format!(", until {}", table::time(end)))
-            .unwrap_or_default();
+            .map_or_default(|end| format!(", until {}", table::time(end)));
         let made = table::time(code.created_at);
         let by = nip19::npub(code.by);
         format!("{}\tmade {made} by {by}{end}", printable(&code.code))

@@ -5,7 +5,6 @@
 // It uses its library as an app would, but with only this relay, and without the time-outs that would hide a missing `EOSE`.
 import { finalizeEvent, getPublicKey } from 'nostr-tools/pure';
 import { hexToBytes } from 'nostr-tools/utils';
-import { WebSocket } from 'ws';
 
 const STEP_TIMEOUT_MS = 15_000;
 
@@ -17,8 +16,6 @@ const signer = {
   signEvent: async (template) => finalizeEvent({ created_at: Math.floor(Date.now() / 1000), ...template }, hexToBytes(secret)),
 };
 
-// Node 20 has no WebSocket of its own.
-globalThis.WebSocket = WebSocket;
 const { connect } = await import(`./libraries/${library}.mjs`);
 
 const publish = (tags) => async (client) => {

@@ -36,7 +36,7 @@ fn events(round: u64, connection: usize) -> Vec<Event> {
                 13 => keys.sign(30_023, created_at, &[vec!["d", "article"]], &content),
                 17 => {
                     // The target has the same author, as it is 3 events older.
-                    let target = deleted.take().map(|id| id.to_string()).unwrap_or_default();
+                    let target = deleted.take().map_or_default(|id| id.to_string());
                     keys.sign(5, created_at, &[vec!["e".to_owned(), target]], "")
                 }
                 _ => {

@@ -119,7 +119,7 @@ fn upload(relay: &Relay, person: u64, bytes: &[u8]) -> HttpAnswer {
 }
 
 fn get(relay: &Relay, person: Option<u64>, bytes: &[u8]) -> HttpAnswer {
-    let headers = person.map(|person| token(person, "get", &[])).unwrap_or_default();
+    let headers = person.map_or_default(|person| token(person, "get", &[]));
     ask(relay, &format!("GET /{}", hash(bytes)), &headers, b"")
 }
 

@@ -41,7 +41,7 @@ impl EventFields for BenchNote {
 fn author(n: u32) -> PublicKey {
     let mut key = [0; 32];
     let mut state = u64::from(n).wrapping_add(0x9E37_79B9_7F4A_7C15);
-    for word in key.chunks_exact_mut(8) {
+    for word in key.as_chunks_mut::<8>().0 {
         state = (state ^ (state >> 30))
             .wrapping_mul(0xBF58_476D_1CE4_E5B9)
             .wrapping_add(0x94D0_49BB_1331_11EB);
@@ -171,7 +171,7 @@ fn mixed(index: &mut FilterIndex<u32>, notes: &[BenchNote], filters: &[Filter]) 
     let mut registered = 0_u32;
     let mut times = Vec::new();
     let mut found = 0_u64;
-    let mut notes = notes.chunks_exact(10).cycle();
+    let mut notes = notes.as_chunks::<10>().0.iter().cycle();
 
     while start.elapsed() < Duration::from_secs(3) {
         while Instant::now() >= next {

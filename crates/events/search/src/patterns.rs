@@ -90,14 +90,12 @@ impl PatternQuery {
                 // Returns a word's positions in this document.
                 let positions = |word: &Word| {
                     let of_word = zip(&self.words, &found).find(|(known, _)| known.0 == *word);
-                    of_word
-                        .map(|(_, positions)| {
-                            within(positions, document)
-                                .iter()
-                                .map(|(_, position)| *position)
-                                .collect()
-                        })
-                        .unwrap_or_default()
+                    of_word.map_or_default(|(_, positions)| {
+                        within(positions, document)
+                            .iter()
+                            .map(|(_, position)| *position)
+                            .collect()
+                    })
                 };
                 counts[(document - start) as usize] = self.pattern.count(positions, u8::MAX);
             }

@@ -191,7 +191,7 @@ fn list_processes() -> Vec<ProcessEntry> {
     let listed = process::Command::new("ps")
         .args(["-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid="])
         .output();
-    String::from_utf8_lossy(&listed.map(|listed| listed.stdout).unwrap_or_default())
+    String::from_utf8_lossy(&listed.map_or_default(|listed| listed.stdout))
         .lines()
         .filter_map(|line| ProcessEntry::parse(line.split_whitespace()))
         .collect()

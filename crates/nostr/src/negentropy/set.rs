@@ -250,13 +250,13 @@ impl<'s> SetView<'s> {
         if self.used.insert(run) && items.is_none() {
             self.missing.push(run);
         }
-        items.map(|items| &*items.sorted).unwrap_or_default()
+        items.map_or_default(|items| &*items.sorted)
     }
 
     /// The sum of the first `count` items of a run.
     fn prefix_sum(&self, run: usize, count: usize) -> Sum {
         let items = self.set.runs[run].items.as_ref();
-        items.map(|items| items.prefix_sum(count)).unwrap_or_default()
+        items.map_or_default(|items| items.prefix_sum(count))
     }
 
     /// The run that contains a bound; `None` if the bound is before all runs.

@@ -257,7 +257,7 @@ impl<'n> CatalogEdit<'n> {
         }
 
         // Update the lists of the owners who leave, and of those who join.
-        let earlier = before.map(|before| before.owners).unwrap_or_default();
+        let earlier = before.map_or_default(|before| before.owners);
         for (owner, at) in &earlier {
             if !file.owners.contains_key(owner) {
                 self.owned(owner).await?.retain(|owned| owned.0 != hash);

@@ -101,7 +101,7 @@ async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: 
     let Ok(other) = catalog::file(previous, hash).await else {
         return Ok(());
     };
-    let other_owners = other.map(|other| other.owners).unwrap_or_default();
+    let other_owners = other.map_or_default(|other| other.owners);
 
     for (owner, at) in &file.owners {
         if other_owners.get(owner) == Some(at) {
@@ -185,7 +185,7 @@ async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -
     // that is the destination, if it has the file, and in a restore the previous store. The owners always begin as
     // those of the destination.
     let mut file = own.as_ref().filter(|_| is_merge).unwrap_or(other).clone();
-    file.owners = own.as_ref().map(|own| own.owners.clone()).unwrap_or_default();
+    file.owners = own.as_ref().map_or_default(|own| own.owners.clone());
 
     // The label for the report if no owner remains.
     let mut reason = "files that are deleted or banned";

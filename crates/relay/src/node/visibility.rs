@@ -241,7 +241,7 @@ impl Visibility {
     /// operator's.
     pub(crate) fn with_rooms_of(mut self, filter: &Filter) -> Self {
         let named = filter.tags.iter().find(|tag| tag.name == 'h');
-        self.viewer.guest_of = named.map(|tag| tag.values.clone()).unwrap_or_default();
+        self.viewer.guest_of = named.map_or_default(|tag| tag.values.clone());
         self.viewer.reads_reports = filter.kinds.as_ref().is_some_and(|kinds| kinds.contains(&REPORT));
         self
     }

@@ -23,7 +23,7 @@ impl Policy for ProtectedEvents {
             return Answer::ACCEPT;
         };
 
-        let keys = offered.client.map(|client| client.keys()).unwrap_or_default();
+        let keys = offered.client.map_or_default(|client| client.keys());
         let detail = if keys.iter().any(|key| key.to_string() == author) {
             return Answer::ACCEPT;
         } else if keys.is_empty() {

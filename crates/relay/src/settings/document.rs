@@ -104,10 +104,7 @@ impl Settings {
             ("payments_url", self.rules.payments_url.clone()),
             ("software", HOMEPAGE.into()),
             ("version", env!("CARGO_PKG_VERSION").into()),
-            (
-                "self",
-                self.own_key.map(|key| key.to_string()).unwrap_or_default(),
-            ),
+            ("self", self.own_key.map_or_default(|key| key.to_string())),
             ("epoch", epoch.unwrap_or_default()),
         ];
 

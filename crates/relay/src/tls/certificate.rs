@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use esker_external::crypto_provider;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::{
     ServerConfig,
-    crypto::ring::{Ticketer, default_provider},
+    crypto::ring::Ticketer,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
     server::ParsedCertificate,
     sign::{CertifiedKey, SingleCertAndKey},
@@ -54,7 +55,7 @@ impl Certificate {
         let [not_before, not_after] =
             [fields.validity().not_before, fields.validity().not_after].map(|time| time.timestamp());
 
-        let key = CertifiedKey::from_der(chain, key, &default_provider()).map_err(|error| match error {
+        let key = CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 "the key does not belong to the first certificate".to_owned()
             }
@@ -102,14 +103,14 @@ pub(super) fn for_challenge(host: &str, answer: &str) -> Result<Arc<ServerConfig
     // `CertifiedKey::from_der` would refuse the certificate, because its ACME extension is marked as critical.
     let key = CertifiedKey::new(
         vec![certificate],
-        default_provider().key_provider.load_private_key(key)?,
+        crypto_provider().key_provider.load_private_key(key)?,
     );
     Ok(Arc::new(config(key, CHALLENGE_PROTOCOL)))
 }
 
 /// Returns the settings for a server with one certificate and one ALPN protocol.
 fn config(key: CertifiedKey, protocol: &[u8]) -> ServerConfig {
-    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring has them")
         .with_no_client_auth()

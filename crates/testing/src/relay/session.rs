@@ -199,7 +199,7 @@ impl Session {
             has_challenge && event["kind"] == 22_242,
             ""
         ]));
-        self.key = Some(key).filter(|_| has_challenge);
+        self.key = has_challenge.then_some(key);
     }
 
     /// Checks a message against the script's demands and rates. If it returns `false`, it has already sent the refusal.

@@ -273,7 +273,7 @@ impl Reason {
     fn of_step(step: &Step, histories: &[StepHistory]) -> Option<Self> {
         let name = &step.name;
         let until = step.deadline.and_then(time);
-        let until = until.map(|time| format!(" until {time}")).unwrap_or_default();
+        let until = until.map_or_default(|time| format!(" until {time}"));
 
         // The second field of `children` counts the children that have not ended. The wait is over if the step has a
         // value, or if all its children have ended.

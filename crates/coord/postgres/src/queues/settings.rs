@@ -37,7 +37,7 @@ pub(crate) async fn edit(
     transaction.query(LOCK, std::slice::from_ref(&name)).await?;
     let rows = transaction.query(GATES, std::slice::from_ref(&name)).await?;
 
-    let mut gate = rows.first().map(read).unwrap_or_default();
+    let mut gate = rows.first().map_or_default(read);
     // Column 10 is `options`. Its stored JSON is carried over, with the new owners and settings written into it.
     let earlier: Option<&str> = rows.first().and_then(|row| row.get(10));
     let mut owners = SettingOwners::from_options(earlier);

@@ -94,9 +94,7 @@ impl DeclaredSchedules {
             schedule.may_change_queue = earlier.is_some_and(|earlier| self.owner_in(name, earlier).is_some());
 
             let options = &mut schedule.options;
-            options.declared_by = earlier
-                .map(|earlier| earlier.declared_by.clone())
-                .unwrap_or_default();
+            options.declared_by = earlier.map_or_default(|earlier| earlier.declared_by.clone());
             add_owner(&mut options.declared_by, &self.app);
             options.declaration = Some(random(|rng| rng.i64(..)));
             options.app_queues = self.queues.iter().take(MAX_APP_QUEUES).cloned().collect();

@@ -22,7 +22,7 @@ impl Queue {
 pub(crate) async fn read_all(engine: &dyn Engine, queue: &Name, job: i64) -> Result<Option<Vec<Step>>> {
     let mut steps: Vec<Step> = Vec::new();
     loop {
-        let after = steps.last().map(|step| step.name.clone()).unwrap_or_default();
+        let after = steps.last().map_or_default(|step| step.name.clone());
         let Some(page) = engine.steps(queue.clone(), job, after).await? else {
             return Ok(None);
         };

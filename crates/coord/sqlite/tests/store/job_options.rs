@@ -22,7 +22,7 @@ async fn cj_62_the_views_take_the_options_of_the_table() {
         Some(match conn.execute(sql, (queue, options.to_string(), NOW)) {
             Ok(_) => Ok(fixture.ask("SELECT id FROM esker_newest_job")),
             Err(rusqlite::Error::SqliteFailure(error, Some(reason)))
-                if error.extended_code == SQLITE_CONSTRAINT_TRIGGER =>
+                if error.extended_code.get() == SQLITE_CONSTRAINT_TRIGGER =>
             {
                 Err(reason)
             }

@@ -80,7 +80,7 @@ fn fields(line: &str) -> Vec<Option<String>> {
             }
             end @ (Some(':') | None) => {
                 let is_wildcard = field == "*" && !has_escape;
-                fields.push(Some(std::mem::take(&mut field)).filter(|_| !is_wildcard));
+                fields.push((!is_wildcard).then_some(std::mem::take(&mut field)));
                 has_escape = false;
                 if end.is_none() {
                     return fields;

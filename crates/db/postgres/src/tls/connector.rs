@@ -33,6 +33,7 @@ impl fmt::Debug for Connector {
 
 impl Connector {
     pub(crate) fn new(mode: TlsMode, info: &Conninfo) -> Result<Self, Error> {
+        #[expect(deprecated, reason = "aws-lc-rs would add a long C build")]
         let provider = Arc::new(ring::default_provider());
 
         // The numbers only order the versions. rustls has nothing older than TLS 1.2.

@@ -101,8 +101,8 @@ impl Verifier {
     /// A root with name constraints never counts, because this check does not apply them.
     fn has_signed(&self, root: &Certificate, certificate: &Certificate) -> bool {
         let (Ok(signed), Ok(named)) = (
-            certificate.tbs_certificate.to_der(),
-            certificate.signature_algorithm.to_der(),
+            certificate.tbs_certificate().to_der(),
+            certificate.signature_algorithm().to_der(),
         ) else {
             return false;
         };
@@ -112,9 +112,12 @@ impl Verifier {
             .all
             .iter()
             .filter(|algorithm| named.ends_with(&algorithm.signature_alg_id()));
-        root.tbs_certificate.subject == certificate.tbs_certificate.issuer
-            && matches!(root.tbs_certificate.get::<NameConstraints>(), Ok(None))
-            && verify(root, algorithms, &signed, certificate.signature.raw_bytes()).is_ok()
+        root.tbs_certificate().subject() == certificate.tbs_certificate().issuer()
+            && matches!(
+                root.tbs_certificate().get_extension::<NameConstraints>(),
+                Ok(None)
+            )
+            && verify(root, algorithms, &signed, certificate.signature().raw_bytes()).is_ok()
     }
 }
 
@@ -150,13 +153,13 @@ impl ServerCertVerifier for Verifier {
             )
         );
         if !has_valid_chain {
-            let is_version_1 = certificate.tbs_certificate.version == Version::V1;
+            let is_version_1 = certificate.tbs_certificate().version() == Version::V1;
             let vouches = |root: &Certificate| {
                 *root == certificate || is_version_1 && self.has_signed(root, &certificate)
             };
             let Some(root) = roots.own.iter().find(|root| vouches(root)) else {
                 let is_self_signed =
-                    certificate.tbs_certificate.subject == certificate.tbs_certificate.issuer;
+                    certificate.tbs_certificate().subject() == certificate.tbs_certificate().issuer();
                 // rustls refuses these certificates for their form. The operator can fix the missing root, so the error
                 // names that.
                 let is_unknown = is_self_signed || is_version_1 && !roots.own.is_empty();
@@ -224,7 +227,7 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, CertificateError> {
 }
 
 fn public_key(certificate: &Certificate) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
-    let key = certificate.tbs_certificate.subject_public_key_info.to_der();
+    let key = certificate.tbs_certificate().subject_public_key_info().to_der();
     key.map(Into::into).map_err(|_| CertificateError::BadEncoding)
 }
 
@@ -242,7 +245,7 @@ fn verify<'a>(
 }
 
 fn check_dates(certificate: &Certificate, now: UnixTime) -> Result<(), CertificateError> {
-    let validity = certificate.tbs_certificate.validity;
+    let validity = certificate.tbs_certificate().validity();
     if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
         Err(CertificateError::NotValidYet)
     } else if now.as_secs() > validity.not_after.to_unix_duration().as_secs() {
@@ -255,7 +258,7 @@ fn check_dates(certificate: &Certificate, now: UnixTime) -> Result<(), Certifica
 /// Returns `true` if the first common name is the host. It counts only without an alternative name of the host's type.
 fn has_common_name(certificate: &Certificate, name: &ServerName<'_>) -> bool {
     let is_address = matches!(name, ServerName::IpAddress(_));
-    let Ok(alternatives) = certificate.tbs_certificate.get::<SubjectAltName>() else {
+    let Ok(alternatives) = certificate.tbs_certificate().get_extension::<SubjectAltName>() else {
         return false;
     };
     let has_alternative = alternatives
@@ -267,12 +270,7 @@ fn has_common_name(certificate: &Certificate, name: &ServerName<'_>) -> bool {
             _ => false,
         });
 
-    let mut parts = certificate
-        .tbs_certificate
-        .subject
-        .0
-        .iter()
-        .flat_map(|part| part.0.iter());
+    let mut parts = certificate.tbs_certificate().subject().iter();
     let common = parts
         .find(|part| part.oid == COMMON_NAME)
         .and_then(|part| str::from_utf8(part.value.value()).ok());

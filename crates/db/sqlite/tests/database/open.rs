@@ -79,7 +79,7 @@ async fn store_k04_an_up_to_date_file_is_not_written() {
         fs::read(&path).unwrap(),
         fs::metadata(&path).unwrap().modified().unwrap(),
     );
-    assert!(before == after);
+    assert_eq!(before, after);
 }
 
 #[tokio::test]

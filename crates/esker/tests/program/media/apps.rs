@@ -284,8 +284,7 @@ impl App {
         let headers = self
             .download_token
             .filter(|(_, types)| !is_open && types.contains(&media_type))
-            .map(|(server, _)| token_tagged(BEN, "get", &[server]))
-            .unwrap_or_default();
+            .map_or_default(|(server, _)| token_tagged(BEN, "get", &[server]));
         if is_open || !headers.is_empty() {
             let whole = get(&headers);
             assert_eq!(hash(&whole.body), stored_hash);

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use esker_testing::authority::Authority;
-use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
+use rustls::{ServerConfig, pki_types::PrivateKeyDer};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
     net::{TcpListener, TcpStream},
@@ -39,7 +39,7 @@ where
 pub(super) async fn terminate_tls(authority: &Authority, backend: u16) -> u16 {
     let (certificate, key) = authority.issue(&["localhost", HIDDEN]);
     let chain = vec![certificate.into()];
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(esker_external::crypto_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -163,7 +163,7 @@ pub(crate) struct ShardMemtable {
     /// Rows up to this `seq` were dropped, because the file has them.
     pub(crate) dropped_up_to: i64,
     /// The rows of each tag, in the order of their events' offsets.
-    tags: HashMap<i64, SmallVec<[Posting; 1]>, DefaultHashBuilder>,
+    tags: HashMap<i64, SmallVec<Posting, 1>, DefaultHashBuilder>,
     /// The number of rows of all tags.
     len: usize,
 }

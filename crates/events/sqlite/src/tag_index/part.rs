@@ -338,7 +338,7 @@ mod tests {
             waiting.drain(..chunked.add(&waiting, false));
         }
         chunked.add(&waiting, true);
-        assert!((chunked.blocks, chunked.fences) == (whole.blocks, whole.fences));
+        assert_eq!((chunked.blocks, chunked.fences), (whole.blocks, whole.fences));
         assert_eq!(
             (chunked.rows, chunked.tags.len(), chunked.newest),
             (5_000, 8, Some(555))

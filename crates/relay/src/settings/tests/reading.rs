@@ -6,7 +6,7 @@ use crate::settings::{Settings, Subject, may_gain_by_auth};
 fn prefix(settings: &Settings, people: &[u64], filter: Filter) -> String {
     let keys: Vec<PublicKey> = people.iter().copied().map(key).collect();
     let refusal = settings.may_read(&keys, &[filter]).err();
-    let refusal = refusal.as_ref().map(ToString::to_string).unwrap_or_default();
+    let refusal = refusal.as_ref().map_or_default(ToString::to_string);
     refusal.split(':').next().unwrap().to_owned()
 }
 

@@ -18,8 +18,7 @@ fn refusal(settings: &Settings, people: Option<&[u64]>, event: &Event) -> String
     ask(false)
         .and_then(|()| ask(true))
         .err()
-        .map(|(_, reason)| reason.to_string())
-        .unwrap_or_default()
+        .map_or_default(|(_, reason)| reason.to_string())
 }
 
 fn prefix(settings: &Settings, people: &[u64], event: &Event) -> String {

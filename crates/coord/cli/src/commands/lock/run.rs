@@ -205,8 +205,7 @@ async fn acquire(context: &Context, store: &Store, args: &Run) -> anyhow::Result
 async fn holder(store: &Store, name: &str) -> String {
     let locks = inspect_without_streams(store)
         .await
-        .map(|found| found.locks)
-        .unwrap_or_default();
+        .map_or_default(|found| found.locks);
     let holder = locks.into_iter().find(|lock| lock.name == name);
     // The lock may have been released since.
     holder.map_or_else(|| "another process".to_owned(), |lock| printable(&lock.owner))

@@ -134,7 +134,7 @@ fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> 
 
 /// Prints a step with its failed attempts (CI-15).
 fn print_step(step: &StepHistory, is_job_live: bool) -> anyhow::Result<()> {
-    let detail = step.outcome.as_ref().map(value_or_deadline).unwrap_or_default();
+    let detail = step.outcome.as_ref().map_or_default(value_or_deadline);
     let separator = if step.failures.is_empty() || detail.is_empty() {
         " "
     } else {
@@ -161,8 +161,7 @@ fn value_or_deadline(step: &Step) -> String {
         (Some(value), _) => payloads::text(value),
         (None, deadline) => deadline
             .filter(|until| *until < i64::MAX)
-            .map(|until| format!("until {}", table::time(until)))
-            .unwrap_or_default(),
+            .map_or_default(|until| format!("until {}", table::time(until))),
     }
 }
 
@@ -177,8 +176,7 @@ fn print_children(children: &[Child]) -> anyhow::Result<()> {
         let queue = child
             .queue
             .as_deref()
-            .map(|queue| format!(" in {}", printable(queue)))
-            .unwrap_or_default();
+            .map_or_default(|queue| format!(" in {}", printable(queue)));
         output::line(format_args!(
             "{:<16}job {}{queue}: {}",
             "",

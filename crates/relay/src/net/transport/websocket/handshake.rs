@@ -135,9 +135,7 @@ fn accept_deflate(headers: &HeaderMap) -> Option<(Agreement, HeaderValue)> {
         } else {
             "; server_no_context_takeover"
         };
-        let window_parameter = window_bits
-            .map(|bits| format!("; server_max_window_bits={bits}"))
-            .unwrap_or_default();
+        let window_parameter = window_bits.map_or_default(|bits| format!("; server_max_window_bits={bits}"));
 
         // The client must always do without a context, so that connections can share their inflaters.
         let answer =
