@@ -3,7 +3,7 @@
 use std::{
     env, fs,
     io::{BufRead as _, BufReader, Lines},
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, Stdio},
 };
 
@@ -11,6 +11,15 @@ use std::{
 pub struct Example {
     child: Child,
     printed: Lines<BufReader<ChildStdout>>,
+}
+
+/// The program of an example that Cargo has built with this test.
+pub fn example_path(name: &str) -> PathBuf {
+    // The test lies somewhere below the folder of its profile, which has the examples.
+    let test = env::current_exe().expect("the test has a path");
+    let mut folders = test.ancestors().map(|folder| folder.join("examples"));
+    let folder = folders.find(|folder| folder.is_dir());
+    folder.expect("the examples are built").join(name)
 }
 
 impl Example {
@@ -24,16 +33,7 @@ impl Example {
             "{name} differs from the README"
         );
 
-        // Cargo puts the examples beside the folder of this test.
-        let test = env::current_exe().expect("the test has a path");
-        let mut command = Command::new(
-            test.ancestors()
-                .nth(2)
-                .expect("a folder")
-                .join("examples")
-                .join(name),
-        );
-
+        let mut command = Command::new(example_path(name));
         command
             .current_dir(folder)
             .env("DATABASE_URL", database_url)

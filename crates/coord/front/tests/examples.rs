@@ -3,13 +3,11 @@
 #![cfg(any(feature = "sqlite", feature = "postgres"))]
 #![allow(clippy::unwrap_used)]
 
-use std::{env, process::Command};
+use std::process::Command;
 
 /// Runs an example, which must succeed, and returns its output.
 fn run(example: &str, url: Option<&str>) -> String {
-    // Cargo puts the examples beside the folder of this test.
-    let test = env::current_exe().unwrap();
-    let path = test.ancestors().nth(2).unwrap().join("examples").join(example);
+    let path = esker_testing::page::example_path(example);
     let output = Command::new(&path).args(url).output();
     let output = output.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     assert!(
@@ -67,7 +65,7 @@ async fn cd_02_the_example_of_the_crates_page_outlasts_a_restart_of_postgres() {
     use esker_testing::{page::Example, postgres::Server};
 
     let server = Server::start();
-    let mut example = Example::start("page", &env::temp_dir(), &server.admin());
+    let mut example = Example::start("page", &std::env::temp_dir(), &server.admin());
     example.prints("to ada");
     server.stop("fast");
     server.start_again();

@@ -29,8 +29,9 @@ pub(crate) const AHEAD: &str = "SELECT 1 FROM esker_lock_waiters INDEXED BY eske
 pub(crate) const JOIN: &str = "INSERT INTO esker_lock_waiters (name, waiter, ticket, expires_at, is_absent) \
      VALUES (?1, ?2, (SELECT ifnull(max(ticket), 0) + 1 FROM esker_lock_waiters WHERE name = ?1), ?3, 0) \
      ON CONFLICT DO UPDATE SET expires_at = excluded.expires_at, is_absent = 0";
+/// SQLite searches no key for a row value whose own subquery has a `LIMIT`.
 pub(crate) const PRUNE: &str = "DELETE FROM esker_lock_waiters WHERE (name, waiter) IN \
-     (SELECT name, waiter FROM esker_lock_waiters WHERE expires_at <= ?1 LIMIT ?2)";
+     (SELECT * FROM (SELECT name, waiter FROM esker_lock_waiters WHERE expires_at <= ?1 LIMIT ?2))";
 pub(crate) const LEAVE: &str = "DELETE FROM esker_lock_waiters WHERE name = ?1 AND waiter = ?2";
 pub(crate) const MARK_ABSENT: &str = "UPDATE esker_lock_waiters SET is_absent = 1 WHERE name = ?1";
 pub(crate) const RELEASE_OWNER: &str = "UPDATE esker_locks SET owner = NULL WHERE name = ?1 AND owner = ?2";

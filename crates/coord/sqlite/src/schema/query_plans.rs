@@ -38,6 +38,7 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
     let key_of_job =
         "CORRELATED SCALAR SUBQUERY 1; SEARCH esker_job_keys USING INTEGER PRIMARY KEY (rowid=?)";
     let claimable = "SEARCH esker_jobs USING INDEX esker_jobs_claimable";
+    let priorities = "SEARCH esker_jobs USING COVERING INDEX esker_jobs_claimable";
     let claimed = "SEARCH esker_jobs USING INDEX esker_jobs_claimed";
     let expiring = "SEARCH esker_jobs USING INDEX esker_jobs_expiring";
     let expected = [
@@ -68,10 +69,10 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
             format!("{expiring} (queue_id=? AND state=? AND expires_at<?)"),
         ),
         (claims::MARK_CLAIM_EXPIRED, job.into()),
-        (claims::FIRST_PRIORITY, format!("{claimable} (queue_id=?)")),
+        (claims::FIRST_PRIORITY, format!("{priorities} (queue_id=?)")),
         (
             claims::NEXT_PRIORITY,
-            format!("{claimable} (queue_id=? AND priority<?)"),
+            format!("{priorities} (queue_id=? AND priority<?)"),
         ),
         (
             claims::DUE,
