@@ -18,7 +18,6 @@ mod render;
 pub(crate) mod sections;
 mod spelling;
 mod values;
-mod wide_groups;
 
 pub(crate) use foreign::translate;
 pub(crate) use keys::is_reloaded;
@@ -158,7 +157,8 @@ struct Problems(Vec<String>);
 
 impl Config {
     /// Fills the typed fields from values that have passed the checks of their keys.
-    fn new(values: Values) -> Self {
+    fn new(mut values: Values) -> Self {
+        values.complete();
         // Going through JSON lets serde fill the section structs by their field names.
         let fields = serde_json::from_value(values.to_fields());
         Self {

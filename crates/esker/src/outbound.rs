@@ -6,9 +6,9 @@ use std::env;
 
 use esker_external::Connector;
 
-use crate::config::Config;
+use crate::{config::Config, exit::Usage};
 
-/// The environment variables that give other programs a proxy. Esker does not use their values.
+/// The environment variables that name a proxy. The first that is set stands in for `outbound.proxy`.
 const VARIABLES: [&str; 6] = [
     "ALL_PROXY",
     "all_proxy",
@@ -18,40 +18,45 @@ const VARIABLES: [&str; 6] = [
     "http_proxy",
 ];
 
-/// The connector for connections to other servers.
-pub(crate) fn connector(config: &Config) -> Connector {
-    let exceptions = config.outbound.no_proxy.join(",");
+/// The name and the value of the first of these variables that is not empty.
+fn first_set(names: &[&'static str]) -> Option<(&'static str, String)> {
+    let read = |name: &&'static str| Some((*name, env::var_os(name)?.to_string_lossy().into_owned()));
+    names.iter().filter_map(read).find(|(_, value)| !value.is_empty())
+}
+
+/// The key or the variable that names the proxy, and the proxy's URL.
+pub(crate) fn proxy(config: &Config) -> Option<(&'static str, String)> {
     match config.outbound.proxy.as_deref() {
-        None | Some("none") => Connector::default(),
-        Some(url) => Connector::with_proxy(url, &exceptions).expect("the check of the key has accepted it"),
+        Some("none") => None,
+        Some(url) => Some(("`outbound.proxy`", url.to_owned())),
+        None => first_set(&VARIABLES),
     }
+}
+
+/// The connector for connections to other servers.
+pub(crate) fn connector(config: &Config) -> Result<Connector, Usage> {
+    let Some((source, url)) = proxy(config) else {
+        return Ok(Connector::default());
+    };
+    let mut exceptions = config.outbound.no_proxy.clone();
+    if config.outbound.proxy.is_none() {
+        exceptions.extend(first_set(&["NO_PROXY", "no_proxy"]).map(|(_, hosts)| hosts));
+    }
+    Connector::with_proxy(&url, &exceptions.join(",")).map_err(|why| {
+        Usage(format!(
+            "{source}: {why}; to connect directly, set `outbound.proxy = \"none\"`"
+        ))
+    })
 }
 
 /// The connector for a relay's mirrors (other relays that it syncs with) and web hooks.
 ///
 /// A process runs a `main` relay, and another one for each `[[host]]` table. A relay without a proxy of its own takes
 /// that of the main relay, so that it does not reveal the machine's address.
-pub(crate) fn of_relay(config: &Config, main: &Config) -> Connector {
-    let chosen = if config.outbound.proxy.is_none() {
+pub(crate) fn of_relay(config: &Config, main: &Config) -> Result<Connector, Usage> {
+    connector(if config.outbound.proxy.is_none() {
         main
     } else {
         config
-    };
-    if !config.mirrors.is_empty() || config.hooks.iter().any(|hook| hook.url.is_some()) {
-        warn_of_unused_variable(chosen);
-    }
-    connector(chosen)
-}
-
-/// Warns a user who may believe that connections go through a proxy.
-pub(crate) fn warn_of_unused_variable(config: &Config) {
-    let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
-    if config.outbound.proxy.is_none()
-        && let Some(name) = VARIABLES.into_iter().find(is_set)
-    {
-        tracing::warn!(
-            "{name} is set, but Esker connects directly; set `outbound.proxy` (ESKER_OUTBOUND_PROXY) to the \
-             proxy's URL, or to `none` to silence this warning"
-        );
-    }
+    })
 }

@@ -192,6 +192,12 @@ pub(crate) async fn open_at(
     if purpose != Purpose::Coordination {
         system::avoid_huge_pages();
     }
+    if let Location::Sqlite { path, .. } = location
+        && purpose != Purpose::Coordination
+        && access.creates()
+    {
+        ensure_not_lost(path)?;
+    }
     match location {
         Location::Sqlite { path, .. } => service::opening(path),
         _ => service::step("connecting to the database, or migrating it"),
@@ -242,6 +248,19 @@ pub(crate) async fn open_at(
         store.events = Some(internal::with_search(events, folder, budget, serves).await?);
     }
     Ok(store)
+}
+
+/// Fails if only the note of a store is left. A new store would lack the operators' limits (RELAY-229).
+pub(crate) fn ensure_not_lost(path: &Path) -> anyhow::Result<()> {
+    // Another process that creates the store writes the note last, so it is looked for first.
+    let note = esker_db_sqlite::note_path(path);
+    anyhow::ensure!(
+        !note.exists() || path.exists(),
+        "the store {} is gone; bring it back with `esker restore BACKUP`, or delete {} to start empty",
+        path.display(),
+        note.display()
+    );
+    Ok(())
 }
 
 /// Opens the components that the purpose needs, without preparing optional indexes or the search index.

@@ -18,7 +18,7 @@ use esker_events_sync::{
     DECLINED_AS_PRIVATE, Direction, Phase, Screen, Seen, Status, Synchronisation, dialer, document_fetcher,
 };
 use esker_external::Connector;
-use esker_nostr::{Event, Filter, Keys};
+use esker_nostr::{Event, EventFields as _, Filter, Keys};
 use esker_support::redact;
 use tokio::sync::watch;
 
@@ -398,6 +398,9 @@ fn download_screen(node: &Arc<Node>, policies: &Arc<Policies>, mirror: &Mirror) 
     })
 }
 
+/// The kinds of wallets (NIP-60) and drafts, which a mirror uploads only if its filter names them.
+const HOME_KINDS: [u16; 6] = [7374, 7375, 7376, 17_375, 30_024, 31_234];
+
 /// Refuses uploads that the other relay may not read, or that the mirror's plugin refuses.
 fn upload_screen(node: &Arc<Node>, mirror: &Mirror) -> Screen {
     let node = Arc::clone(node);
@@ -406,9 +409,14 @@ fn upload_screen(node: &Arc<Node>, mirror: &Mirror) -> Screen {
     Arc::new(move |event: Arc<Event>| {
         let plugin = mirror.plugin_up.clone();
         let is_closed = mirror.is_closed(&node.settings());
+        let stays_home = mirror.filter.kinds.is_none() && HOME_KINDS.contains(&event.kind());
         Box::pin(async move {
             if is_closed {
                 return Err(PrefixedReason::restricted(MEMBERS_ONLY).into());
+            }
+            if stays_home {
+                let detail = "drafts and wallets are sent only if the mirror's filter names their kinds";
+                return Err(PrefixedReason::blocked(detail).into());
             }
             let Some(plugin) = plugin else { return Ok(()) };
             result_of(plugin.ask(&event, &Source::Stored).await)

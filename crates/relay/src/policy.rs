@@ -9,6 +9,7 @@ mod admission;
 mod demands;
 mod event_limits;
 mod plugin;
+mod privacy;
 mod protected;
 mod rate;
 mod reading;
@@ -29,6 +30,7 @@ use esker_nostr::Event;
 pub(crate) use self::{admission::in_store as withdraws_stored, plugin::Source, rate::Senders};
 use self::{
     admission::{Admission, waiver},
+    privacy::HonouredPrivacy,
     protected::ProtectedEvents,
     rate::AuthorRate,
     strangers::StrangerLimits,
@@ -219,8 +221,9 @@ impl Policies {
     pub(crate) fn new(node: &Arc<Node>, added: Vec<Arc<dyn Policy>>) -> Self {
         let url_is_known = node.settings().rules.info.has_url();
         let urls = node.settings().rules.info.all_urls();
-        let own: [Arc<dyn Policy>; 7] = [
+        let own: [Arc<dyn Policy>; 8] = [
             Arc::new(ProtectedEvents),
+            Arc::new(HonouredPrivacy(Arc::clone(node))),
             Arc::new(HonourableVanishRequests { url_is_known, urls }),
             Arc::new(Admission(Stage::BeforeSignature, Arc::clone(node))),
             Arc::new(Admission(Stage::AfterSignature, Arc::clone(node))),

@@ -43,7 +43,7 @@ pub(crate) use self::{
     methods::{Call, METHODS},
     reading::{Access, may_gain_by_auth},
     record::{Cause, MemberRecord, Record},
-    retention::{DAY, Hold, RetentionDecision, is_withdrawal},
+    retention::{DAY, Hold, RetentionDecision, is_lasting, is_withdrawal},
     rights::Action,
     stored::{Annex, Stored, Target},
     writing::Write,

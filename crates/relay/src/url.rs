@@ -122,23 +122,27 @@ impl OwnUrls {
         self.all().next().is_none()
     }
 
-    /// The one path at which clients connect (RELAY-09). It is empty for `/`.
+    /// The main path at which clients connect (RELAY-09). It is empty for `/`.
     pub(crate) fn endpoint(&self) -> &str {
         self.main.as_ref().map_or("", Url::path)
     }
 
-    /// The part of a request's path after the endpoint, or `None` if the path lies elsewhere.
+    /// The part of a request's path after the longest path of an own URL, or `None` if the path lies elsewhere.
     pub(crate) fn subpath<'p>(&self, path: &'p str) -> Option<&'p str> {
-        let Some(url) = &self.main else {
-            return Some(path);
+        let after = |url: &Url| {
+            let segments = url.path().matches('/').count();
+            let end = path.match_indices('/').nth(segments);
+            let (endpoint, rest) = path.split_at(end.map_or(path.len(), |(at, _)| at));
+            url.has_path(endpoint).then_some(rest)
         };
-        let segments = url.path().matches('/').count();
-        let end = path.match_indices('/').nth(segments);
-        let (endpoint, rest) = path.split_at(end.map_or(path.len(), |(at, _)| at));
-        url.has_path(endpoint).then_some(rest)
+        let after_root = self.main.is_none().then_some(path);
+        self.all()
+            .filter_map(after)
+            .chain(after_root)
+            .min_by_key(|rest| rest.len())
     }
 
-    /// True if a request's path is the endpoint, with or without a slash at its end.
+    /// True if a request's path is that of an own URL, with or without a slash at its end.
     pub(crate) fn is_endpoint(&self, path: &str) -> bool {
         matches!(self.subpath(path), Some("" | "/"))
     }
@@ -220,6 +224,16 @@ mod tests {
         }
         for other in ["/", "/nostr//", "/nostr/x", "/Nostr", "/nostrx", "//nostr"] {
             assert!(!nostr.is_endpoint(other), "{other}");
+        }
+    }
+
+    #[test]
+    fn relay_09_the_paths_of_the_other_urls_are_served_too() {
+        for main in ["", "wss://relay.example"] {
+            let urls = OwnUrls::new(main, &["wss://relay.example/inbox".into()]);
+            assert!(urls.is_endpoint("/") && urls.is_endpoint("/inbox") && urls.is_endpoint("/inbox/"));
+            assert_eq!(urls.subpath("/inbox/changes"), Some("/changes"));
+            assert!(!urls.is_endpoint("/chat") && !urls.is_endpoint("/inbox/x"));
         }
     }
 

@@ -57,6 +57,7 @@ mod compact;
 mod connections;
 mod conninfo;
 mod database;
+mod durability;
 mod eager;
 mod error;
 mod idle;

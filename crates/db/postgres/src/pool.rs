@@ -20,7 +20,7 @@ use deadpool_postgres::ClientWrapper;
 use futures_util::FutureExt as _;
 
 use crate::{
-    Error, Options, Planner,
+    Error, Options, Planner, durability,
     idle::{PoolLoad, UseGuard},
     liveness::{Checkout, Liveness},
     silence::{AppliedLimits, SilenceLimits},
@@ -154,21 +154,27 @@ impl Manager {
         }
     }
 
-    /// Adjusts the timeouts of a new session. Behind a pooler, it returns the statements that each transaction needs instead.
-    async fn set_timeouts(&self, client: &ClientWrapper) -> Result<AppliedLimits, tokio_postgres::Error> {
-        if self.mark.is_none() {
-            let mut applied = self.silence.apply(client, SettingScope::Transaction).await?;
-            applied.statements +=
-                &timeouts::raise(client, self.operation_timeout, SettingScope::Transaction).await?;
+    /// Adjusts the settings of a new session. Behind a pooler, it returns the statements that each transaction needs instead.
+    async fn adjust_settings(&self, client: &ClientWrapper) -> Result<AppliedLimits, tokio_postgres::Error> {
+        let scope = match self.mark {
+            Some(_) => SettingScope::Session,
+            None => SettingScope::Transaction,
+        };
+        let (timeouts, flush) = tokio::try_join!(
+            timeouts::raise(client, self.operation_timeout, scope),
+            durability::raise(client, scope)
+        )?;
+        let raise = timeouts + &flush;
+        if scope == SettingScope::Transaction {
+            let mut applied = self.silence.apply(client, scope).await?;
+            applied.statements += &raise;
             return Ok(applied);
         }
 
-        // `raise` only builds the statements. `STAY_OPEN` keeps the server from closing an idle session.
-        let raise = timeouts::raise(client, self.operation_timeout, SettingScope::Session).await?;
         client
             .batch_execute(&format!("{raise}; {}", timeouts::STAY_OPEN))
             .await?;
-        self.silence.apply(client, SettingScope::Session).await
+        self.silence.apply(client, scope).await
     }
 }
 
@@ -207,7 +213,7 @@ impl managed::Manager for Manager {
             }
         }
 
-        let applied = Box::pin(self.set_timeouts(&client))
+        let applied = Box::pin(self.adjust_settings(&client))
             .await
             .map_err(Error::connect)?;
         self.load.record_connect(began.elapsed());

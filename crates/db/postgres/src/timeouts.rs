@@ -26,14 +26,19 @@ pub(crate) enum SettingScope {
     Transaction,
 }
 
+impl SettingScope {
+    pub(crate) fn command(self) -> &'static str {
+        match self {
+            Self::Session => "SET",
+            Self::Transaction => "SET LOCAL",
+        }
+    }
+}
+
 /// The statements that raise shorter timeouts to `least`, each after a semicolon. Usually there are none.
 pub(crate) async fn raise(client: &Client, least: Duration, scope: SettingScope) -> Result<String, Error> {
     let least = i32::try_from(least.as_millis()).unwrap_or(i32::MAX);
-    let set = if scope == SettingScope::Session {
-        "SET"
-    } else {
-        "SET LOCAL"
-    };
+    let set = scope.command();
 
     let mut statements = String::new();
     for row in client.query_typed(FIND, &[]).await? {

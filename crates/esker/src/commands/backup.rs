@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::backup::{is_intact, uploads::add_media};
+use esker_db_sqlite::ensure_log_present;
 use serde_json::json;
 
 use crate::{context::Context, exit::Exit, output, progress, store, table};
@@ -31,6 +32,8 @@ pub(crate) struct BackupArgs {
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Exit> {
     let database = store::open_whole(&context.config, store::configured(&context.config)?)?;
+    // The backup would not show that it lacks the newest writes.
+    ensure_log_present(&database)?;
 
     let bar = progress::bytes(Some(database.disk_bytes()), context.json);
     let copied = bar.clone();

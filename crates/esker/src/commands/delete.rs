@@ -1,7 +1,7 @@
 //! `esker delete`: removes events. They may be published again.
 
 use esker_events_api::{EventStore, Filters, Query};
-use esker_nostr::{EventId, Filter};
+use esker_nostr::{EventId, Filter, Reader, SortedList, kind};
 use esker_relay::internal::without_records;
 use esker_support::time::ensure_seconds;
 use serde_json::json;
@@ -19,7 +19,7 @@ use crate::{
 #[command(after_help = "\
 Deleted events can be published again. A filter without conditions, or with a time in milliseconds or a smaller unit, is refused. A filter with a limit \
 deletes only the newest matching events. Other filters, except searches, also delete events that a ban hides. \
-The state of rooms (kind 9029) is never deleted.
+Deletion requests and requests to vanish are deleted only by their ids or kinds. The state of rooms (kind 9029) is never deleted.
 
 Examples:
   esker delete --dry-run '{\"kinds\":[4]}'            only counts the matches
@@ -95,6 +95,8 @@ async fn delete(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyh
         filters
     };
 
+    let filters: Filters = filters.iter().cloned().map(without_withdrawals).collect();
+
     // The quarantine has the events that a ban hides. They are deleted too, because undoing the ban would bring them
     // back.
     let hidden = quarantine::delete(store, &filters, dry_run).await?;
@@ -104,4 +106,21 @@ async fn delete(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyh
         store.delete(filters).await?
     };
     Ok(hidden + stored)
+}
+
+/// Spares deletion requests and requests to vanish, unless the filter names kinds or ids. Without them, the relay would
+/// accept again what they have withdrawn (RELAY-36).
+fn without_withdrawals(mut filter: Filter) -> Filter {
+    if filter.kinds.is_none() && filter.ids.is_none() {
+        // A reader without keys sees no event of its private kinds.
+        let spared = filter
+            .reader
+            .iter()
+            .flat_map(|reader| reader.private_kinds.iter().copied());
+        filter.reader = Some(Reader {
+            private_kinds: spared.chain([kind::DELETION, kind::VANISH]).collect(),
+            keys: SortedList::default(),
+        });
+    }
+    filter
 }

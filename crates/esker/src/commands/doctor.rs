@@ -90,10 +90,6 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     findings.extend(outbound_proxy::check(config).await);
 
     findings.extend(retention(config));
-    // Warn of each group of authors that lets everybody on a follow list read a closed relay or upload files.
-    for (warning, remedy) in config.wide_group_warnings() {
-        findings.push(Check("group").warning(warning).remedy(remedy));
-    }
 
     findings.push(machine::open_files(config, process.as_ref()));
     findings.push(FreeSpace::of(config, &store).check());

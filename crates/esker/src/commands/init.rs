@@ -143,21 +143,23 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         .into());
     }
 
+    let has_password = without_password(&after.store) != after.store || !after.media.s3_secret.is_empty();
+    if has_password && package::is_configuration(&path) && file::is_public(&path) {
+        let why = "nothing was written, because all users can read the service's file; leave out the password, and put \
+                   PGPASSWORD or ESKER_MEDIA_S3_SECRET into /etc/esker.env";
+        return Err(Usage(why.into()).into());
+    }
+
     let losses = LostSettings::between(&before, &after);
     if exists && !args.replace {
         questions::confirm_replacing(&path, &losses)?;
     }
     let backup = if exists {
-        Some(file::replace(&path, &text)?)
+        Some(file::replace(&path, &text, has_password)?)
     } else {
-        file::create(&path, &text)?;
+        file::create(&path, &text, has_password)?;
         None
     };
-    if !exists && without_password(&before.store) != before.store {
-        eprintln!(
-            "warning: all users can read the file, and `store` has a password; pass it in PGPASSWORD instead"
-        );
-    }
 
     // Print the result, with sample configurations for a reverse proxy unless the relay serves TLS itself.
     let proxy = Proxy::new(&recipe.url, listen, &before.proxy.header).filter(|_| !after.tls.is_on());

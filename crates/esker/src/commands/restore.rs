@@ -31,7 +31,7 @@ use crate::backup::{
 };
 use anyhow::{Context as _, bail};
 use esker_coord::Location;
-use esker_db_sqlite::{ensure_log_present, find_damage};
+use esker_db_sqlite::{ensure_log_present, find_damage, other_processes};
 use esker_nostr::Filter;
 use esker_relay::internal::{Relay, accept_access, jump, merge, rotate_sessions};
 use serde_json::json;
@@ -316,6 +316,12 @@ async fn finish_in_place(
     previous: Option<&Location>,
     mode: RestoreMode,
 ) -> anyhow::Result<RestoreReport> {
+    // A running relay would go on with the rooms and the key that it has read.
+    let others = store::file(config).and_then(|file| other_processes(&file));
+    if let Some(others) = others.filter(|_| !mode.is_dry_run) {
+        bail!(BackupError::InUse(others));
+    }
+
     // A file without its write-ahead log normally cannot be opened. A restore accepts the loss, and warns of it below.
     let mut config = config.clone();
     let lacks_log = lacks_write_ahead_log(&config).await?;

@@ -214,7 +214,6 @@ fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, s
     }
 
     builder
-        .connector(outbound::of_relay(config, main))
         .config(fixed)
         .rules(|rules| *rules = configured)
         .indexes(config.indexes())
@@ -225,7 +224,8 @@ fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, s
 /// A builder with the configured uploads, hooks and mirrors. None of them needs the store yet.
 fn builder_with_features(config: &Config, main: &Config) -> Result<Builder, Usage> {
     let hooks = hooks::configured(config)?;
-    let builder = media::add(Server::builder(), config, main)?;
+    let builder = Server::builder().connector(outbound::of_relay(config, main)?);
+    let builder = media::add(builder, config, main)?;
     let mirrors = policies::mirrors(config)?;
 
     let builder = hooks.into_iter().fold(builder, Builder::hook);

@@ -113,8 +113,8 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     let mut keys = key_file::read_optional(args.key_file.as_deref()).map_err(Usage)?;
     let only_reads = args.dry_run || args.direction == Direction::Up;
 
-    outbound::warn_of_unused_variable(&context.config);
-    let connect = dialer(outbound::connector(&context.config), args.url.clone());
+    let connector = outbound::connector(&context.config)?;
+    let connect = dialer(connector.clone(), args.url.clone());
     // The first connection tells whether the URL is right, before a store is created.
     let Some(connection) = context.unless_interrupted(connect()).await? else {
         return Ok(Exit::Interrupted);
@@ -153,7 +153,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     if let Some(rule) = rules.hold_rule {
         // The rule selects the replies to hold. The other relay's information document (NIP-11) helps to tell whether
         // that relay has rooms.
-        let fetcher = document_fetcher(outbound::connector(&context.config), args.url.clone());
+        let fetcher = document_fetcher(connector, args.url.clone());
         sync = sync.holding_replies(rule).fetching_document_with(fetcher);
     }
     let has_key = keys.is_some();

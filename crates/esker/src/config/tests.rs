@@ -516,33 +516,6 @@ fn relay_220_groups_of_one_name_keep_their_own_permissions() {
 }
 
 #[test]
-fn relay_221_a_group_is_too_wide_if_it_has_follows_and_there_is_more_to_gain_than_writing() {
-    let key = "ab".repeat(32);
-    for (setting, members, rights) in [
-        (
-            "policy.readers = 'allowed'",
-            "follows_of",
-            Some("read this closed relay"),
-        ),
-        ("media.enabled = true", "follows_of", Some("upload files")),
-        (
-            "media.enabled = true\npolicy.readers = 'allowed'",
-            "follows_of",
-            Some("read this closed relay and upload files"),
-        ),
-        ("media.enabled = true", "authors", None),
-        ("policy.writers = 'allowed'", "follows_of", None),
-    ] {
-        let text = format!("{setting}\n[[group]]\nname = 'a'\nwrite = 'allow'\n{members} = '{key}'");
-        let warnings = read(&text).0.wide_group_warnings();
-        let found = warnings
-            .first()
-            .and_then(|(warning, _)| warning.split(" may also ").nth(1));
-        assert_eq!(found, rights, "{text}");
-    }
-}
-
-#[test]
 fn a_key_that_is_declared_with_an_option_sets_that_option() {
     type SetOption = fn(&mut esker_relay::Rules);
     let cases: &[(&str, SetOption)] = &[
@@ -559,36 +532,4 @@ fn a_key_that_is_declared_with_an_option_sets_that_option() {
         let rules = crate::commands::serve::policies::rules(&read(text).0);
         assert_eq!(format!("{rules:?}"), format!("{expected:?}"), "{text}");
     }
-}
-
-#[test]
-fn relay_221_each_group_that_allows_follows_gets_its_own_warning() {
-    let key = "ab".repeat(32);
-    let groups = [
-        ("a", "write = 'allow'"),
-        ("b", "write = 'only'"),
-        ("c", "write = 'deny'"),
-        ("d", ""),
-        ("e", "write = 'allow'"),
-    ]
-    .map(|(name, write)| {
-        format!(
-            "[[group]]
-name = '{name}'
-follows_of = '{key}'
-{write}
-"
-        )
-    });
-
-    let text = format!(
-        "media.enabled = true
-{}",
-        groups.concat()
-    );
-    let warnings = read(&text).0.wide_group_warnings();
-    let names = warnings
-        .iter()
-        .filter_map(|(warning, _)| warning.split('`').nth(1));
-    assert_eq!(names.collect::<Vec<_>>(), ["a", "e"]);
 }

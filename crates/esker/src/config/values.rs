@@ -52,6 +52,19 @@ impl Values {
         }
     }
 
+    /// Sets the defaults that depend on other keys.
+    pub(super) fn complete(&mut self) {
+        // A plugin may look at a client's key without asking for one (RELAY-207).
+        let plugins = ["policy.plugin", "policy.read_plugin"];
+        let has_plugin = plugins.iter().any(|key| !self.text(key).is_empty());
+        let (index, key) = self
+            .find("policy.auth_on_demand")
+            .expect("a name in the table of keys");
+        if has_plugin && !self.is_chosen(key.name) {
+            self.settings[index].value = Value::Bool(false);
+        }
+    }
+
     /// The tables with this name, in the order of the file.
     pub(super) fn tables(&self, name: &str) -> impl Iterator<Item = &Self> {
         let tables = self.tables.iter().filter(move |(of, _)| *of == name);
@@ -161,9 +174,13 @@ impl Values {
 
         for (name, value) in ours {
             let Some(key) = KEYS.iter().find(|key| key.variable() == name) else {
-                // Unknown variables are not errors: container platforms set some for a service named `esker`, such as
+                // Most unknown variables are not errors: container platforms set some for a service named `esker`, such as
                 // `ESKER_SERVICE_HOST`.
-                if name.contains("_CACHE_") {
+                if let Some(meant) = misspelt_guard(&name) {
+                    let problem =
+                        format!("{name} does not match any configuration key; did you mean {meant}?");
+                    problems.0.push(problem);
+                } else if name.contains("_CACHE_") {
                     eprintln!(
                         "warning: {name} does not match any configuration key; ESKER_MEMORY_MIB sizes all caches"
                     );
@@ -250,4 +267,28 @@ impl Setting {
             origin: Origin::Default,
         }
     }
+}
+
+/// The beginnings of the keys that can limit who reads, who writes, or who learns the machine's address.
+const GUARDS: [&str; 6] = [
+    "policy.",
+    "rooms.",
+    "members.",
+    "events.private_",
+    "media.by_link",
+    "outbound.proxy",
+];
+
+/// The variable of a key in [`GUARDS`] that an unknown one nearly matches, or matches without `POLICY_` (RELAY-228).
+fn misspelt_guard(name: &str) -> Option<String> {
+    let guards = KEYS
+        .iter()
+        .filter(|key| GUARDS.iter().any(|guard| key.name.starts_with(guard)));
+    let distances = guards.map(|key| {
+        let is_bare = key.variable().replacen("POLICY_", "", 1) == name;
+        let distance = strsim::damerau_levenshtein(&name.to_uppercase(), &key.variable());
+        (if is_bare { 0 } else { distance }, key.variable())
+    });
+    let (distance, variable) = distances.min()?;
+    (distance <= 2).then_some(variable)
 }

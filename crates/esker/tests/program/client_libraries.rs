@@ -12,6 +12,9 @@ use crate::support::{Folder, Relay, lines, note, tests_folder, words};
 
 const PURPOSES: [&str; 5] = ["public", "personal", "inbox", "family", "community"];
 
+/// The relays without a recipe, as their configurations. `USER` stands for the user's key.
+const PLAIN: [&str; 2] = ["", "relay.pubkey = 'USER'\npolicy.writers = 'allowed'"];
+
 /// The secret key of the relays' operator, who is also the user of each client.
 const SECRET: [u8; 32] = [7; 32];
 
@@ -40,12 +43,21 @@ struct Recipe {
 }
 
 impl Recipe {
+    /// One for each purpose, and then the plain relays.
+    fn start_all() -> Vec<Self> {
+        PURPOSES.into_iter().chain(PLAIN).map(Self::start).collect()
+    }
+
     fn start(purpose: &'static str) -> Self {
         let user = Keys::from_secret(SECRET).unwrap().public().to_string();
         let folder = Folder::new();
-        folder.ok(&words(&format!(
-            "init {purpose} --config esker.toml --url wss://localhost --operator {user}"
-        )));
+        if PURPOSES.contains(&purpose) {
+            folder.ok(&words(&format!(
+                "init {purpose} --config esker.toml --url wss://localhost --operator {user}"
+            )));
+        } else {
+            folder.write("esker.toml", purpose.replace("USER", &user));
+        }
 
         let now = Clock::system().now();
         let (friend, one_time) = (Keys::from_seed(2), Keys::from_seed(9));
@@ -89,7 +101,7 @@ impl Recipe {
 fn row(library: &str, recipes: &[Recipe], results: &[Value]) -> String {
     assert_eq!(results.len(), recipes.len());
     let cells = STEPS.map(|step| {
-        let passed: Vec<_> = (recipes.iter().zip(results))
+        let passed: Vec<_> = (recipes.iter().zip(results).take(PURPOSES.len()))
             .filter(|(recipe, results)| recipe.has_passed(step, &results[step]))
             .map(|(recipe, _)| recipe.purpose)
             .collect();
@@ -100,6 +112,17 @@ fn row(library: &str, recipes: &[Recipe], results: &[Value]) -> String {
             some => some.join(", "),
         }
     });
+    let plain = recipes
+        .iter()
+        .zip(results)
+        .skip(PURPOSES.len())
+        .map(|(relay, results)| {
+            let passed = STEPS
+                .iter()
+                .filter(|step| relay.has_passed(step, &results[**step]));
+            format!("{} of {}", passed.count(), STEPS.len())
+        });
+    let cells: Vec<_> = cells.into_iter().chain(plain).collect();
     format!("| {library} | {} |", cells.join(" | "))
 }
 
@@ -159,7 +182,7 @@ async fn nostr_sdk(recipe: &Recipe) -> Value {
 
 #[tokio::test]
 async fn relay_217_nostr_sdk_works_with_each_recipe_as_the_manual_says() {
-    let recipes = PURPOSES.map(Recipe::start);
+    let recipes = Recipe::start_all();
     let runs = recipes.iter().map(nostr_sdk);
     let results = futures_util::future::join_all(runs).await;
 
@@ -185,7 +208,7 @@ fn relay_217_the_manual_has_a_row_for_the_tested_version_of_each_javascript_libr
 #[test]
 #[ignore = ".ci/full clients runs it"]
 fn relay_217_the_javascript_libraries_work_with_each_recipe_as_the_manual_says() {
-    let recipes = PURPOSES.map(Recipe::start);
+    let recipes = Recipe::start_all();
     let manifest: Value = serde_json::from_str(&read("clients/package.json")).unwrap();
 
     let mut differences = Vec::new();

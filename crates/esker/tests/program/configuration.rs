@@ -1,6 +1,6 @@
 //! The configuration on the command line: precedence, errors and help.
 
-use crate::support::Folder;
+use crate::support::{Done, Folder};
 
 #[test]
 fn the_error_for_an_unknown_key_names_its_line_and_the_nearest_key() {
@@ -147,6 +147,44 @@ fn relay_226_the_text_and_the_json_have_the_same_differences_and_the_kept_behavi
     );
     assert!(text.stdout.contains("eose_hints = false"), "{text:?}");
     assert_eq!(json["config"]["policy.eose_hints"]["value"], false);
+}
+
+#[test]
+fn relay_228_a_misspelt_variable_that_would_limit_access_stops_the_start() {
+    let folder = Folder::new();
+    let run = |command: &str, name: &str| -> Done {
+        folder
+            .esker([command])
+            .env(name, "allowed")
+            .output()
+            .unwrap()
+            .into()
+    };
+    for (name, meant) in [
+        ("ESKER_POLICY_READER", "ESKER_POLICY_READERS"),
+        ("ESKER_POLICY_WRITRES", "ESKER_POLICY_WRITERS"),
+        ("ESKER_policy.readers", "ESKER_POLICY_READERS"),
+        ("ESKER_READERS", "ESKER_POLICY_READERS"),
+        ("ESKER_EVENTS_PRIVATE_KIND", "ESKER_EVENTS_PRIVATE_KINDS"),
+    ] {
+        let refused = run("config", name);
+        let hint = format!("did you mean {meant}?");
+        assert!(
+            refused.code == Some(2) && refused.stderr.contains(&hint),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(run("serve", "ESKER_POLICY_READER").code, Some(2));
+
+    for name in [
+        "ESKER_SERVICE_HOST",
+        "ESKER_PORT",
+        "ESKER_ENABLED",
+        "ESKER_POLICY_PORT",
+        "ESKER_RELAY_NAMES",
+    ] {
+        assert_eq!(run("config", name).code, Some(0), "{name}");
+    }
 }
 
 #[test]

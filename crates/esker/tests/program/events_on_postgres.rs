@@ -47,7 +47,7 @@ async fn a_published_event_is_stored_and_delivered_on_postgres() {
     let relay = Relay::start(&folder, &["--store", &database.url()]);
     let (mut reader, mut writer) = (Client::connect(&relay).await, Client::connect(&relay).await);
     reader.send(&json!(["REQ", "live", {}])).await;
-    assert_eq!(reader.next().await, Some(json!(["EOSE", "live", ["finish"]])));
+    assert_eq!(reader.next().await, Some(json!(["EOSE", "live"])));
     let event = note(1, 1_700_000_000, "hello");
     let body: Value = serde_json::from_slice(event.json()).unwrap();
     for text in ["", "duplicate: already have this event"] {
@@ -60,7 +60,7 @@ async fn a_published_event_is_stored_and_delivered_on_postgres() {
     assert_eq!(reader.next().await, Some(json!(["EVENT", "live", body])));
     writer.send(&json!(["REQ", "q", {}])).await;
     assert_eq!(writer.next().await, Some(json!(["EVENT", "q", body])));
-    assert_eq!(writer.next().await, Some(json!(["EOSE", "q", ["finish"]])));
+    assert_eq!(writer.next().await, Some(json!(["EOSE", "q"])));
     drop((reader, writer));
     assert_eq!(relay.stop().code(), Some(0));
 }

@@ -147,7 +147,7 @@ fn db_62_an_incomplete_copy_in_a_read_only_folder_is_read_with_a_warning() {
 }
 
 #[test]
-fn db_62_check_fails_for_an_incomplete_copy_unless_its_loss_is_accepted() {
+fn db_62_check_and_backup_fail_for_an_incomplete_copy_unless_its_loss_is_accepted() {
     let relay_folder = Folder::new();
     store_one(&relay_folder);
     let jobs_folder = Folder::new();
@@ -165,6 +165,15 @@ fn db_62_check_fails_for_an_incomplete_copy_unless_its_loss_is_accepted() {
         let accept = "sqlite.accept_missing_log=true";
         folder.ok(&["check", "--store", "incomplete.db", "--set", accept]);
         folder.ok(&["check", "--store", "whole.db"]);
+
+        let backup = ["backup", "saved.db", "--store", "incomplete.db"];
+        let refused = folder.run(&backup);
+        assert!(
+            refused.code == Some(1) && refused.stderr.contains("restore --in-place"),
+            "{refused:?}"
+        );
+        assert!(!folder.path("saved.db").exists());
+        folder.ok(&[&backup[..], &["--set", accept]].concat());
     }
 }
 

@@ -40,7 +40,7 @@ async fn relays_reach_each_others_subscribers(folder: &Folder, store: &str) {
         subscriber
             .send(&json!(["REQ", "live", {"kinds": [1, 20_001]}]))
             .await;
-        assert_eq!(subscriber.next().await, Some(json!(["EOSE", "live", ["finish"]])));
+        assert_eq!(subscriber.next().await, Some(json!(["EOSE", "live"])));
     }
     let mut writers = [
         Client::connect(&relays[0]).await,

@@ -259,11 +259,6 @@ async fn relay_99_each_closed_recipe_limits_strangers_and_no_member() {
         drop((stranger, member));
         assert!(relay.stop().success());
 
-        assert!(
-            String::from_utf8(folder.read("esker.toml"))
-                .unwrap()
-                .contains("\nstranger_daily_bytes = \"")
-        );
         let size = wrap(0, 1000).json().len();
         let budget = format!("policy.stranger_daily_bytes={}", 30 * size);
         let relay = Relay::start(&folder, &["-s", &budget]);
@@ -280,4 +275,30 @@ async fn relay_99_each_closed_recipe_limits_strangers_and_no_member() {
             assert_eq!(refusal.is_some_and(|text| text.contains("today's space")), n == 3);
         }
     }
+}
+
+#[test]
+fn relay_36_a_deletion_by_date_keeps_what_was_withdrawn_away() {
+    let folder = Folder::new();
+    let (regretted, other) = (note(1, 100, "regretted"), note(1, 101, "other"));
+    let withdrawals = [
+        Keys::from_seed(1).sign(5, 102, &[vec!["e", &regretted.id().to_string()]], ""),
+        Keys::from_seed(2).sign(62, 102, &[vec!["relay", "ALL_RELAYS"]], ""),
+    ];
+    folder.write("all.jsonl", lines(withdrawals.iter().chain([&other])));
+    folder.write("again.jsonl", lines([&regretted, &note(2, 100, "vanished")]));
+    folder.ok(&["import", "all.jsonl"]);
+
+    assert_eq!(
+        folder.json(&["delete", "--dry-run", r#"{"until":200}"#])["would_delete"],
+        1
+    );
+    assert_eq!(folder.json(&["delete", r#"{"until":200}"#])["deleted"], 1);
+    folder.run(&["import", "again.jsonl"]);
+    assert_eq!(folder.ok(&["export", "--filter", r#"{"kinds":[1]}"#]), "");
+
+    assert_eq!(
+        folder.json(&["delete", r#"{"until":200,"kinds":[5,62]}"#])["deleted"],
+        2
+    );
 }

@@ -191,7 +191,6 @@ async fn relay_70_a_community_is_for_those_who_join_with_an_invite() {
 #[test]
 fn relay_70_the_recipes_of_the_manual_are_what_init_writes() {
     let manual = include_str!("../../../../docs/relay/recipes.md");
-    // The first block of the page has the keys of every recipe.
     let first_block = |text: &str| text.split("```").nth(1).unwrap().replacen("toml\n", "", 1);
     for purpose in ["public", "personal", "family", "inbox", "community"] {
         let folder = Folder::new();
@@ -199,7 +198,7 @@ fn relay_70_the_recipes_of_the_manual_are_what_init_writes() {
         let written = String::from_utf8(folder.read("esker.toml")).unwrap();
         let rules: toml::Table = written[written.find("[policy]").unwrap()..].parse().unwrap();
         let (_, recipe) = manual.split_once(&format!("esker init {purpose}")).unwrap();
-        let recipe = first_block(recipe).replace("[policy]\n", &first_block(manual));
+        let recipe = first_block(recipe);
         assert_eq!(recipe.parse::<toml::Table>().unwrap(), rules, "{purpose}");
     }
 }
@@ -296,6 +295,30 @@ fn relay_71_a_new_file_is_readable_by_the_service_whatever_the_umask() {
             .success()
     );
     assert_eq!(mode(&folder, "new.toml"), 0o644);
+}
+
+#[test]
+fn relay_71_other_users_cannot_read_a_file_with_a_password() {
+    let folder = Folder::new();
+    let operator = key(OPERATOR);
+    let init = |file: &str, store: &str| {
+        let purpose = [
+            "init",
+            "public",
+            "--url",
+            "wss://localhost",
+            "--operator",
+            &operator,
+        ];
+        folder.ok(&[&purpose[..], &["--replace", "--config", file, "--store", store]].concat());
+        mode(&folder, file)
+    };
+    assert_eq!(init("new.toml", "postgres://me:s3cret@localhost/db"), 0o600);
+    assert_eq!(init("old.toml", "postgres://me@localhost/db"), 0o644);
+    assert_eq!(
+        init("old.toml", "postgres://me@localhost/db?password=s3cret"),
+        0o640
+    );
 }
 
 #[test]

@@ -43,7 +43,10 @@ fn nostr_tools_publishes_queries_subscribes_counts_deletes_and_replaces() {
 fn relay_120_chromium_inflates_stored_and_live_events() {
     for compression in ["fast", "smallest"] {
         let folder = Folder::new();
-        folder.write("esker.toml", format!("relay.compression = '{compression}'"));
+        folder.write(
+            "esker.toml",
+            format!("relay.compression = '{compression}'\npolicy.auth_on_demand = false"),
+        );
         run("compression.mjs", &[&Relay::start(&folder, &[]).url]);
     }
 }

@@ -183,15 +183,16 @@ async fn relay_91_sync_and_doctor_use_the_proxy_and_never_go_around_it() {
 }
 
 #[test]
-fn relay_91_doctor_reports_a_proxy_that_is_down_or_unused() {
+fn relay_91_doctor_reports_a_proxy_that_is_down_or_invalid() {
     let folder = Folder::new();
     let relay = Relay::start(&folder, &[]);
     let listen = format!("listen={}", relay.address());
     let doctor = || folder.esker(["doctor", "--set", &listen]);
 
-    let unused = run(doctor().env("ALL_PROXY", "socks5://127.0.0.1:1"));
-    assert!(unused.stderr.contains("ALL_PROXY is set"), "{unused:?}");
-    assert!(!unused.stdout.contains("outbound proxy"), "{unused:?}");
+    let invalid = run(doctor().env("ALL_PROXY", "tor"));
+    for text in ["problem  outbound proxy", "correct ALL_PROXY"] {
+        assert!(invalid.stdout.contains(text), "{invalid:?}");
+    }
 
     // Bound, but not listening.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
@@ -209,18 +210,40 @@ fn relay_91_doctor_reports_a_proxy_that_is_down_or_unused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn relay_91_an_unused_proxy_variable_causes_a_warning() {
+async fn relay_91_a_variable_names_the_proxy_unless_the_key_is_set() {
     let remote = Remote::start().await;
+    let mut proxy = servers::proxy().await;
     let folder = Folder::new();
-    for (variable, setting, warns) in [
-        ("socks5://127.0.0.1:1", "", true),
-        ("socks5://127.0.0.1:1", "none", false),
-        ("", "", false),
-    ] {
-        folder.write("esker.toml", format!("outbound.proxy = '{setting}'"));
-        let mut sync = folder.esker(["sync", &format!("ws://127.0.0.1:{}", remote.plain_port)]);
-        let done = run(sync.env("ALL_PROXY", variable));
-        assert_eq!(done.code, Some(0));
-        assert_eq!(done.stderr.contains("ALL_PROXY is set"), warns, "{done:?}");
+    let through = format!("socks5://me:p%40ss@127.0.0.1:{}", proxy.port);
+    let destination = format!("localhost:{}", remote.plain_port);
+    let sync = |setting: &str, variables: &[(&str, &str)]| {
+        folder.write(
+            "esker.toml",
+            format!("[outbound]\nproxy = '{setting}'\nno_proxy = []"),
+        );
+        let mut sync = folder.esker(["sync", &format!("ws://{destination}")]);
+        for name in ["ALL_PROXY", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"] {
+            sync.env_remove(name).env_remove(name.to_lowercase());
+        }
+        run(sync.envs(variables.iter().copied()))
+    };
+
+    for name in ["ALL_PROXY", "https_proxy", "HTTP_PROXY"] {
+        assert_eq!(sync("", &[(name, &through)]).code, Some(0));
+        assert_eq!(proxy.requests.try_recv().unwrap(), destination);
     }
+    for direct in [
+        sync("none", &[("ALL_PROXY", &through)]),
+        sync(
+            "",
+            &[("ALL_PROXY", &through), ("NO_PROXY", "a.example,localhost")],
+        ),
+        sync("", &[("ALL_PROXY", "")]),
+    ] {
+        assert!(direct.code == Some(0) && proxy.requests.is_empty(), "{direct:?}");
+    }
+
+    let invalid = sync("", &[("ALL_PROXY", "me:s3cret@tor")]);
+    assert_eq!(invalid.code, Some(2));
+    assert!(invalid.stderr.contains("ALL_PROXY: expected") && !invalid.stderr.contains("s3cret"));
 }

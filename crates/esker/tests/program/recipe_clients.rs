@@ -1,9 +1,11 @@
-//! What the recipes of `esker init` mean for Marmot's clients, and for readers who do not sign in (RELAY-206, 207, 215).
+//! What the defaults and the recipes of `esker init` mean for Marmot's clients, and for readers who do not sign in (RELAY-206, 207, 215, 230).
 
 use esker_coord::Clock;
 use esker_nostr::Keys;
 use esker_testing::websocket::WebSocket;
+use futures_util::{SinkExt as _, StreamExt as _};
 use serde_json::json;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use crate::support::{Client, Folder, Relay, words};
 
@@ -89,5 +91,86 @@ async fn relay_215_each_recipe_sends_the_plain_eose_that_nostrify_and_nostr_fetc
         let mut client = Client::connect_as(&relay, &Keys::from_seed(OPERATOR)).await;
         let end = client.ask(r#"["REQ","s",{"kinds":[1]}]"#).await;
         assert_eq!(end, json!(["EOSE", "s"]), "{purpose}");
+    }
+}
+
+#[tokio::test]
+async fn relay_207_without_a_configuration_only_a_plugin_makes_the_relay_challenge_a_reader() {
+    let plugin = "policy.plugin = 'cat'";
+    let overridden = format!("{plugin}\npolicy.auth_on_demand = true");
+    for (configuration, challenges) in [("", false), (plugin, true), (&overridden, false)] {
+        let folder = Folder::new();
+        folder.write("esker.toml", configuration);
+        let relay = Relay::start(&folder, &[]);
+        assert_eq!(challenges_a_reader(&relay).await, challenges, "{configuration}");
+    }
+}
+
+#[tokio::test]
+async fn relay_99_a_list_of_authors_limits_strangers_and_an_open_relay_does_not() {
+    let owner = Keys::from_seed(OPERATOR).public().to_string();
+    for (configuration, is_limited) in [
+        (format!("policy.allowed_authors = '{owner}'"), true),
+        (String::new(), false),
+    ] {
+        let folder = Folder::new();
+        folder.write("esker.toml", configuration);
+        let relay = Relay::start(&folder, &[]);
+        let mut stranger = Client::connect(&relay).await;
+        let mut refusals = Vec::new();
+        for seed in 100..200 {
+            let wrap = Keys::from_seed(seed).sign(1059, Clock::system().now(), &[vec!["p", &owner]], "");
+            refusals.extend(stranger.offer(&wrap).await.err());
+        }
+        let is_refused = refusals
+            .iter()
+            .any(|refusal| refusal.starts_with("rate-limited:"));
+        assert_eq!(is_refused, is_limited, "{refusals:?}");
+    }
+}
+
+#[tokio::test]
+async fn relay_230_a_relay_without_rooms_lets_no_client_make_one_private() {
+    let folder = Folder::new();
+    let relay = Relay::start(&folder, &[]);
+    let mut client = Client::connect(&relay).await;
+    for (kind, flag, is_refused) in [
+        (9002, "private", true),
+        (9007, "hidden", true),
+        (9002, "public", false),
+    ] {
+        let edit =
+            Keys::from_seed(OPERATOR).sign(kind, Clock::system().now(), &[vec!["h", "den"], vec![flag]], "");
+        let refusal = client.offer(&edit).await.err();
+        assert_eq!(
+            refusal.is_some_and(|text| text.contains("rooms.enabled")),
+            is_refused,
+            "{flag}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn relay_230_a_remote_client_sends_private_events_only_where_a_recipient_can_sign_in() {
+    let recipient = Keys::from_seed(OPERATOR).public().to_string();
+    for (args, kind, is_accepted) in [
+        (&[][..], 1059, false),
+        (&[], 1, true),
+        (&["--url", "wss://a.example"], 1059, true),
+    ] {
+        let folder = Folder::new();
+        let relay = Relay::start(&folder, args);
+        let mut request = relay.url.as_str().into_client_request().unwrap();
+        request
+            .headers_mut()
+            .insert("X-Forwarded-For", "203.0.113.7".parse().unwrap());
+        let (mut socket, _) = tokio_tungstenite::connect_async(request).await.unwrap();
+
+        let event = Keys::from_seed(ONE_TIME).sign(kind, Clock::system().now(), &[vec!["p", &recipient]], "");
+        let message = format!(r#"["EVENT",{}]"#, str::from_utf8(event.json()).unwrap());
+        socket.send(message.into()).await.unwrap();
+        let answer = socket.next().await.unwrap().unwrap().into_text().unwrap();
+        assert_eq!(answer.contains(",true,"), is_accepted, "{answer}");
+        assert_eq!(answer.contains("relay.url"), !is_accepted, "{answer}");
     }
 }

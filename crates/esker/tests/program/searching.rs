@@ -42,7 +42,7 @@ async fn relay_05_a_search_gets_the_most_relevant_events_and_then_live_ones() {
         .await;
     assert_eq!(client.next().await, Some(json!(["EVENT", "s", value(&notes[1])])));
     assert_eq!(client.next().await, Some(json!(["EVENT", "s", value(&notes[0])])));
-    assert_eq!(client.next().await, Some(json!(["EOSE", "s", ["finish"]])));
+    assert_eq!(client.next().await, Some(json!(["EOSE", "s"])));
     let mut writer = Client::connect(&relay).await;
     for (content, is_found) in [("a bird and a cat", false), ("another CAT", true)] {
         let live = note(4, 1_700_000_004, content);
@@ -116,7 +116,7 @@ async fn relay_06_a_search_finds_private_events_only_for_their_parties() {
     let public = |at| note(1, at, "a cat among so many other words");
     for (reader, is_party) in [(None, false), (Some(3), false), (Some(2), true)] {
         let folder = with(&[private(1), public(1)]);
-        let relay = Relay::start(&folder, &["--set", "events.private_kinds=14"]);
+        let relay = Relay::start(&folder, &["--set", "events.private_kinds=14,1059"]);
         let mut client = match reader {
             Some(seed) => Client::connect_as(&relay, &Keys::from_seed(seed)).await,
             None => Client::connect(&relay).await,

@@ -21,7 +21,7 @@ async fn a_published_event_is_stored_and_delivered() {
     let relay = Relay::start(&folder, &[]);
     let (mut reader, mut writer) = (Client::connect(&relay).await, Client::connect(&relay).await);
     reader.send(&json!(["REQ", "live", { "#t": ["esker"] }])).await;
-    assert_eq!(reader.next().await, Some(json!(["EOSE", "live", ["finish"]])));
+    assert_eq!(reader.next().await, Some(json!(["EOSE", "live"])));
 
     let event = note(1, 1_700_000_000, "hello");
     let body: Value = serde_json::from_slice(event.json()).unwrap();
@@ -35,7 +35,7 @@ async fn a_published_event_is_stored_and_delivered() {
         .send(&json!(["REQ", "q", { "ids": [event.id().to_string()] }]))
         .await;
     assert_eq!(writer.next().await, Some(json!(["EVENT", "q", body])));
-    assert_eq!(writer.next().await, Some(json!(["EOSE", "q", ["finish"]])));
+    assert_eq!(writer.next().await, Some(json!(["EOSE", "q"])));
     // The relay would wait for them to answer its Close.
     drop((reader, writer));
     assert_eq!(relay.stop().code(), Some(0));

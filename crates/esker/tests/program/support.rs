@@ -190,8 +190,6 @@ pub(crate) struct Relay {
     pub(crate) process: Child,
     pub(crate) url: String,
     pub(crate) stderr: BufReader<ChildStderr>,
-    /// True if the relay's `esker.toml` sets `policy.auth_on_demand`, as some recipes do.
-    defers_challenge: bool,
 }
 
 impl Relay {
@@ -219,11 +217,7 @@ impl Relay {
             process.wait().unwrap();
             return Err(line + &log);
         };
-        let config = command
-            .get_current_dir()
-            .and_then(|folder| std::fs::read_to_string(folder.join("esker.toml")).ok());
         Ok(Self {
-            defers_challenge: config.is_some_and(|config| config.contains("auth_on_demand = true")),
             url: url.to_owned(),
             process,
             stderr,
@@ -302,14 +296,19 @@ impl DerefMut for Client {
 }
 
 impl Client {
-    /// A client that has received its challenge.
     pub(crate) async fn connect(relay: &Relay) -> Self {
-        Self::challenged(relay).await.0
+        Self(WebSocket::connect(&relay.url).await)
     }
 
     /// A client that has authenticated a key.
     pub(crate) async fn connect_as(relay: &Relay, keys: &Keys) -> Self {
-        let (mut client, challenge) = Self::challenged(relay).await;
+        let mut client = Self::connect(relay).await;
+        // A challenge precedes the refusal of this request.
+        let wraps = serde_json::json!(["REQ", "challenge", { "kinds": [kind::GIFT_WRAP] }]);
+        client.send(&wraps).await;
+        let challenge = client.skip_to("AUTH").await[1].as_str().unwrap().to_owned();
+        client.skip_to("CLOSED").await;
+
         let tags = [vec!["relay", &relay.url], vec!["challenge", &challenge]];
         let answer = keys.sign(kind::AUTH, Clock::system().now(), &tags, "");
         let answer: serde_json::Value = serde_json::from_slice(answer.json()).unwrap();
@@ -318,20 +317,14 @@ impl Client {
         client
     }
 
-    async fn challenged(relay: &Relay) -> (Self, String) {
-        let mut client = Self(WebSocket::connect(&relay.url).await);
-        if relay.defers_challenge {
-            client
-                .send(&serde_json::json!(["REQ", "challenge", { "kinds": [kind::GIFT_WRAP] }]))
-                .await;
+    /// The next message that is not a challenge, or `None` at the end of the connection.
+    pub(crate) async fn next(&mut self) -> Option<serde_json::Value> {
+        loop {
+            let message = self.0.next().await?;
+            if message[0] != "AUTH" {
+                return Some(message);
+            }
         }
-
-        let challenge = client.next().await.unwrap();
-        assert_eq!(challenge[0], "AUTH");
-
-        // The refusal of that request follows the challenge.
-        while relay.defers_challenge && client.next().await.unwrap()[0] != "CLOSED" {}
-        (client, challenge[1].as_str().unwrap().to_owned())
     }
 
     /// Sends an event. Returns `false` if the connection is closed.
@@ -345,13 +338,11 @@ impl Client {
     /// Sends an event and waits for its `OK`. The error is the reason of a refusal.
     pub(crate) async fn offer(&mut self, event: &Event) -> Result<(), String> {
         self.publish(event).await;
-        loop {
-            let answer = self.next().await.unwrap();
-            match answer[2].as_bool() {
-                Some(true) => return Ok(()),
-                Some(false) => return Err(answer[3].as_str().unwrap().to_owned()),
-                None => assert_eq!(answer[0], "AUTH"),
-            }
+        let answer = self.next().await.unwrap();
+        if answer[2].as_bool().unwrap() {
+            Ok(())
+        } else {
+            Err(answer[3].as_str().unwrap().to_owned())
         }
     }
 

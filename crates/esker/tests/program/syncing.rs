@@ -91,10 +91,13 @@ fn relay_11_an_app_synchronises_its_events_with_a_relay() {
         events.insert_together(all[..15].to_vec()).await.unwrap();
         let newest = Filter::default().since(1_600_000_020);
         let down = events.sync(&relay.url, Direction::Down, [newest]).await.unwrap();
-        let both = events.sync(&relay.url, Direction::Both, []).await.unwrap();
+        let both = events
+            .sync(&relay.url, Direction::Both, [Filter::default()])
+            .await
+            .unwrap();
         let count = events.count([Filter::default()]).await.unwrap();
         let nobody = events
-            .sync("ws://127.0.0.1:1", Direction::Both, [])
+            .sync("ws://127.0.0.1:1", Direction::Both, [Filter::default()])
             .await
             .unwrap_err();
         events.close().await;

@@ -115,24 +115,7 @@ async fn sync_03_the_timeline_drops_a_deleted_note_and_republishes_no_stranger()
 }
 
 #[tokio::test]
-async fn sync_08_a_sync_without_filters_transfers_everything_and_warns() {
-    let (log, _collecting) = esker_testing::log::Log::of_thread();
-    let events = esker_events::open("memory:").await.unwrap();
-    events.insert(note("cooking", "soup")).await.unwrap();
-
-    for (filters, warnings) in [(vec![Filter::default()], 0), (Vec::new(), 1)] {
-        let relay = ScriptedRelay::new(Script::default());
-        Box::pin(events.sync(&relay.listen(), Direction::Both, filters))
-            .await
-            .unwrap();
-        assert_eq!(relay.ids().len(), 1);
-        assert_eq!(log.text().matches("a sync without filters").count(), warnings);
-    }
-    events.close().await;
-}
-
-#[tokio::test]
-async fn sync_08_a_mirror_without_filters_transfers_everything_until_it_is_dropped() {
+async fn sync_08_a_mirror_of_the_default_filter_transfers_everything_until_it_is_dropped() {
     let relay = ScriptedRelay::new(Script::default());
     relay.add(note("cooking", "soup").json());
     let events = esker_events::open("memory:").await.unwrap();
@@ -143,7 +126,7 @@ async fn sync_08_a_mirror_without_filters_transfers_everything_until_it_is_dropp
     let synchronisation = events
         .synchronisation(&relay.listen(), Direction::Down)
         .telling(move |_| sender.send(()).map_err(io::Error::other));
-    let mirror = events.mirror_with(synchronisation, []);
+    let mirror = events.mirror_with(synchronisation, [Filter::default()]);
     timeout(TIMEOUT, stored.next()).await.unwrap().unwrap();
     assert_eq!(stored.events()[0].content(), "soup");
     assert!(!progress.is_closed());

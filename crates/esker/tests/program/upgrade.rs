@@ -33,7 +33,7 @@ async fn store_k04_an_old_store_is_upgraded_once_and_served() {
             (&found[0], &found[2]["content"]),
             (&json!("EVENT"), &json!("until 2096"))
         );
-        assert_eq!(client.next().await, Some(json!(["EOSE", "q", ["finish"]])));
+        assert_eq!(client.next().await, Some(json!(["EOSE", "q"])));
         drop(client);
         signal(&relay.process, Signal::TERM);
         let mut log = String::new();

@@ -74,29 +74,16 @@ impl Events {
     }
 
     /// Lets the filters match the optional tags that the store was asked to index.
-    fn filters<T: FromIterator<Filter>>(&self, filters: impl IntoIterator<Item = Filter>) -> T {
+    pub(crate) fn filters<T: FromIterator<Filter>>(&self, filters: impl IntoIterator<Item = Filter>) -> T {
         filters
             .into_iter()
             .map(|filter| self.indexes.apply(filter))
             .collect()
     }
 
-    /// The filters of a synchronisation, where an empty list stands for all events.
-    #[cfg(feature = "sync")]
-    pub(crate) fn sync_filters(&self, filters: impl IntoIterator<Item = Filter>) -> Vec<Filter> {
-        let mut filters: Vec<_> = self.filters(filters);
-        if filters.is_empty() {
-            tracing::warn!(
-                "a sync without filters transfers all events, including drafts and private messages; pass \
-                 `Filter::default()` if you intend that, or use `Events::client_mirror`"
-            );
-            filters.push(Filter::default());
-        }
-        filters
-    }
-
     /// Verifies an event's signature and stores the event. The outcome says whether it was stored and, if
-    /// not, why. An exact copy of a stored event may skip the verification.
+    /// not, why. A failure of the store, such as a full disk, is an error.
+    /// An exact copy of a stored event may skip the verification.
     pub async fn insert(&self, event: Event) -> Result<Outcome, Error> {
         if self.store.is_known_duplicate(&event) {
             // A long run of duplicates must not starve other tasks.
@@ -105,7 +92,7 @@ impl Events {
         }
 
         event.verify()?;
-        Ok(self.store.insert(Arc::new(event)).await)
+        unless_failed(self.store.insert(Arc::new(event)).await)
     }
 
     /// Parses an event from JSON, verifies its id and signature, and stores it.
@@ -117,10 +104,7 @@ impl Events {
     /// result for each event, in input order. An invalid or refused event does not affect the others.
     ///
     /// If the future is dropped while it verifies, nothing is stored.
-    pub async fn insert_batch(
-        &self,
-        events: impl IntoIterator<Item = Event>,
-    ) -> Vec<Result<Outcome, EventError>> {
+    pub async fn insert_batch(&self, events: impl IntoIterator<Item = Event>) -> Vec<Result<Outcome, Error>> {
         let events: Vec<_> = events.into_iter().map(Arc::new).collect();
         let verified = verify_all(&events).await;
 
@@ -129,7 +113,10 @@ impl Events {
         let missing = || Outcome::Failed("the store returned no outcome".into());
         verified
             .into_iter()
-            .map(|event| event.map(|_| outcomes.next().unwrap_or_else(missing)))
+            .map(|event| {
+                event?;
+                unless_failed(outcomes.next().unwrap_or_else(missing))
+            })
             .collect()
     }
 
@@ -194,7 +181,7 @@ impl Events {
     /// stay in sync, use [`client_mirror`](Self::client_mirror).
     ///
     /// It compares the events that match each filter with those on the relay, and transfers the events that only
-    /// one side has. With no filters, it compares all events, even private ones, and logs a warning.
+    /// one side has. An empty list transfers nothing, and `Filter::default()` all events, even private ones.
     ///
     /// It fails if the relay may have withheld events, or has yet to accept some uploads. The events that were
     /// transferred are kept. [`synchronisation`](Self::synchronisation) has more options.
@@ -205,7 +192,7 @@ impl Events {
         direction: crate::Direction,
         filters: impl IntoIterator<Item = Filter>,
     ) -> Result<crate::Figures, Error> {
-        let filters = self.sync_filters(filters);
+        let filters: Vec<_> = self.filters(filters);
         let mut sync = self.synchronisation(relay, direction);
         // Finish the transfer even if it has failed, and report its error afterwards.
         let done = sync.run(filters).await;
@@ -244,5 +231,12 @@ impl Events {
     /// subscribers end.
     pub async fn close(&self) {
         self.store.close().await;
+    }
+}
+
+fn unless_failed(outcome: Outcome) -> Result<Outcome, Error> {
+    match outcome {
+        Outcome::Failed(reason) => Err(StoreError::Engine(reason.into()).into()),
+        outcome => Ok(outcome),
     }
 }

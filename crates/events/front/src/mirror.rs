@@ -44,7 +44,7 @@ impl Events {
     /// [`client_mirror`](Self::client_mirror), which fetches only what it has missed.
     ///
     /// The mirror transfers the events that match the filters: first those that only one side has, and then each new
-    /// one. With no filters, it transfers all events, even private ones, and logs a warning.
+    /// one. An empty list transfers nothing, and `Filter::default()` all events, even private ones.
     ///
     /// The call returns at once, even without a network. The mirror reconnects after any failure, and shows the error in
     /// its [`status`](Mirror::status).
@@ -71,7 +71,7 @@ impl Events {
         synchronisation: Synchronisation<'static>,
         filters: impl IntoIterator<Item = Filter>,
     ) -> Mirror {
-        let filters = self.sync_filters(filters);
+        let filters: Vec<_> = self.filters(filters);
         let (sender, status) = watch::channel(Status::default());
         let mut synchronisation = synchronisation.reporting_to(sender);
         let mut task = JoinSet::new();

@@ -20,8 +20,7 @@ use crate::{
     finding::{Finding, Level},
 };
 
-/// Serves the metrics. A client outside the relay's own network (`is_inside` is false) gets fewer of them, and none if
-/// the relay limits its readers.
+/// Serves the metrics, but only to the relay's own network: they show when private messages arrive.
 pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extension<Peer>) -> Response {
     // The client has connected to the relay's TLS port.
     if peer.is_encrypted {
@@ -30,10 +29,10 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
             "the metrics are served only on the relay's plain port\n",
         );
     }
-    if site.node.settings().limits_readers() && !peer.is_inside {
+    if !peer.is_inside {
         return plain(
             StatusCode::FORBIDDEN,
-            "this relay serves its metrics only to its own network\n",
+            "this relay serves its metrics only to its own network, and not through a proxy\n",
         );
     }
 
@@ -50,12 +49,12 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
 
     let is_leader = u8::from(site.services.leadership.is_leading());
     MetricFamily::new(&mut text, "esker_leader", "1 if this node is the leader.").sample(&[], is_leader);
-    levels(&mut text, &findings, peer.is_inside);
+    levels(&mut text, &findings);
 
     // Optional features append their own metrics: each panel of the console, such as that of the mirrors, and the
     // interceptor, which serves file uploads.
     for panel in &site.surface.panels {
-        panel.metrics(&mut text, peer.is_inside);
+        panel.metrics(&mut text);
     }
     if let Some(interceptor) = &site.surface.interceptor {
         interceptor.metrics(&mut text);
@@ -107,7 +106,7 @@ fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overf
 
 /// Writes the level of each health check. Some checks also have a gauge, such as the number of dead jobs. Only clients
 /// on the relay's own network get those gauges.
-fn levels(text: &mut String, findings: &[Finding], is_inside: bool) {
+fn levels(text: &mut String, findings: &[Finding]) {
     let help = "The result of a check: 0 is fine, 1 a warning, 2 a problem.";
     let mut health = MetricFamily::new(text, "esker_health", help);
     for Finding { check, status, .. } in findings {
@@ -121,7 +120,7 @@ fn levels(text: &mut String, findings: &[Finding], is_inside: bool) {
     }
 
     let gauges = findings.iter().filter_map(|finding| finding.gauge);
-    for (name, help, value) in gauges.filter(|_| is_inside) {
+    for (name, help, value) in gauges {
         MetricFamily::new(text, name, help).sample(&[], value);
     }
 }

@@ -38,8 +38,8 @@ pub(crate) trait Panel: Send + Sync {
     /// services that this line covers from `statuses`.
     fn health(&self, statuses: &mut Vec<Status>, inspection: &Inspection) -> Option<Finding>;
 
-    /// Appends its metrics. `is_inside` is false for a client outside the relay's own network.
-    fn metrics(&self, _text: &mut String, _is_inside: bool) {}
+    /// Appends its metrics.
+    fn metrics(&self, _text: &mut String) {}
 }
 
 /// A feature that answers some requests before the relay's routes see them.

@@ -86,16 +86,13 @@ impl Panel for MirrorPanel {
         )
     }
 
-    /// Appends the mirrors' metrics. `is_inside` is true for a client on the relay's own network, which may see the
-    /// URLs.
-    fn metrics(&self, text: &mut String, is_inside: bool) {
-        mirrors(text, &self.0, is_inside);
+    fn metrics(&self, text: &mut String) {
+        mirrors(text, &self.0);
     }
 }
 
-/// Appends the metrics of the mirrors that this node runs, numbered as in the configuration. `shows_urls` is false
-/// for a reader who must not learn their URLs.
-fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) {
+/// Appends the metrics of the mirrors that this node runs, numbered as in the configuration.
+fn mirrors(text: &mut String, mirrors: &[MirrorHandle]) {
     // Extracts a metric's samples from a status, each with its `reason` label if it has one.
     type Values = fn(&Status) -> Vec<(Option<&str>, u64)>;
     fn by_reason(tallies: &BTreeMap<String, Tally>) -> Vec<(Option<&str>, u64)> {
@@ -153,8 +150,7 @@ fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) {
         let mut family = MetricFamily::new(text, &name, help);
         for (number, url, status) in &running {
             for (reason, value) in values(status) {
-                let mut labels = vec![("mirror", number.as_str())];
-                labels.extend(shows_urls.then_some(("url", url.as_str())));
+                let mut labels = vec![("mirror", number.as_str()), ("url", url.as_str())];
                 labels.extend(reason.map(|reason| ("reason", reason)));
                 family.sample(&labels, value);
             }

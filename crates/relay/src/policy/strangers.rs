@@ -67,8 +67,8 @@ impl Policy for StrangerLimits {
         }: &OfferedEvent<'_>,
     ) -> Answer {
         let settings = self.node.settings();
-        let rate = settings.rules.stranger_events_per_minute;
-        let budget = settings.rules.stranger_daily_bytes;
+        let rate = settings.stranger_rate();
+        let budget = settings.stranger_budget();
         // An event without a client comes from another relay, and is not limited.
         let Some(client) = client.filter(|_| rate > 0 || budget > 0) else {
             return Answer::ACCEPT;

@@ -39,6 +39,14 @@ impl Circle {
     }
 }
 
+impl Group {
+    /// True if the group makes this member of it an allowed author (RELAY-220).
+    pub(super) fn trusts(&self, member: &PublicKey) -> bool {
+        let is_named = has(&self.authors, member) || has(&self.follows_of, member);
+        self.writes == Some(true) && !self.write_only && (is_named || self.trust_follows)
+    }
+}
+
 /// The authors of a circle.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Followed {

@@ -83,7 +83,12 @@ impl Settings {
     pub(crate) fn defers_challenge(&self) -> bool {
         // Any filter can match the events of a private room (a NIP-29 group), so a relay with rooms cannot tell which
         // requests need a key.
-        self.rules.auth_on_demand && !self.rules.has_rooms
+        let has_rooms = self.rules.has_rooms;
+        let each_read_needs_key = self.limits_readers() || self.rules.demands.auth_to_read;
+        // No request tells whether its client would get a group's limits.
+        let mut groups = self.rules.groups.iter();
+        let has_own_limits = groups.any(|group| group.subscriptions.is_some() || group.limit_max.is_some());
+        self.rules.auth_on_demand && !has_rooms && !each_read_needs_key && !has_own_limits
     }
 
     /// True if anybody may ask for everything. Only then does the relay show how busy it is.

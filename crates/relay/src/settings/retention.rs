@@ -75,7 +75,17 @@ pub(crate) fn is_permanent(kind: u16) -> bool {
     is_withdrawal(kind) || kind == kinds::ROOM_RECORD
 }
 
+/// True for profiles, lists, articles, key packages, wallets and nutzaps. Only a rule that names such a kind removes it.
+pub(crate) fn is_lasting(kind: u16) -> bool {
+    kind::is_replaceable(kind) || kind::is_addressable(kind) || matches!(kind, 443 | 7374..=7376 | 9321)
+}
+
 impl Keep {
+    /// Returns `false` for a lasting kind that the rule does not name.
+    pub(crate) fn may_remove(&self, kind: u16) -> bool {
+        !is_lasting(kind) || has(&self.kinds, &kind)
+    }
+
     /// Returns the latest `created_at` that the rule removes, or `None` if it keeps events forever. An event
     /// that is exactly `days` old stays.
     pub(crate) fn removes_until(&self, now: i64) -> Option<i64> {
@@ -182,6 +192,7 @@ impl Settings {
             let keep = &self.rules.retention.rules[rule];
             let days = keep
                 .days
+                .filter(|_| keep.may_remove(event.kind()))
                 .filter(|_| Some(event.created_at()) <= keep.removes_until(now))?;
             Some(RetentionDecision::Outdated { rule, days })
         });
@@ -316,7 +327,7 @@ impl Settings {
         None
     }
 
-    /// The age beyond which no rule keeps an event, in seconds, if there is one.
+    /// The age beyond which no rule keeps an event, apart from the lasting kinds, in seconds, if there is one.
     ///
     /// There is one only if some rule matches all events, and no rule keeps events forever.
     pub(crate) fn longest_retention(&self) -> Option<i64> {

@@ -32,17 +32,17 @@ pub struct Rules {
     /// under one-time keys (RELAY-38).
     pub accept_replies: bool,
     /// Where only allowed authors may write, also accepts Marmot's group messages (kind 445) from a client
-    /// that has authenticated as one of them (RELAY-206).
+    /// that has authenticated as one of them (RELAY-206). Default `true`.
     pub accept_group_messages: bool,
     /// Sends the challenge (NIP-42) only when a request needs a key, instead of when a client connects. It
-    /// has no effect with [`has_rooms`](Self::has_rooms) (RELAY-207).
+    /// has no effect on a relay with rooms, with limited readers, or with a group's limits for clients (RELAY-207).
+    /// Default `true`; turn it off for a policy that looks at a client's keys without asking for one.
     pub auth_on_demand: bool,
     /// How long an `EOSE` waits for an anonymous client's `AUTH` if its request also asks for private events,
-    /// in milliseconds. Unless this is 0, the default, an `AUTH` adds those events to the open request
-    /// (RELAY-216).
+    /// in milliseconds. Unless this is 0, an `AUTH` adds those events to the open request (RELAY-216).
+    /// Default 1,000.
     pub auth_wait_ms: u32,
-    /// Adds the hints of NIP-67 to `EOSE`. Some client libraries discard such a message (RELAY-215). Default
-    /// `true`.
+    /// Adds the hints of NIP-67 to `EOSE`. Some client libraries discard such a message (RELAY-215).
     pub eose_hints: bool,
     /// Lets any client exchange the messages of remote signers (NIP-46) and wallets (NIP-47), even on a
     /// closed relay (RELAY-175).
@@ -50,11 +50,12 @@ pub struct Rules {
     /// The number of those messages per minute from one IP address, or 0 for no limit. No other rate limit
     /// counts them. Default 1,200.
     pub signer_events_per_minute: u32,
-    /// The events per minute that strangers may send from one IP address, or 0 for no limit. A stranger is a
-    /// client that neither sends an allowed author's event nor has authenticated as one (RELAY-99).
+    /// The events per minute that strangers may send from one IP address. A stranger is a client that neither sends
+    /// an allowed author's event nor has authenticated as one (RELAY-99). 0 means 30 where writers are limited, and
+    /// otherwise no limit.
     pub stranger_events_per_minute: u32,
-    /// The bytes per day that all strangers together may store through each node, or 0 for no limit. With a
-    /// limit, [`Retention::max_bytes`] covers only the events that allowed authors have signed.
+    /// The bytes per day that all strangers together may store through each node. 0 means 20 MiB where writers are
+    /// limited, and otherwise no limit. With a limit, [`Retention::max_bytes`] covers only the events that allowed authors have signed.
     pub stranger_daily_bytes: u64,
     /// The days for which the quarantine keeps the events of a ban or a sudden removal, so that they can come
     /// back (RELAY-35, 95). Default 7.
@@ -128,10 +129,10 @@ impl Default for Rules {
             retention: Retention::default(),
             only_allowed_read: false,
             accept_replies: false,
-            accept_group_messages: false,
-            auth_on_demand: false,
-            auth_wait_ms: 0,
-            eose_hints: true,
+            accept_group_messages: true,
+            auth_on_demand: true,
+            auth_wait_ms: 1000,
+            eose_hints: false,
             signers_and_wallets: false,
             signer_events_per_minute: 1200,
             stranger_events_per_minute: 0,
@@ -211,9 +212,11 @@ pub struct Group {
     pub follows_of: SortedList<PublicKey>,
     /// The maximum number of hops in the follow graph from these authors to a member.
     pub steps: usize,
-    /// Whether members may write. `None` defers to the lists. `Some(true)` makes them allowed authors, who
-    /// also read a closed relay and upload files; for less, see [`write_only`](Self::write_only).
+    /// Whether members may write. `None` defers to the lists. `Some(true)` makes the keys in `authors` and `follows_of`
+    /// allowed authors, who also read a closed relay and upload files. Those whom they follow may only write.
     pub writes: Option<bool>,
+    /// With `writes: Some(true)`, makes the followed keys allowed authors too (RELAY-220).
+    pub trust_follows: bool,
     /// Lets members publish their own events, without any right to read or to upload files (RELAY-220). This
     /// overrides [`writes`](Self::writes).
     pub write_only: bool,
@@ -234,7 +237,8 @@ pub struct Group {
 pub struct Keep {
     /// How many days events are kept after their `created_at`. `None` keeps them forever.
     pub days: Option<u32>,
-    /// The kinds that the rule applies to. Empty means all kinds.
+    /// The kinds that the rule applies to. Empty means all kinds, but the rule then removes no profiles, lists or
+    /// wallets (RELAY-28).
     pub kinds: SortedList<u16>,
     /// The name of the author group that the rule applies to. `None` means all authors.
     pub group: Option<String>,
@@ -245,8 +249,8 @@ pub struct Keep {
 pub struct Retention {
     /// The rules, in order. Events that match no rule are kept forever.
     pub rules: Vec<Keep>,
-    /// The total size of events, in bytes, above which the oldest are removed. Profiles and other events that
-    /// keep only their newest version are exempt, and do not count towards the total. Events that a rule
+    /// The total size of events, in bytes, above which the oldest are removed. Profiles, lists and wallets
+    /// are exempt, and do not count towards the total. Events that a rule
     /// keeps forever count, but stay.
     pub max_bytes: Option<u64>,
 }

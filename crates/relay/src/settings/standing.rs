@@ -39,7 +39,10 @@ impl Settings {
         // The key's first group applies. `writes` is `Some(true)` if that group allows its members, and `Some(false)`
         // if it forbids them to write. It is `None` if the lists decide, as they do for a write-only group.
         let group = self.group_of(&[*key]);
-        let only_writes = group.is_some_and(|group| group.write_only);
+        // A key that its first group has only from a contact list may still be named by a later one.
+        let is_trusted = || self.groups_of(&[*key]).any(|group| group.trusts(key));
+        let only_writes =
+            group.is_some_and(|group| group.write_only || group.writes == Some(true) && !is_trusted());
         let writes = group.filter(|_| !only_writes).and_then(|group| group.writes);
         // `stored` has the operators' changes. An operator or a group that allows the key overrides the denied list.
         if self.stored.allows(Target::Author(*key)) == Some(true) || writes == Some(true) {
@@ -98,6 +101,22 @@ impl Settings {
         let lists = &self.rules.lists;
         self.is_limited(WRITERS)
             .unwrap_or(lists.only_allowed || !lists.authors.allowed.is_empty())
+    }
+
+    /// The events per minute that strangers may send from one address, or 0 for no limit (RELAY-99).
+    pub(crate) fn stranger_rate(&self) -> u32 {
+        match self.rules.stranger_events_per_minute {
+            0 if self.limits_writers() => 30,
+            rate => rate,
+        }
+    }
+
+    /// The bytes per day that all strangers together may store, or 0 for no limit.
+    pub(crate) fn stranger_budget(&self) -> u64 {
+        match self.rules.stranger_daily_bytes {
+            0 if self.limits_writers() => 20 << 20,
+            budget => budget,
+        }
     }
 
     /// True if only allowed authors may read.

@@ -77,6 +77,7 @@ pub(crate) fn circle(steps: usize) -> Group {
     Group {
         follows_of: keys(&[1]),
         steps,
+        trust_follows: true,
         ..group(&[], Some(true))
     }
 }

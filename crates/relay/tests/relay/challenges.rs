@@ -1,6 +1,7 @@
 //! When a relay sends its challenge, and which answers it accepts (RELAY-08, 207).
 
 use esker_nostr::{Event, Keys};
+use esker_relay::{Group, Rules};
 use serde_json::{Value, json};
 
 use crate::support::{Client, NOW, TestRelay, id, key, note, sign, value};
@@ -115,13 +116,22 @@ async fn relay_207_only_a_refusal_or_an_eose_repeats_the_challenge() {
 }
 
 #[tokio::test]
-async fn relay_207_a_relay_with_rooms_challenges_each_client_at_once() {
-    let relay = TestRelay::with_rules(|rules| {
-        rules.auth_on_demand = true;
-        rules.has_rooms = true;
-    });
-    let mut client = relay.connect_at_once().await;
-    assert_eq!(client.ask(r#"["REQ","s",{"ids":[]}]"#).await[0], "AUTH");
+async fn relay_207_a_relay_on_which_any_request_may_need_a_key_challenges_each_client_at_once() {
+    let cases: [fn(&mut Rules); 5] = [
+        |rules| rules.has_rooms = true,
+        |rules| rules.only_allowed_read = true,
+        |rules| rules.demands.auth_to_read = true,
+        |rules| rules.groups[0].subscriptions = Some(1000),
+        |rules| rules.groups[0].limit_max = Some(10_000),
+    ];
+    for edit in cases {
+        let relay = TestRelay::with_rules(move |rules| {
+            rules.auth_on_demand = true;
+            rules.groups.push(Group::default());
+            edit(rules);
+        });
+        assert_eq!(relay.connect_at_once().await.hear().await[0], "AUTH");
+    }
 }
 
 #[tokio::test]

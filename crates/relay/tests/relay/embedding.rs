@@ -10,7 +10,7 @@ use std::{
 
 use esker_nostr::EventFields;
 use esker_relay::{
-    Config, Node, Server, Service,
+    Config, Node, Service,
     axum::{Router, extract::State, routing::get},
     policy::{ReadRequest, ReadVerdict},
 };
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::{
     administration::{OPERATOR, ask, coordination, node, send},
     gated::Gated,
-    support::{TestRelay, config, id, key, note, sign, until, value},
+    support::{TestRelay, config, id, key, note, sign, talkative, until, value},
     work::sign_in,
 };
 
@@ -39,7 +39,7 @@ async fn relay_43_a_service_starts_again_after_an_error_or_a_panic_and_signs_as_
         }
     });
     let relay = TestRelay::built(
-        Server::builder()
+        talkative()
             .config(config())
             .service(service.status(|| "has greeted".into())),
     );
@@ -71,7 +71,7 @@ async fn relay_43_a_service_for_the_leader_runs_on_one_node_and_no_term_leaves_a
             coordination: Some(coordination.clone()),
             ..config()
         };
-        let server = Server::builder()
+        let server = talkative()
             .config(config)
             .service(service)
             .build(Arc::clone(&events) as _);
@@ -99,7 +99,7 @@ async fn relay_43_mounted_routes_get_the_node_and_replace_none_of_the_relays() {
     let routes = Router::new()
         .route("/size", get(size))
         .route("/healthz", get(async || "mine"));
-    let relay = TestRelay::built(Server::builder().config(config()).routes(routes));
+    let relay = TestRelay::built(talkative().config(config()).routes(routes));
     relay.store(&[note(1, 0, "")]).await;
     for (path, body) in [("/size", "1"), ("/healthz", "ok\n")] {
         assert_eq!(send(&relay, &format!("GET {path} HTTP/1.1"), "").await.1, body);
@@ -121,7 +121,7 @@ async fn relay_31_a_read_policy_refuses_or_narrows_and_cannot_reveal_private_eve
             esker_nostr::Filter::default().authors([note(1, 0, "").pubkey()]),
         ]),
     };
-    let relay = TestRelay::built(Server::builder().config(config()).read_policy(policy));
+    let relay = TestRelay::built(talkative().config(config()).read_policy(policy));
     let public = note(1, 1, "");
     relay
         .store(&[
@@ -152,7 +152,7 @@ async fn relay_31_a_read_policy_refuses_or_narrows_and_cannot_reveal_private_eve
 
 #[tokio::test(flavor = "multi_thread")]
 async fn relay_30_calls_are_answered_during_reloads() {
-    let builder = Server::builder().config(config());
+    let builder = talkative().config(config());
     let builder = builder.rules(|rules| {
         rules
             .operators

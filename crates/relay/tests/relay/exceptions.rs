@@ -154,7 +154,7 @@ async fn relay_175_bans_groups_kinds_and_proof_of_work_still_apply() {
 
 #[tokio::test]
 async fn relay_206_only_an_authenticated_member_sends_group_messages() {
-    let relay = closed(|rules| rules.accept_group_messages = true);
+    let relay = closed(|_| {});
     // Tagging a member is enough for `accept_replies`, but not for this setting.
     let message = sign(ONE_TIME, 445, &[vec!["h", "group"], vec!["p", &key(MEMBER)]], "");
 
@@ -167,7 +167,8 @@ async fn relay_206_only_an_authenticated_member_sends_group_messages() {
     ] {
         assert_eq!(outcome(&relay, senders, &message).await, expected, "{senders:?}");
     }
-    assert_eq!(outcome(&closed(|_| {}), &[MEMBER], &message).await, "blocked");
+    let without = closed(|rules| rules.accept_group_messages = false);
+    assert_eq!(outcome(&without, &[MEMBER], &message).await, "blocked");
 }
 
 #[tokio::test]

@@ -377,6 +377,14 @@ async fn relay_12_an_incomplete_request_does_not_delay_the_end() {
 }
 
 #[tokio::test]
+async fn relay_24_an_open_relay_serves_no_metrics_through_a_proxy() {
+    let relay = TestRelay::start();
+    let (head, body) = get(&relay, "GET /metrics HTTP/1.1\r\nX-Forwarded-For: 203.0.113.7").await;
+    assert!(head.starts_with("http/1.1 403 "), "{head}");
+    assert!(!body.contains("nostr_"), "{body}");
+}
+
+#[tokio::test]
 async fn relay_24_the_counters_are_metrics_for_prometheus() {
     let relay = TestRelay::start();
     let mut client = relay.connect().await;

@@ -2,21 +2,21 @@
 
 use esker_nostr::{Event, Keys};
 use esker_relay::{
-    Builder, Config, Limits, Server,
+    Builder, Config, Limits,
     policy::{ReadRequest, ReadVerdict},
 };
 use serde_json::{Value, json};
 
 use crate::{
     authentication::with_keys,
-    support::{Client, NOW, TestRelay, config, key, sign, value},
+    support::{Client, NOW, TestRelay, config, key, sign, talkative, value},
 };
 
 /// A wait that no test sees the end of.
 const ENDLESS: u32 = u32::MAX;
 
 fn waiting(millis: u32) -> Builder {
-    Server::builder().config(config()).rules(move |rules| {
+    talkative().config(config()).rules(move |rules| {
         rules.auth_on_demand = true;
         rules.auth_wait_ms = millis;
     })

@@ -11,7 +11,7 @@ use esker_relay::{
 use crate::{
     administration::{OPERATOR, coordination, send},
     plugins::{LONG_TIMEOUT, PROGRAM, write},
-    support::{NOW, TestRelay, add_operator, builder, config, memory, note, until},
+    support::{NOW, TestRelay, add_operator, builder, config, memory, note, sign, until},
     work::sign_in,
 };
 
@@ -101,6 +101,30 @@ async fn relay_29_a_mirror_has_a_direction_a_filter_and_the_relays_own_rules() {
         panic!("one answer")
     };
     assert!(!sent);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_29_a_mirror_uploads_drafts_and_wallets_only_if_its_filter_names_them() {
+    let events = [1, 7375, 17_375, 30_024, 31_234].map(|kind| sign(1, kind, &[], ""));
+    for (filter, state, expected) in [
+        (
+            "{}",
+            "1 delivered, 4 declined here",
+            [true, false, false, false, false],
+        ),
+        (
+            r#"{"kinds":[1,30024]}"#,
+            "2 delivered",
+            [true, false, false, true, false],
+        ),
+    ] {
+        let other = TestRelay::start();
+        let relay = TestRelay::in_memory(with_mirror(mirror(&other, Direction::Up, filter)));
+        relay.store(&events).await;
+        shows(&relay, state).await;
+        let ids = events.iter().map(EventFields::id).collect();
+        assert_eq!(other.store.contains(ids).await.unwrap(), expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

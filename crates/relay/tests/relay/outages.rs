@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use esker_db_api::BoxFuture;
 use esker_nostr::{Event, EventFields as _, Filter, Keys};
-use esker_relay::{Builder, Config, Handled, Handler, HandlerError, Hook, Incoming, Node, Server, Turn};
+use esker_relay::{Builder, Config, Handled, Handler, HandlerError, Hook, Incoming, Node, Turn};
 use esker_testing::{log::Log, postgres::Database, wire::Wire};
 use serde_json::json;
 
@@ -12,7 +12,7 @@ use crate::{
     administration::{OPERATOR, authorization, call_as, send},
     authentication::with_keys,
     community::nodes::{database_with_tables, open},
-    support::{Raw, TestRelay, add_operator, builder, config, id, note, sign, until},
+    support::{Raw, TestRelay, add_operator, builder, config, id, note, sign, talkative, until},
 };
 
 /// Starts a relay behind a wire. The wire's URL has two hosts, so that errors name them.
@@ -56,7 +56,7 @@ async fn get(relay: &TestRelay, path: &str) -> String {
 async fn relay_211_a_relay_that_is_cut_off_closes_its_subscribers() {
     let database = database_with_tables();
     for fault in [Wire::cut, Wire::stall] {
-        let (relay, wire) = start(&database, Server::builder(), Duration::from_millis(100)).await;
+        let (relay, wire) = start(&database, talkative(), Duration::from_millis(100)).await;
         let mut client = relay.connect().await;
         assert!(client.req("live", r#"{"kinds":[1]}"#).await.is_empty());
         let mut without_subscription = relay.connect().await;
@@ -84,7 +84,7 @@ async fn relay_211_a_relay_that_is_cut_off_closes_its_subscribers() {
 async fn relay_09_the_first_request_for_the_document_does_not_need_the_database() {
     let database = database_with_tables();
     for fault in [Wire::cut, Wire::stall] {
-        let (relay, wire) = start(&database, Server::builder(), NEVER).await;
+        let (relay, wire) = start(&database, talkative(), NEVER).await;
         let epoch = relay.store.log().end().await.unwrap().epoch();
         // A client is served only once the relay has started.
         relay.connect().await;
@@ -106,7 +106,7 @@ async fn relay_212_strangers_do_not_learn_the_databases_hosts() {
     let database = database_with_tables();
     let (relay, wire) = start(
         &database,
-        Server::builder().rules(|rules| rules.has_rooms = true),
+        talkative().rules(|rules| rules.has_rooms = true),
         NEVER,
     )
     .await;
@@ -157,7 +157,7 @@ async fn relay_212_strangers_do_not_learn_the_databases_hosts() {
 #[ignore = "needs PostgreSQL"]
 async fn relay_212_the_checks_of_rooms_invites_and_deletions_hide_the_databases_errors() {
     let database = database_with_tables();
-    let builder = Server::builder().rules(|rules| {
+    let builder = talkative().rules(|rules| {
         rules.has_rooms = true;
         rules.lists.only_allowed = true;
         rules.operators.push(Keys::from_seed(OPERATOR).public());
@@ -270,9 +270,9 @@ async fn relay_213_a_metric_says_which_node_leads() {
             .contains(&format!("\nesker_leader {value}\n"))
     };
 
-    let (mut first, _wire) = start(&database, Server::builder(), NEVER).await;
+    let (mut first, _wire) = start(&database, talkative(), NEVER).await;
     until(async || has(&first, 1).await).await;
-    let (second, _other_wire) = start(&database, Server::builder(), NEVER).await;
+    let (second, _other_wire) = start(&database, talkative(), NEVER).await;
     assert!(has(&second, 0).await);
     first.stop();
     until(async || has(&second, 1).await).await;
@@ -312,7 +312,7 @@ fn take_long_turns(wire: &Wire) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn relay_214_the_answers_of_a_hook_have_the_long_limit_only_beside_an_applications_handler() {
-    for (builder, expected) in [(Server::builder(), 0), (Server::builder().handler(Tickets), 1)] {
+    for (builder, expected) in [(talkative(), 0), (talkative().handler(Tickets), 1)] {
         let database = database_with_tables();
         let hook = Hook::program("answer", Filter::default().kinds([1]), r#"echo '{"kind":7}'"#);
         let (relay, wire) = start(&database, builder.hook(hook), NEVER).await;
@@ -336,7 +336,7 @@ async fn relay_214_only_the_turns_of_an_application_have_the_long_limit() {
         coordination: Some(coordination),
         ..config()
     };
-    let builder = Server::builder().config(config).handler(Tickets);
+    let builder = talkative().config(config).handler(Tickets);
     let server = builder
         .rules(|rules| rules.has_rooms = true)
         .build(Arc::clone(&events))

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use esker_nostr::Keys;
-use esker_relay::{Rules, Server};
+use esker_relay::Rules;
 use serde_json::{Value, json};
 
 use crate::{
     administration::{OPERATOR, alone, ask, send},
     authentication::with_keys,
-    support::{Client, TestRelay, config, id, key, memory, note, sign, text},
+    support::{Client, TestRelay, config, id, key, memory, note, sign, talkative, text},
     work::sign_in,
 };
 
@@ -89,6 +89,7 @@ async fn relay_38_a_personal_relay_hears_the_answers() {
         let relay = TestRelay::with_rules(move |rules| {
             allow_one(rules);
             rules.accept_replies = accepts;
+            rules.accept_group_messages = false;
         });
         let (mut anybody, mut member) = (relay.connect().await, with_keys(&relay, &[1]).await);
         let expected = if accepts { "" } else { "blocked" };
@@ -126,7 +127,7 @@ async fn relay_38_a_personal_relay_hears_the_answers() {
 
 #[tokio::test]
 async fn relay_39_app_data_can_be_for_its_author_alone() {
-    let relay = TestRelay::built(Server::builder().config(config()).private_app_data(true));
+    let relay = TestRelay::built(talkative().config(config()).private_app_data(true));
     for kind in [78, 30_078] {
         let data = sign(1, kind, &[vec!["d", "app"], vec!["p", &key(2)]], "");
         for (keys, expected) in [(&[][..], "auth-required"), (&[2], "restricted"), (&[1], "")] {
@@ -185,7 +186,7 @@ async fn relay_09_the_path_of_the_console_is_refused_as_the_relays_own() {
         "wss://relay.example/admin/",
         "wss://relay.example/admin/work",
     ] {
-        let builder = Server::builder()
+        let builder = talkative()
             .config(config())
             .rules(|rules| rules.info.url = url.into());
         assert!(
@@ -197,7 +198,7 @@ async fn relay_09_the_path_of_the_console_is_refused_as_the_relays_own() {
         );
     }
     for url in ["relay.example", "wss://relay.example:99999"] {
-        let builder = Server::builder().rules(|rules| rules.info.url = url.into());
+        let builder = talkative().rules(|rules| rules.info.url = url.into());
         let built = builder.build(Arc::new(memory()));
         assert!(matches!(built, Err(esker_relay::Error::Url { .. })), "{url}");
     }

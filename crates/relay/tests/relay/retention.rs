@@ -4,11 +4,11 @@ use std::{pin::pin, sync::Arc};
 
 use esker_events_api::EventStore;
 use esker_nostr::{Event, EventFields, Keys};
-use esker_relay::{Group, Keep, Retention, Rules, Server, internal::Pruning};
+use esker_relay::{Group, Keep, Retention, Rules, internal::Pruning};
 
 use crate::{
     gated::Gated,
-    support::{NOW, TestRelay, config, memory, until},
+    support::{NOW, TestRelay, config, memory, talkative, until},
 };
 
 const DAY: i64 = 86_400;
@@ -55,7 +55,8 @@ async fn relay_28_the_first_rule_that_fits_an_event_decides() {
         (event(1, 1, 366), false),
         (event(2, 1, 29), true),
         (event(2, 1, 31), false),
-        (event(2, 30_023, 31), false),
+        (event(2, 6, 31), false),
+        (event(2, 30_023, 31), true),
     ];
     let (events, expected): (Vec<Event>, Vec<bool>) = all.into_iter().unzip();
     let store = memory();
@@ -150,7 +151,7 @@ async fn relay_30_a_reload_during_a_prune_leaves_a_group_its_events_also_under_a
     store
         .insert_batch(events.iter().cloned().map(Arc::new).collect())
         .await;
-    let server = Server::builder()
+    let server = talkative()
         .config(config())
         .build(Arc::clone(&store) as _)
         .unwrap();

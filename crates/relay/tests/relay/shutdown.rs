@@ -86,7 +86,7 @@ async fn relay_12_two_servers_may_share_an_address() {
     // The address is not shared by accident.
     assert!(esker_relay::listen(first.address).is_err());
     let listener = esker_relay::listen_beside(first.address).unwrap();
-    let second = esker_relay::Server::builder()
+    let second = crate::support::talkative()
         .listener(listener)
         .build(first.store.clone())
         .unwrap();

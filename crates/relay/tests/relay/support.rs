@@ -160,9 +160,20 @@ pub(crate) fn config() -> Config {
 
 /// The builder of a relay with these options and the name of all tests.
 pub(crate) fn configured(config: Config) -> Builder {
-    Server::builder()
+    talkative()
         .config(config)
         .rules(|rules| rules.info.name = "Test relay".into())
+}
+
+/// Makes a relay tell its clients all that it can, at once: the challenge, and the hints of `EOSE`. The program's tests use the defaults.
+pub(crate) fn tell_all(rules: &mut Rules) {
+    rules.auth_on_demand = false;
+    rules.auth_wait_ms = 0;
+    rules.eose_hints = true;
+}
+
+pub(crate) fn talkative() -> Builder {
+    Server::builder().rules(tell_all)
 }
 
 pub(crate) fn builder() -> Builder {

@@ -2,7 +2,7 @@
 //! clients.
 
 use esker_relay::{
-    Limits, Server,
+    Limits,
     policy::{ReadRequest, ReadVerdict},
 };
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use yawc::{Frame, Options, WebSocket};
 
-use crate::support::{Raw, TestRelay, config, id, key, note, patiently, sign, text, until, value};
+use crate::support::{Raw, TestRelay, config, id, key, note, patiently, sign, talkative, text, until, value};
 
 const TEXT: u8 = 0x81;
 const PING: u8 = 0x89;
@@ -247,7 +247,7 @@ async fn relay_121_text_is_shared_only_while_all_events_are_public() {
     assert!(size_of_repeat(&TestRelay::start(), false).await < 300);
     assert!(size_of_repeat(&TestRelay::start(), true).await > 480);
     let guarded = TestRelay::built(
-        Server::builder()
+        talkative()
             .config(config())
             .read_policy(|_: ReadRequest<'_>| ReadVerdict::Accept),
     );

@@ -1,12 +1,12 @@
 //! Deletion requests and requests to vanish, which no setting may undo or keep out.
 
 use esker_nostr::Keys;
-use esker_relay::{Rules, Server, policy::NoWords};
+use esker_relay::{Rules, policy::NoWords};
 use serde_json::json;
 
 use crate::{
     administration::{OPERATOR, alone, ask, call_as},
-    support::{TestRelay, config, id, key, note, sign, until},
+    support::{TestRelay, config, id, key, note, sign, talkative, until},
 };
 #[tokio::test]
 async fn relay_36_a_closed_relay_follows_the_requests_of_those_whose_events_it_has() {
@@ -24,7 +24,7 @@ async fn relay_36_a_closed_relay_follows_the_requests_of_those_whose_events_it_h
     ];
     for (index, edit) in edits.into_iter().enumerate() {
         let words = NoWords::new((index == 4).then(|| "bye".to_owned()));
-        let relay = TestRelay::built(Server::builder().config(config()).write_policy(words).rules(edit));
+        let relay = TestRelay::built(talkative().config(config()).write_policy(words).rules(edit));
         let (first, second) = (note(1, 1, "first"), note(1, 2, "second"));
         relay.store(&[first.clone(), second.clone()]).await;
         let deletion = |author| sign(author, 5, &[vec!["e", &id(&first)]], "bye");

@@ -106,17 +106,19 @@ fn db_37_the_advice_for_a_setting_changes_it_where_it_was_set() {
     let careless = format!("{app}?options=-c%20synchronous_commit%3Doff");
     assert!(site.remedy(&careless, "durability").contains("in the URL"));
 
+    let counting = Site::with_store("");
+    let counted = counting.url("app");
     for scope in [
         "ROLE ALL",
         "DATABASE postgres",
         "ROLE app",
         "ROLE app IN DATABASE postgres",
     ] {
-        site.server.ask("ALTER ROLE app IN DATABASE postgres RESET ALL");
-        site.server
-            .ask(&format!("ALTER {scope} SET synchronous_commit = off"));
-        site.server.ask(quoted(&site.remedy(&app, "durability"), "ALTER"));
-        assert!(site.is_ok(&app, "durability"), "{scope}");
+        let server = &counting.server;
+        server.ask("ALTER ROLE app IN DATABASE postgres RESET ALL");
+        server.ask(&format!("ALTER {scope} SET track_counts = off"));
+        server.ask(quoted(&counting.remedy(&counted, "autovacuum"), "ALTER"));
+        assert!(counting.is_ok(&counted, "autovacuum"), "{scope}");
     }
 
     site.server.ask("ALTER SYSTEM SET fsync = off");

@@ -1,4 +1,4 @@
-//! Settings that the database imposes on its sessions: timeouts (DB-15) and read-only periods (DB-16).
+//! Settings that the database imposes on its sessions: timeouts (DB-15), flushes (DB-71) and read-only periods (DB-16).
 
 use std::time::Duration;
 
@@ -54,6 +54,26 @@ async fn db_15_shorter_timeouts_are_raised_unless_the_url_sets_them() {
             transaction.client().unwrap().batch_execute(&after).await.unwrap();
             assert_eq!(notes(&handle).await, ["40001ms 39999ms"]);
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL, PgBouncer"]
+async fn db_71_a_commit_waits_for_its_flush_unless_the_url_turns_that_off() {
+    const SHOW: &str = "SELECT current_setting('synchronous_commit')";
+    let careless = database_with(&[("synchronous_commit", "off")]).await;
+    let careful = database_with(&[("synchronous_commit", "remote_apply")]).await;
+    let pooler = Pooler::start(&careless);
+    for (url, expected) in [
+        (careless.url(), "local"),
+        (pooler.url(), "local"),
+        (careless.url() + "?options=-c%20synchronous_commit%3Doff", "off"),
+        (careful.url(), "remote_apply"),
+    ] {
+        let handle = Database::open(&url, Options::default(), &[NOTES]).await.unwrap();
+        assert_eq!(text(handle.write(SHOW, &[]).await), expected, "{url}");
+        let mut transaction = handle.begin().await.unwrap();
+        assert_eq!(text(transaction.query(SHOW, &[]).await), expected, "{url}");
     }
 }
 

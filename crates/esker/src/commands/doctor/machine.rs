@@ -67,6 +67,11 @@ pub(super) fn store_file(config: &Config, path: &Path, relay: Option<&Process>) 
                 .remedy(AS_ROOT);
         }
         Err(_) if relay.is_some() => return elsewhere(),
+        Err(_) if let Err(lost) = crate::store::ensure_not_lost(path) => {
+            return STORE
+                .problem("the relay would not start")
+                .remedy(lost.to_string());
+        }
         Err(_) => {
             return STORE
                 .warning(format!("there is no store at {name}"))

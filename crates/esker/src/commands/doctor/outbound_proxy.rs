@@ -3,14 +3,17 @@
 use esker_external::Connector;
 
 use super::{Check, Finding, http::in_time};
-use crate::{config::Config, outbound};
+use crate::{config::Config, exit::Usage, outbound};
 
 const PROXY: Check = Check("outbound proxy");
 
 /// Opens a connection to the proxy, if there is one, and sends no request.
 pub(super) async fn check(config: &Config) -> Option<Finding> {
-    outbound::warn_of_unused_variable(config);
-    let (_scheme, server) = config.outbound.proxy.as_ref()?.split_once("://")?;
+    let (source, url) = outbound::proxy(config)?;
+    if let Err(Usage(why)) = outbound::connector(config) {
+        return Some(PROXY.problem(why).remedy(format!("correct {source}")));
+    }
+    let (_scheme, server) = url.split_once("://")?;
 
     // Any proxy, even a SOCKS one, is addressed as `http://`, because only the TCP connection is tested.
     let url = format!("http://{server}");
@@ -21,6 +24,6 @@ pub(super) async fn check(config: &Config) -> Option<Finding> {
             .problem(format!(
                 "cannot reach it, so mirrors, web hooks and sync fail: {error:#}"
             ))
-            .remedy("start that proxy, or correct `outbound.proxy`"),
+            .remedy(format!("start that proxy, or correct {source}")),
     })
 }

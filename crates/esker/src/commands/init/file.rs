@@ -18,6 +18,15 @@ use crate::{exit::Usage, system};
 /// The mode of a new file. The relay's systemd service runs as a dynamic user, so the file must be readable by all,
 /// whatever the umask.
 const MODE: u32 = 0o644;
+/// The mode of a new file with a password.
+const PRIVATE_MODE: u32 = 0o600;
+/// The bits of a mode that apply to all users.
+const OTHERS: u32 = 0o007;
+
+/// Returns `true` if all users can read the file, or could read a new one without a password.
+pub(super) fn is_public(path: &Path) -> bool {
+    fs::metadata(path).map_or(MODE, |found| system::file_status(&found).mode) & OTHERS != 0
+}
 
 /// Returns `true` if there is a file to replace. It fails if that file cannot be replaced, before any question is asked.
 pub(super) fn exists(path: &Path) -> anyhow::Result<bool> {
@@ -31,13 +40,21 @@ pub(super) fn exists(path: &Path) -> anyhow::Result<bool> {
 }
 
 /// Writes a file that does not exist.
-pub(super) fn create(path: &Path, text: &str) -> anyhow::Result<()> {
-    write_new(path, text.as_bytes(), MODE).map_err(|error| unwritable(path, &error))
+pub(super) fn create(path: &Path, text: &str, has_password: bool) -> anyhow::Result<()> {
+    let mode = if has_password { PRIVATE_MODE } else { MODE };
+    write_new(path, text.as_bytes(), mode).map_err(|error| unwritable(path, &error))
 }
 
 /// Copies a file, overwrites it, and returns the path of the copy. The file keeps its owner, permissions and symbolic links.
-pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<PathBuf> {
-    let backup = back_up(path, system::file_status(&open(path)?.metadata()?).mode)?;
+/// With a password, only its owner and its group keep their rights.
+pub(super) fn replace(path: &Path, text: &str, has_password: bool) -> anyhow::Result<PathBuf> {
+    let file = open(path)?;
+    let mut mode = system::file_status(&file.metadata()?).mode;
+    if has_password && mode & OTHERS != 0 {
+        mode &= !OTHERS;
+        system::set_mode(&file, mode).map_err(|error| unwritable(path, &error))?;
+    }
+    let backup = back_up(path, mode)?;
     WholeFile::create(path, true)
         .and_then(|(whole, mut file)| file.write_all(text.as_bytes()).and_then(|()| whole.finish()))
         .with_context(|| format!("cannot write {}; restore it from {}", shown(path), shown(&backup)))?;

@@ -12,14 +12,6 @@ use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
 
 use crate::{commands::admin::reachable, config::Config, location, public_url::PublicUrl};
 
-/// The lines of `[policy]` that every recipe has, so that the popular client libraries work.
-const CLIENT_RULES: &str = "\
-# Send EOSE without the hints of NIP-67, which some clients cannot read.
-eose_hints = false
-# Wait for a client to authenticate if it asks for public and private events together.
-auth_wait_ms = 1000
-";
-
 /// The keys that a new file takes over from the one that it replaces.
 const INHERITED_KEYS: [&str; 6] = [
     "store",
@@ -91,8 +83,6 @@ events_per_minute_per_ip = 300
 events_per_minute_per_author = 120
 # Give remote signers (NIP-46) and wallets (NIP-47) a higher limit of their own.
 signers_and_wallets = true
-# Ask clients to authenticate (NIP-42) only when a request needs a key.
-auth_on_demand = true
 
 [events]
 # Remove the oldest events above this size. By default, all are kept.
@@ -102,13 +92,6 @@ auth_on_demand = true
             Self::Personal => {
                 r#"# Only you may write. Anyone may send you a private message (a gift wrap).
 writers = "allowed"
-# Accept encrypted group messages (Marmot) from allowed authors who have authenticated.
-accept_group_messages = true
-# Ask clients to authenticate (NIP-42) only when a request needs a key.
-auth_on_demand = true
-# Limit what strangers may send: per IP address, and all together.
-stranger_events_per_minute = 30
-stranger_daily_bytes = "20MB"
 # Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
 # signers_and_wallets = true
 # Also accept replies, reactions and zaps that tag you.
@@ -120,11 +103,6 @@ stranger_daily_bytes = "20MB"
 # Anyone may send one of you a private message (a gift wrap).
 writers = "allowed"
 readers = "allowed"
-# Accept encrypted group messages (Marmot) from allowed authors who have authenticated.
-accept_group_messages = true
-# Limit what strangers may send: per IP address, and all together.
-stranger_events_per_minute = 30
-stranger_daily_bytes = "20MB"
 # Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
 # signers_and_wallets = true
 # Also accept strangers' replies, reactions and zaps that tag one of you.
@@ -136,11 +114,7 @@ stranger_daily_bytes = "20MB"
 writers = "allowed"
 accept_replies = true
 events_per_minute_per_ip = 120
-# Accept encrypted group messages (Marmot) from allowed authors who have authenticated.
-accept_group_messages = true
-# Ask clients to authenticate (NIP-42) only when a request needs a key.
-auth_on_demand = true
-# Limit what strangers may send: per IP address, and all together.
+# Raise the limits on what strangers may send: per IP address, and all together.
 stranger_events_per_minute = 60
 stranger_daily_bytes = "100MB"
 # Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
@@ -153,10 +127,7 @@ stranger_daily_bytes = "100MB"
                 r#"# Only members may write and read. Remove `readers` to let anyone read.
 writers = "allowed"
 readers = "allowed"
-# Accept encrypted group messages (Marmot) from allowed authors who have authenticated.
-accept_group_messages = true
-# Limit what strangers may send: per IP address, and all together.
-stranger_events_per_minute = 30
+# Raise the limit on what all strangers together may send.
 stranger_daily_bytes = "100MB"
 # Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
 # signers_and_wallets = true
@@ -278,7 +249,7 @@ impl Recipe {
             );
             text += "]\n";
         }
-        text + CLIENT_RULES + self.purpose.rules()
+        text + self.purpose.rules()
     }
 }
 

@@ -64,6 +64,7 @@ pub(crate) fn groups(config: &Config) -> Vec<Group> {
             Permission::Allow => Some(true),
             Permission::Deny => Some(false),
         },
+        trust_follows: table.trust_follows,
         write_only: table.write == Permission::Only,
         events_per_minute: table.events_per_minute,
         event_bytes: table.event_bytes,

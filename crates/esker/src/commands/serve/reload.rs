@@ -28,7 +28,6 @@ pub(super) fn on_hangup(
     let mut hangups = Hangups::listen()?;
     let mut mark = peers::mark(&started, address);
     warn_of_peers(&started);
-    warn_of_wide_groups(&started);
 
     tokio::spawn(async move {
         let mut current = started.clone();
@@ -62,20 +61,11 @@ pub(super) fn on_hangup(
             drop(std::mem::replace(&mut mark, peers::mark(&announced, address)));
             warn_of_peers(&announced);
 
-            warn_of_wide_groups(&new);
             report(&started, &current, &new);
             current = new;
         }
     });
     Ok(())
-}
-
-/// Logs each configured group of authors that lets everybody on a follow list upload files, or read a relay that limits
-/// its readers.
-fn warn_of_wide_groups(config: &Config) {
-    for (warning, remedy) in config.wide_group_warnings() {
-        tracing::warn!("{warning}; {remedy}");
-    }
 }
 
 /// Logs each other process that serves the same store, if one of the two relays makes public what the other keeps

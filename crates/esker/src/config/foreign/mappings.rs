@@ -286,7 +286,7 @@ pub(super) static NOSTR_RS_RELAY: ForeignRelay = ForeignRelay {
         ),
         (
             "authorization.nip42_auth",
-            Switch("policy.auth_on_demand", Some("true"), None),
+            Switch("policy.auth_on_demand", Some("true"), Some("false")),
         ),
         (
             "authorization.nip42_dms",

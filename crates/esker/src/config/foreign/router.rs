@@ -24,12 +24,15 @@ const FIELDS: [(&str, &str); 4] = [
 impl Translator<'_> {
     /// Translates all entries of a router's configuration file.
     pub(super) fn translate_router(&mut self, entries: &[Entry]) {
-        for entry in entries {
+        for (index, entry) in entries.iter().enumerate() {
             match entry
                 .name
                 .strip_prefix("streams.")
                 .and_then(|name| name.rsplit_once('.'))
             {
+                Some((_, "urls")) if entries[index + 1..].iter().any(|later| later.name == entry.name) => {
+                    self.list_difference(entry, "is left out, because a later stream has the same name");
+                }
                 Some((stream, "urls")) => self.translate_stream(entries, stream, entry),
                 // `translate_stream` reads these fields together with the stream's URLs.
                 Some((_, field)) if FIELDS.iter().any(|(known, _)| *known == field) => {}

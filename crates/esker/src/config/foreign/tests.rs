@@ -308,6 +308,28 @@ fn relay_153_the_file_of_an_unknown_relay_opens_nothing() {
 }
 
 #[test]
+fn relay_49_a_later_stream_of_the_router_replaces_one_of_its_name() {
+    let (config, differences) = translated(
+        r#"streams {
+            a { dir = "down", urls = [ "wss://first.example" ] }
+            a { dir = "both", urls = [ "wss://second.example" ] }
+        }"#,
+    );
+    let mirrors = config
+        .mirrors
+        .iter()
+        .map(|mirror| (&*mirror.url, mirror.direction));
+    assert_eq!(
+        mirrors.collect::<Vec<_>>(),
+        [("wss://second.example", Direction::Both)]
+    );
+    assert!(
+        differences.contains("a later stream has the same name"),
+        "{differences}"
+    );
+}
+
+#[test]
 fn relay_49_each_url_of_the_router_becomes_a_mirror() {
     let (config, differences) = translated(
         r#"verbose = false

@@ -30,8 +30,9 @@ section! {
         indexed_tags: Vec<String> = list("", checks::tag_names);
 
         /// Maximum total size of stored events, in bytes. Above it, the oldest events are removed.
-        /// Replaceable and addressable events, such as profiles, are kept, and so are deletion requests and
-        /// requests to vanish, and events that a rule keeps forever. 0 means no limit.
+        /// Profiles, lists, articles, key packages, wallets and nutzaps are kept, and so are deletion requests,
+        /// requests to vanish, and events that a rule keeps forever. Where writers are limited, only the events
+        /// of allowed authors count, and `policy.stranger_daily_bytes` limits the others. 0 means no limit.
         #[serde(deserialize_with = "fields::optional")]
         kept_bytes: Option<u64> = integer(0, (0, i64::MAX)).reloaded();
 

@@ -23,8 +23,8 @@ section! {
     /// `[outbound]`
     struct Outbound(prefix = "outbound.") {
         /// The proxy for `sync`, mirrors, web hooks and `doctor`: `socks5://HOST:PORT`, such as Tor's
-        /// `socks5://127.0.0.1:9050`, or `http://HOST:PORT`. It may have a login. Variables such as
-        /// `HTTPS_PROXY` are not used; `none` silences the warning about them.
+        /// `socks5://127.0.0.1:9050`, or `http://HOST:PORT`. It may have a login. By default,
+        /// `ALL_PROXY`, `HTTPS_PROXY` or `HTTP_PROXY` names it. `none` connects directly.
         #[serde(deserialize_with = "fields::optional")]
         proxy: Option<String> = text("", checks::outbound_proxy);
 

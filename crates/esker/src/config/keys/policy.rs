@@ -75,8 +75,9 @@ section! {
         auth_to_write: bool = bool(rules.demands.auth_to_write).reloaded() => rules.demands.auth_to_write;
 
         /// Ask a client to authenticate (NIP-42) only when a request needs a key, instead of when it
-        /// connects. Some clients load slowly while a challenge is unanswered. This has no effect with
-        /// `rooms.enabled`.
+        /// connects. Some clients load slowly while a challenge is unanswered. With a plugin, the
+        /// default is `false`, so that the plugin learns the keys. This has no effect with rooms, limited readers,
+        /// or a group's `subscriptions` or `limit_max`.
         auth_on_demand: bool = bool(rules.auth_on_demand).reloaded() => rules.auth_on_demand;
 
         /// How long `EOSE` waits for a client to authenticate if its request asks for both public and private
@@ -116,15 +117,15 @@ section! {
             => rules.signer_events_per_minute;
 
         /// Maximum number of events per minute that strangers may send from one IP address. A stranger is a
-        /// client that neither sends an allowed author's event nor has authenticated as one. 0 means no
-        /// limit.
+        /// client that neither sends an allowed author's event nor has authenticated as one. 0 means 30 where
+        /// only allowed authors may write, and otherwise no limit.
         stranger_events_per_minute: u32 =
             integer(rules.stranger_events_per_minute.into(), (0, 1_000_000)).reloaded()
             => rules.stranger_events_per_minute;
 
         /// Maximum size of the events that all strangers together may store per day, in bytes. One IP address
         /// may use a tenth. With a limit, `events.kept_bytes` covers only the events that allowed authors
-        /// have signed. 0 means no limit.
+        /// have signed. 0 means 20 MB where only allowed authors may write, and otherwise no limit.
         stranger_daily_bytes: u64 = integer(rules.stranger_daily_bytes.cast_signed(), (0, 1 << 43)).reloaded()
             => rules.stranger_daily_bytes;
 

@@ -41,12 +41,12 @@ section! {
     struct Relay(prefix = "relay.") {
         /// The public URL of the relay, such as `wss://relay.example.com`. Clients connect at this URL's
         /// path, so a proxy must forward the path unchanged. Requests to vanish are matched against this URL
-        /// (NIP-62).
+        /// (NIP-62). Without it, remote clients can neither authenticate nor send private messages.
         #[serde(deserialize_with = "fields::optional")]
         url: Option<String> = text("", checks::own_url);
 
         /// Other URLs of the relay, such as an onion address. Clients can use them when they authenticate
-        /// (NIP-42), and in requests to vanish (NIP-62).
+        /// (NIP-42), and in requests to vanish (NIP-62). The relay is served at their paths too.
         #[serde(deserialize_with = "fields::entries")]
         other_urls: Vec<String> = list("", checks::websocket_urls);
 

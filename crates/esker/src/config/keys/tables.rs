@@ -82,9 +82,13 @@ section! {
         steps: usize = integer(1, (1, 3));
 
         /// Whether authors in the group may write. `only` lets them publish their own events, and nothing
-        /// else. `allow` makes them allowed authors, who also read a closed relay and upload files. `allow`
-        /// and `deny` override the lists in `[policy]`. If unset, those lists apply.
+        /// else. `allow` makes the keys in `authors` and `follows_of` allowed authors, who also read a closed relay
+        /// and upload files; those whom they follow only publish. `allow` and `deny` override the lists in
+        /// `[policy]`. If unset, those lists apply.
         write: Permission = choice("", &["", "allow", "only", "deny"]);
+
+        /// With `write = "allow"`, make the followed keys allowed authors too.
+        trust_follows: bool = bool(false);
 
         /// Maximum number of events per minute from each author in the group. 0 uses
         /// `policy.events_per_minute_per_author`.
@@ -133,7 +137,8 @@ section! {
         #[serde(deserialize_with = "fields::optional")]
         days: Option<u32> = integer(0, (0, 36_500));
 
-        /// The kinds that the rule applies to. If empty, it applies to all kinds.
+        /// The kinds that the rule applies to. If empty, it applies to all kinds, but removes no profiles, lists,
+        /// articles, key packages, wallets or nutzaps.
         #[serde(deserialize_with = "fields::spelled_kinds")]
         kinds: Spelled<Vec<u16>> = list("", checks::kinds);
 

@@ -71,6 +71,7 @@ fn forward(mut client: TcpStream, relay: &str, mistake: Mistake) -> io::Result<(
     }
     match mistake {
         Mistake::DropsAddress => {}
+        Mistake::ServesMetrics if head[0].contains("/metrics") => {}
         Mistake::ReportsAnotherAddress => head.push("X-Forwarded-For: 127.0.0.9".into()),
         _ => head.push(format!("X-Forwarded-For: {}", client.peer_addr()?.ip())),
     }

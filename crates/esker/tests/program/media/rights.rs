@@ -1,20 +1,16 @@
 //! The edges of who may upload, read, list and report files (RELAY-140 to 142, 146).
 
-use std::{
-    io::{BufRead as _, Write as _},
-    net::TcpStream,
-};
+use std::{io::Write as _, net::TcpStream};
 
 use esker_coord::Clock;
 use esker_nostr::{Keys, kind};
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
     ANN, BEN, HttpAnswer, OPERATOR, PICTURE, STRANGER, ask, begin, configured, get, hash, key, serve, stored,
     token, token_with, upload,
 };
-use crate::support::{Client, Folder, Relay, lines, signal, until, wait_for_line};
+use crate::support::{Client, Folder, Relay, lines, until};
 
 /// Begins uploads of the picture, and returns when the relay waits for all their bodies.
 async fn running(folder: &Folder, relay: &Relay, person: u64, count: usize) -> Vec<TcpStream> {
@@ -169,7 +165,7 @@ fn with_friends(write: &str) -> (Folder, Relay) {
     let operator = key(OPERATOR);
     let folder = configured(&format!(
         "policy.readers = 'allowed'\n[[group]]\nname = 'guests'\nwrite = 'only'\n\
-         [[group]]\nname = 'friends'\nfollows_of = '{operator}'\nwrite = '{write}'"
+         [[group]]\nname = 'friends'\nfollows_of = '{operator}'\nwrite = {write}"
     ));
     let contacts = Keys::from_seed(OPERATOR).sign(3, 1, &[vec!["p", &key(STRANGER)]], "");
     folder.write("contacts.jsonl", lines([&contacts]));
@@ -182,8 +178,17 @@ fn with_friends(write: &str) -> (Folder, Relay) {
 
 #[tokio::test]
 async fn relay_220_a_group_that_may_only_write_reads_and_uploads_nothing() {
-    for (write, answer, statuses) in [("allow", "EVENT", [200, 200]), ("only", "CLOSED", [403, 403])] {
-        let (_folder, relay) = with_friends(write);
+    for (write, answer, statuses) in [
+        ("'allow'\ntrust_follows = true", "EVENT", [200, 200]),
+        (
+            "'allow'\n[[group]]\nname = 'named'\nwrite = 'allow'\nauthors = 'FRIEND'",
+            "EVENT",
+            [200, 200],
+        ),
+        ("'allow'", "CLOSED", [403, 403]),
+        ("'only'\ntrust_follows = true", "CLOSED", [403, 403]),
+    ] {
+        let (_folder, relay) = with_friends(&write.replace("FRIEND", &key(STRANGER)));
         let friend = Keys::from_seed(STRANGER);
         let mut client = Client::connect_as(&relay, &friend).await;
         let note = friend.sign(1, Clock::system().now(), &[] as &[Vec<&str>], "hello");
@@ -198,28 +203,4 @@ async fn relay_220_a_group_that_may_only_write_reads_and_uploads_nothing() {
             "{write}"
         );
     }
-}
-
-#[test]
-fn relay_221_doctor_and_the_log_warn_of_a_group_that_opens_the_relay_to_follows() {
-    for (write, warns) in [("allow", true), ("only", false)] {
-        let (folder, mut relay) = with_friends(write);
-        let report = folder.run(&["doctor", "--set", &format!("listen={}", relay.address())]);
-        assert_eq!(report.stdout.contains("write = \"only\""), warns, "{report:?}");
-        if warns {
-            wait_for_line(&mut relay.stderr, "write = \"only\"");
-        }
-    }
-}
-
-#[test]
-fn relay_221_a_reload_warns_of_the_new_configuration() {
-    let (folder, mut relay) = with_friends("only");
-    let configuration = String::from_utf8(folder.read("esker.toml")).unwrap();
-    folder.write("esker.toml", configuration.replace("'only'", "'allow'"));
-    signal(&relay.process, Signal::HUP);
-
-    let lines = (&mut relay.stderr).lines().map(Result::unwrap);
-    let mut reload = lines.take_while(|line| !line.contains("the configuration was reloaded"));
-    assert!(reload.any(|line| line.contains("write = \"only\"")));
 }

@@ -17,7 +17,9 @@ fn import_notes(folder: &Folder, count: i64) {
 }
 
 fn lose_store(folder: &Folder) {
-    fs::remove_file(folder.path("esker.db")).unwrap();
+    for name in ["esker.db", "esker.db-seen"] {
+        fs::remove_file(folder.path(name)).unwrap();
+    }
 }
 
 #[test]

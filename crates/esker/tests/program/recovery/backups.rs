@@ -89,14 +89,11 @@ async fn relay_106_a_new_store_keeps_the_backups_of_a_lost_one_and_warns() {
     assert!(relay.stop().success());
     let lost = backups(&folder);
     std::fs::remove_file(folder.path("esker.db")).unwrap();
-    let created = folder.pipe(
-        &["import", "-", "--set", "log.level=warn"],
-        &lines(&notes("new", 1)),
-    );
-    assert!(
-        created.stderr.contains("there was a store here before"),
-        "{created:?}"
-    );
+    let import = || folder.pipe(&["import", "-"], &lines(&notes("new", 1)));
+    let refused = import();
+    assert!(refused.stderr.contains("esker.db is gone"), "{refused:?}");
+    std::fs::remove_file(folder.path("esker.db-seen")).unwrap();
+    assert_eq!(import().code, Some(0));
     let relay = Relay::start(&folder, &[]);
     until(async || backups(&folder).last().unwrap().0 > lost.last().unwrap().0 + 3).await;
     assert!(backups(&folder).starts_with(&lost));

@@ -74,9 +74,7 @@ async fn relay_107_the_console_the_doctor_and_the_metrics_show_the_same_troubles
         )
     };
     assert!(outside("/admin/health").contains(" 403 "));
-    assert!(
-        outside("/metrics").contains("esker_health") && !outside("/metrics").contains("esker_free_bytes")
-    );
+    assert!(outside("/metrics").contains(" 403 "));
 }
 
 #[tokio::test]

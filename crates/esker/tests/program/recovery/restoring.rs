@@ -249,7 +249,9 @@ async fn relay_104_a_new_store_that_has_taken_the_place_of_a_lost_one_has_no_dec
     };
     serve().await;
     folder.ok(&["backup", "saved.db"]);
-    std::fs::remove_file(folder.path("esker.db")).unwrap();
+    for name in ["esker.db", "esker.db-seen"] {
+        std::fs::remove_file(folder.path(name)).unwrap();
+    }
     serve().await;
     folder.ok(&["ban", &key(4)]);
     let restored = folder.run(&["restore", "saved.db"]);
@@ -308,6 +310,51 @@ async fn relay_105_a_merge_withholds_the_messages_of_rooms_that_have_more_reader
     );
     folder.ok(&["restore", "--in-place", "--previous", "later.db"]);
     assert_eq!(folder.json(&["restore", "--merge", "later.db"])["merged"], 3);
+}
+
+#[test]
+fn relay_104_a_restore_in_place_refuses_beside_a_relay() {
+    let folder = folder("");
+    let relay = Relay::start(&folder, &[]);
+    let refused = folder.run(&["restore", "--in-place"]);
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("is in use by"),
+        "{refused:?}"
+    );
+    folder.ok(&["restore", "--in-place", "--dry-run"]);
+
+    assert!(relay.stop().success());
+    folder.ok(&["restore", "--in-place"]);
+}
+
+#[test]
+fn relay_229_a_relay_that_has_lost_its_file_does_not_start_empty() {
+    let folder = folder("");
+    folder.pipe(&["import", "-"], &lines(&[sign(1, 1, &[], "kept")]));
+    folder.ok(&["backup", "saved.db"]);
+    let lose_file = || std::fs::remove_file(folder.path("esker.db")).unwrap();
+    let serve = || Relay::of(folder.esker(["serve", "--listen", "127.0.0.1:0"]));
+
+    lose_file();
+    let refusal = serve().err().unwrap();
+    assert!(
+        refusal.contains("esker restore") && refusal.contains("esker.db-seen"),
+        "{refusal}"
+    );
+    assert!(!folder.path("esker.db").exists());
+    let report = folder.run(&[
+        "doctor",
+        "--set",
+        &format!("listen=127.0.0.1:{}", crate::support::free_port()),
+    ]);
+    assert!(report.stdout.contains("esker restore"), "{report:?}");
+    folder.ok(&["restore", "saved.db"]);
+    assert!(serve().unwrap().stop().success());
+    assert_eq!(contents(&folder), ["kept"]);
+
+    lose_file();
+    std::fs::remove_file(folder.path("esker.db-seen")).unwrap();
+    assert!(serve().unwrap().stop().success());
 }
 
 #[test]

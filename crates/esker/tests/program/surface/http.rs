@@ -32,7 +32,7 @@ pub(super) async fn find(recorded: &Lines) -> Lines {
     );
     let relay = Relay::start(&folder, &[]);
     // A metric with labels appears with its first count.
-    let mut client = Client::connect(&relay).await;
+    let mut client = Client::connect_as(&relay, &operator).await;
     let spam = note(2, 1_700_000_000, "reported");
     client.offer(&spam).await.unwrap();
     let id = spam.id().to_string();

@@ -40,7 +40,9 @@ async fn store_w15_a_stored_id_with_a_forged_signature_is_invalid() {
     assert!(matches!(events.insert(forged).await, Err(Error::Invalid(_))));
 
     events.close().await;
-    assert!(matches!(events.insert(note(1)).await, Ok(Outcome::Failed(_))));
+    assert!(matches!(events.insert(note(1)).await, Err(Error::Store(_))));
+    let results = events.insert_batch([note(2)]).await;
+    assert!(matches!(results[..], [Err(Error::Store(_))]), "{results:?}");
 }
 
 #[tokio::test]

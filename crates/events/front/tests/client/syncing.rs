@@ -1,23 +1,19 @@
 //! The calls that sync with one list of filters.
 
 use esker_events::{Direction, Filter, Keys, NO_TAGS};
-use esker_testing::{
-    log::Log,
-    relay::{Script, ScriptedRelay},
-};
+use esker_testing::relay::{Script, ScriptedRelay};
 
 use crate::support::{note, open};
 
 #[tokio::test]
-async fn sync_08_each_call_takes_an_empty_list_for_all_events_and_warns() {
+async fn sync_08_each_call_takes_an_empty_list_for_no_events() {
     let author = Keys::from_seed(1);
     for call in ["sync", "mirror", "mirror_with"] {
-        for (filters, uploads, warnings) in [
-            (vec![], 3, 1),
-            (vec![Filter::default()], 3, 0),
-            (vec![Filter::default().kinds([1])], 1, 0),
+        for (filters, uploads) in [
+            (vec![], 0),
+            (vec![Filter::default()], 3),
+            (vec![Filter::default().kinds([1])], 1),
         ] {
-            let (log, _collecting) = Log::of_thread();
             let events = open("memory:").await;
             let private = [4, 1059].map(|kind| author.sign(kind, 1, NO_TAGS, ""));
             events.insert_batch(private.into_iter().chain([note(1)])).await;
@@ -34,11 +30,6 @@ async fn sync_08_each_call_takes_an_empty_list_for_all_events_and_warns() {
                 while !mirror.next_status().await.unwrap().is_up_to_date() {}
             }
             assert_eq!(relay.ids().len(), uploads, "{call}");
-            assert_eq!(
-                log.text().matches("a sync without filters").count(),
-                warnings,
-                "{call}"
-            );
         }
     }
 }

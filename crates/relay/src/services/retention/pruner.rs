@@ -358,6 +358,7 @@ impl<'r> Pruner<'r> {
         let stored = self.store.stats().await?.kinds;
         let kinds = stored.iter().map(|stats| stats.kind);
         let kinds = kinds.filter(|kind| self.settings.may_apply(index, *kind));
+        let kinds = kinds.filter(|kind| self.settings.rules.retention.rules[index].may_remove(*kind));
         let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds(kinds).until(until)]));
 
         let mut removed = 0;

@@ -16,27 +16,27 @@
 //! and sorts each window.
 
 use esker_events_api::{Error, EventStore, Pager, Query, Stats};
-use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
+use esker_nostr::{Canonical, EventFields, EventId, Filter};
 
 use super::pruner::{Pruner, SizeCut};
-use crate::settings::{Cause, Settings};
+use crate::settings::{Cause, Settings, is_lasting};
 
 /// The most events that are read and sorted at once, unless a single second has more.
 const WINDOW: u64 = 2000;
 
-/// Returns `true` for the kinds that the limit neither counts nor removes: those that keep only their newest
-/// version, and those that the relay always keeps, such as deletion requests.
+/// Returns `true` for the kinds that the limit neither counts nor removes: profiles, lists and wallets, and those that the
+/// relay always keeps, such as deletion requests.
 fn is_exempt(settings: &Settings, kind: u16) -> bool {
-    kind::is_replaceable(kind) || kind::is_addressable(kind) || settings.spares(kind)
+    is_lasting(kind) || settings.spares(kind)
 }
 
 /// Returns `true` if an event counts towards the limit.
 ///
-/// A *stranger* is an author who is not a member of the relay. If `stranger_daily_bytes` is not 0, all strangers
+/// A *stranger* is an author who is not a member of the relay. If strangers have a budget, all strangers
 /// together may store that much a day. Their events then do not count, so that they cannot push out those of members.
 pub(super) fn counts(settings: &Settings, event: &impl EventFields) -> bool {
     !is_exempt(settings, event.kind())
-        && (settings.rules.stranger_daily_bytes == 0 || settings.is_member(&event.pubkey()))
+        && (settings.stranger_budget() == 0 || settings.is_member(&event.pubkey()))
 }
 
 /// Returns a filter for the stored kinds that count towards the limit.
@@ -58,7 +58,7 @@ pub(super) async fn counted_bytes(
         .iter()
         .filter(|stats| !is_exempt(settings, stats.kind));
     let all = kinds.map(|stats| stats.json_bytes).sum();
-    if all <= enough || settings.rules.stranger_daily_bytes == 0 {
+    if all <= enough || settings.stranger_budget() == 0 {
         return Ok(all);
     }
 

@@ -397,7 +397,11 @@ async fn relay_95_friends_notes_come_back_when_the_contact_list_is_repaired() {
         event(4, 1, 90 * DAY, &[]),
         event(2, 1, 91 * DAY, &[]),
     ];
-    let node = node_with(settings(configure), &list(9, &[2])).await;
+    let with_lists = |rules: &mut Rules| {
+        configure(rules);
+        rules.retention.rules.last_mut().unwrap().kinds = [1, 3].into_iter().collect();
+    };
+    let node = node_with(settings(with_lists), &list(9, &[2])).await;
     node.prune_once(false).await.unwrap();
     insert(&node, &notes).await;
 
@@ -513,6 +517,35 @@ async fn relay_99_the_events_of_strangers_push_out_none_of_members() {
     let node = node_with(settings(configure), &[&hers[..], &flood].concat()).await;
     assert_eq!(node.prune_once(false).await.unwrap().by_size, 1);
     assert_eq!(kept(&node, &hers[8..]).await, [true, false]);
+}
+
+#[tokio::test]
+async fn relay_28_the_size_limit_spares_wallets_even_if_a_rule_names_them() {
+    let money = [7375, 9321].map(|kind| event(OWNER, kind, DAY, &[]));
+    let notes = [0, 1].map(|age| sized(OWNER, age, 1000));
+    for named in [1, 9321] {
+        let configure = |rules: &mut Rules| {
+            limit_to(1, &notes[0], 0)(rules);
+            keep_days(365)(rules);
+            rules.retention.rules[0].kinds = [named].into_iter().collect();
+        };
+        let node = node_with(settings(configure), &[&money[..], &notes].concat()).await;
+        node.prune_once(false).await.unwrap();
+        assert_eq!(kept(&node, &money).await, [true, true]);
+        assert_eq!(kept(&node, &notes).await, [true, false]);
+    }
+}
+
+#[tokio::test]
+async fn relay_99_where_writers_are_limited_no_message_pushes_out_a_note_by_default() {
+    let notes: Vec<_> = (0..10).map(|n| sized(OWNER, DAY + n, 1000)).collect();
+    let wraps: Vec<_> = (0..60).map(|n| event(9, 1059, n, &[OWNER])).collect();
+    let configure = |rules: &mut Rules| {
+        limit_to(10, &notes[0], 0)(rules);
+        rules.lists.only_allowed = true;
+    };
+    let node = node_with(settings(configure), &[&notes[..], &wraps].concat()).await;
+    assert_eq!(node.prune_once(false).await.unwrap().by_size, 0);
 }
 
 /// A size limit of so many events like this one.

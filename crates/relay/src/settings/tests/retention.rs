@@ -50,10 +50,9 @@ fn relay_28_the_first_rule_decides_and_none_while_its_group_is_unknown() {
         (2, 1, 61 * DAY, outdated(1, 60)),
         (3, 1, 31 * DAY, outdated(2, 30)),
         (4, 1, 31 * DAY, outdated(2, 30)),
-        // The group needs the first list only.
         (1, 3, 99 * DAY, RetentionDecision::Kept),
         (1, 1, 99 * DAY, outdated(1, 60)),
-        (2, 3, 99 * DAY, outdated(1, 60)),
+        (2, 3, 99 * DAY, RetentionDecision::Kept),
         (3, 5, 99 * DAY, RetentionDecision::Kept),
         (3, 62, 99 * DAY, RetentionDecision::Kept),
     ] {
@@ -87,6 +86,35 @@ fn relay_28_some_events_have_no_age_limit_unless_a_rule_is_for_all() {
             None
         );
     }
+}
+
+#[test]
+fn relay_28_only_a_rule_that_names_a_lasting_kind_removes_it() {
+    for kind in [0, 3, 443, 7374, 7375, 7376, 9321, 10_002, 17_375, 30_023] {
+        let old = event(2, kind, 99 * DAY, &[]);
+        let decide = |rules| retention(&settings(|all| all.retention.rules = rules), &old);
+        assert_eq!(decide(vec![keep(Some(30), &[], None)]), RetentionDecision::Kept);
+        assert_eq!(
+            decide(vec![keep(Some(60), &[kind], None), keep(Some(30), &[], None)]),
+            RetentionDecision::Outdated { rule: 0, days: 60 }
+        );
+    }
+}
+
+#[test]
+fn relay_28_a_group_needs_only_the_contact_lists_that_it_reads() {
+    let mut settings = settings(|rules| {
+        rules.groups = vec![circle(1)];
+        rules.retention.rules = vec![keep(Some(1), &[3], None)];
+    });
+    settings.follow(&[event(1, 3, 0, &[2])]);
+    assert_eq!(
+        [1, 2].map(|author| retention(&settings, &event(author, 3, 99 * DAY, &[]))),
+        [
+            RetentionDecision::Kept,
+            RetentionDecision::Outdated { rule: 0, days: 1 }
+        ]
+    );
 }
 
 #[test]

@@ -385,7 +385,7 @@ fn relay_09_the_document_says_what_the_decisions_are() {
 
     assert_eq!(
         settings(|_| {}).nips(),
-        [1, 9, 11, 17, 40, 42, 45, 59, 67, 70, 77, 86, 98]
+        [1, 9, 11, 17, 40, 42, 45, 59, 70, 77, 86, 98]
     );
     let other = with_fixed(
         |fixed| (fixed.limits.reconciliations, fixed.limits.limit_extra) = (0, 0),

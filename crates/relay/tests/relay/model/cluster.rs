@@ -83,6 +83,7 @@ pub(super) struct Cluster {
 fn rules(file: &File) -> Rules {
     let public = |people: &[u64]| people.iter().map(|person| keys(*person).public()).collect();
     let mut rules = Rules::default();
+    crate::support::tell_all(&mut rules);
     rules.operators = vec![keys(OWNER).public()];
     rules.lists.authors.allowed = public(&file.allowed);
     rules.lists.authors.denied = public(&file.denied);
@@ -100,6 +101,7 @@ fn rules(file: &File) -> Rules {
             follows_of,
             steps: 1,
             writes: Some(true),
+            trust_follows: true,
             ..Group::default()
         });
         rules.retention.rules.push(Keep {
@@ -109,6 +111,12 @@ fn rules(file: &File) -> Rules {
     }
 
     if file.days.is_some() {
+        // Only a rule that names contact lists removes them.
+        rules.retention.rules.push(Keep {
+            days: file.days,
+            kinds: [3].into_iter().collect(),
+            ..Keep::default()
+        });
         rules.retention.rules.push(Keep {
             days: file.days,
             ..Keep::default()

@@ -178,6 +178,8 @@ impl Model {
             .days
             .is_some_and(|days| event.created_at() < self.now - i64::from(days) * DAY)
             && !is_withdrawal(event)
+            // No rule names this lasting kind.
+            && event.kind() != 10_002
             && !self.is_in_group(person(event.owner()), lists)
     }
 

@@ -49,6 +49,7 @@ fn connect(store: &Arc<MemoryStore>) -> Session {
     fixed.limits.outbound_bytes = 2;
     let rules = Rules {
         auth_wait_ms: u32::MAX,
+        eose_hints: true,
         ..Rules::default()
     };
 
