@@ -10,6 +10,7 @@ use esker_db_postgres::{Batcher, Call, Database, Options};
 
 use crate::{
     Error, SCHEMA,
+    queues::results::ReportResult,
     queues::{Ack, Enqueue, bookmarks::SnapshotWatch, exchange::ExchangeCall},
     secrets,
     streams::Publish,
@@ -28,6 +29,7 @@ pub struct PostgresEngine {
     pub(crate) acks: Batcher<Ack>,
     /// Calls that save the result of a workflow step.
     pub(crate) saves: Batcher<SaveStep>,
+    pub(crate) results: Batcher<ReportResult>,
     /// Calls that read the saved steps of a job.
     pub(crate) loads: Batcher<LoadSteps>,
 }
@@ -50,6 +52,7 @@ impl PostgresEngine {
             snapshots: Arc::default(),
             acks: Batcher::new(&database),
             saves: Batcher::new(&database),
+            results: Batcher::new(&database),
             loads: Batcher::new(&database),
             database,
         }

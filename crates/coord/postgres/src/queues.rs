@@ -22,6 +22,7 @@ pub(crate) mod ended;
 mod engine;
 pub(crate) mod exchange;
 pub(crate) mod job;
+pub(crate) mod results;
 pub(crate) mod settings;
 
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
@@ -411,20 +412,16 @@ pub(crate) async fn keep_journal(database: &Database, queue: &Name, keep: bool) 
     Ok(())
 }
 
-pub(crate) const REPORT_PROGRESS: &str =
-    "SELECT {schema}.report_progress($1, $2, $3, $4, $5, $6::text::json)";
-pub(crate) const REPORT_RESULT: &str = "SELECT {schema}.report($1, $2, $3, $4, $5, $6::text::json)";
+const REPORT_PROGRESS: &str = "SELECT {schema}.report_progress($1, $2, $3, $4, $5, $6::text::json)";
 
-/// Stores the JSON `report` as a claimed job's progress or result. `template` is [`REPORT_PROGRESS`] or
-/// [`REPORT_RESULT`]. Returns whether the claim is valid.
+/// Stores the JSON `report` as a claimed job's progress. Returns whether the claim is valid.
 pub(crate) async fn report(
     database: &Database,
-    template: &str,
     queue: &Name,
     claim: &Claim,
     report: &str,
 ) -> Result<bool, Error> {
-    let rows = with_claim(database, template, queue, claim, &[(&report, Type::TEXT)]).await?;
+    let rows = with_claim(database, REPORT_PROGRESS, queue, claim, &[(&report, Type::TEXT)]).await?;
     Ok(one(&rows)?)
 }
 

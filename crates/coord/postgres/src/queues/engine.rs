@@ -16,7 +16,9 @@ use crate::{
     queues::{
         self, Ack, Enqueue,
         exchange::{self, ExchangeCall},
-        job, settings,
+        job,
+        results::ReportResult,
+        settings,
     },
     streams,
     worker::maintenance,
@@ -58,9 +60,7 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move {
-            queues::report(&database, queues::REPORT_PROGRESS, &queue, &claim, &report).await
-        })
+        self.run(move |database| async move { queues::report(&database, &queue, &claim, &report).await })
     }
 
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
@@ -172,11 +172,14 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move {
-            queues::report(&database, queues::REPORT_RESULT, &queue, &claim, &result)
-                .await
-                .map(drop)
-        })
+        share(
+            &self.results,
+            ReportResult {
+                queue,
+                claim,
+                json: result,
+            },
+        )
     }
 
     fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {

@@ -103,6 +103,15 @@ BEGIN
     RETURN found_job.id IS NOT NULL;
 END $$;
 
+-- Returns those of the jobs for which `report` would write something.
+CREATE OR REPLACE FUNCTION {schema}.jobs_with_readers(ids bigint[]) RETURNS bigint[] LANGUAGE plpgsql STABLE
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    RETURN ARRAY(SELECT j.id FROM {schema}.jobs j WHERE j.id = ANY (ids) AND j.in_journal
+        UNION SELECT c.child_id FROM {schema}.job_children c WHERE c.child_id = ANY (ids));
+END $$;
+
 -- As `report`, and keeps the report as the job's progress (CJ-26).
 CREATE OR REPLACE FUNCTION {schema}.report_progress(
     given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text, report json

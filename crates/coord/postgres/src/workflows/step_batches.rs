@@ -16,7 +16,7 @@
 
 use std::borrow::Cow;
 
-use esker_coord_api::{Claim, Name, Payload, Step, StepAction, StepCall};
+use esker_coord_api::{Claim, Name, Payload, RESULT_STEP, Step, StepAction, StepCall};
 use esker_db_postgres::{Call, Database, Error};
 use tokio_postgres::types::Type;
 
@@ -36,7 +36,8 @@ pub(crate) struct SaveStep {
     name: Name,
     result: Payload,
     /// The position of this result among those that the handler gets. A replay returns them in the same order.
-    order: i64,
+    /// `None` for the result of the job itself, which comes after all steps.
+    order: Option<i64>,
 }
 
 /// Saves many steps, and returns the *ranks* (positions in the batch, from 1) of those that it has stored.
@@ -44,19 +45,22 @@ const SAVE: &str = "SELECT {schema}.save_steps($1, $2, $3, $4, $5, $6, $7, $8)";
 
 impl SaveStep {
     /// Converts a call that saves a step of the claimed job, has an order, and returns the result to the handler
-    /// (`is_answer`). Returns `None` for any other call, which cannot be batched.
+    /// (`is_answer`), or that saves the job's result. Returns `None` for any other call, which cannot be batched.
     pub(crate) fn of(now: Option<i64>, call: &StepCall) -> Option<Self> {
         let StepAction::Save(claim, result) = &call.action else {
             return None;
         };
-        let order = call.order.filter(|_| call.is_answer && call.job == claim.id)?;
-        Some(Self {
+        let is_usual = match call.order {
+            Some(_) => call.is_answer,
+            None => !call.is_answer && call.name.as_str() == RESULT_STEP,
+        };
+        (is_usual && call.job == claim.id).then(|| Self {
             now,
             queue: call.queue.clone(),
             claim: claim.clone(),
             name: call.name.clone(),
             result: result.clone(),
-            order,
+            order: call.order,
         })
     }
 
@@ -64,8 +68,8 @@ impl SaveStep {
     fn statement(&self) -> StepStatement {
         let save = StepAction::Save(self.claim.clone(), self.result.clone());
         let mut call = StepCall::new(self.queue.clone(), self.claim.id, self.name.clone(), save);
-        call.order = Some(self.order);
-        call.is_answer = true;
+        call.order = self.order;
+        call.is_answer = self.order.is_some();
         StepStatement::new(self.now, &call)
     }
 }

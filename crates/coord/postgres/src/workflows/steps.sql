@@ -237,7 +237,9 @@ BEGIN
         LATERAL (SELECT j.notes_end FROM {schema}.jobs j WHERE j.id = c.id AND j.queue = c.queue AND j.token = c.token AND j.worker = c.worker
             AND j.claim_expires_at >= now_s AND (j.attempts = 1 OR j.options IS NULL) FOR UPDATE SKIP LOCKED) j ORDER BY c.id, c.rank),
     stored AS (INSERT INTO {schema}.job_steps (job_id, name, created_at, has_children, value, answered_at, begin_order, answer_order)
-        SELECT h.id, h.name, now_s, false, h.result, now_s, h.number, h.number FROM held h ON CONFLICT DO NOTHING RETURNING job_id)
+        SELECT h.id, h.name, now_s, false, h.result, now_s,
+            coalesce(h.number, (SELECT coalesce(max(coalesce(o.answer_order, o.begin_order)), 0) + 1 FROM {schema}.job_steps o WHERE o.job_id = h.id)),
+            h.number FROM held h ON CONFLICT DO NOTHING RETURNING job_id)
     SELECT array_agg(h.rank), array_agg(h.id) FILTER (WHERE h.notes_end IS NOT TRUE) INTO ranks, unnoted
         FROM held h WHERE h.id = ANY (ARRAY(SELECT s.job_id FROM stored s));
     IF unnoted IS NOT NULL THEN

@@ -2,7 +2,8 @@
 
 use esker_coord_postgres::Options;
 use esker_coord_runtime::{
-    Claim, Name, Payload, QueueOptions, StepAction, StepCall, StepReply, Store, WorkflowEngine as _,
+    Claim, Name, Payload, QueueEngine as _, QueueOptions, RESULT_STEP, StepAction, StepCall, StepReply,
+    Store, WorkflowEngine as _,
 };
 use esker_coord_suite::Shortcuts as _;
 use futures_util::future::join_all;
@@ -70,6 +71,47 @@ async fn cp_08_concurrent_runs_share_their_statements() {
         .collect();
     assert_eq!(steps, [1, 1, 0, 0, 0, 0, 0]);
     assert!(stats(&store).batches - before <= 3);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cp_08_jobs_that_end_together_share_the_statements_of_their_results() {
+    let database = Database::with_tables();
+    let store = database.open_ready(Options::default()).await;
+    let claims = claims(&store, 60).await;
+    save(&store, &claims[0], "a", "1").await;
+
+    let keep = |claim: &Claim| {
+        let action = StepAction::Save(claim.clone(), "7".into());
+        engine(&store).step(StepCall::new(
+            name("q"),
+            claim.id,
+            Name::trusted(RESULT_STEP),
+            action,
+        ))
+    };
+    let before = stats(&store);
+    for reply in join_all(claims.iter().map(keep)).await {
+        assert_eq!(reply.unwrap(), StepReply::Stored(None));
+    }
+    let report = |claim: &Claim| engine(&store).report_result(name("q"), claim.clone(), "7".into());
+    assert!(
+        join_all(claims.iter().map(report))
+            .await
+            .iter()
+            .all(Result::is_ok)
+    );
+    let statements = stats(&store).statements - before.statements;
+    assert!(statements < 20, "{statements}");
+
+    let steps = engine(&store).steps(name("q"), claims[0].id, String::new()).await;
+    let steps = steps.unwrap().unwrap();
+    let [result, step] = &steps[..] else {
+        panic!("{steps:?}")
+    };
+    assert_eq!(result.name, RESULT_STEP);
+    assert_eq!(result.begin_order, step.answer_order.map(|order| order + 1));
+    assert_eq!(result.answer_order, None);
 }
 
 #[tokio::test]
