@@ -88,6 +88,17 @@ pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<
     Ok((store, relay))
 }
 
+/// Returns whether only members may read, and the private kinds, according to both the configuration and the store.
+pub(crate) async fn read_limits(config: &Config) -> anyhow::Result<(bool, Vec<u16>)> {
+    let (store, relay) = open_for(config, Access::Read).await?;
+    store.close().await;
+    let private_kinds = [
+        relay.recorded_private_kinds(),
+        config.events.private_kinds.clone(),
+    ];
+    Ok((relay.limits_readers(), private_kinds.concat()))
+}
+
 /// Bundles the components of an open store with the configured rules, for commands that work on a relay without running
 /// it.
 pub(crate) fn relay(config: &Config, store: &OpenStore) -> anyhow::Result<Relay> {

@@ -37,7 +37,7 @@ use crate::{
         retention::Pruned,
     },
     settings::{Change, Effect, Fixed, HistoryEntry, Operator, Rules, Settings, Subject, Target, Value},
-    state::{CopyError, CopySource, StoreCopy},
+    state::{CopyError, CopySource, StoreCopy, inherit_access},
 };
 
 /// A relay's settings, for a command. Whoever can open the store has every permission.
@@ -111,6 +111,7 @@ impl Administration {
     ) -> Result<Self, ChangeError> {
         let node = node(events, coordination, rules);
         node.read_changes().await?;
+        inherit_access(&node).await?;
         // `None`: a command listens on no address.
         let leadership = Leadership::new(node.coordination.clone(), None);
         Ok(Self { node, leadership })

@@ -42,6 +42,12 @@ pub enum Error {
         /// The relay's URL.
         url: String,
     },
+    /// The store has a limit on reading that the relay can neither apply nor has [lifted](crate::Rules::lifted).
+    #[error("this store was served with limits that the configuration lacks; bring them back: {}", .limits.join(", "))]
+    Access {
+        /// A description of each limit.
+        limits: Vec<String>,
+    },
     /// The coordination store failed.
     #[error("cannot read the relay's settings: {0}")]
     Coordination(#[from] esker_coord_runtime::Error),

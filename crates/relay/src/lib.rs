@@ -79,7 +79,7 @@ pub use node::Node;
 pub use policy::Policy;
 pub use server::{Builder, Reloader, Server};
 pub use services::{Service, ServiceError};
-pub use settings::{Configured, Creators, Demands, Group, Info, Keep, Retention, Rules};
+pub use settings::{AccessLimit, Configured, Creators, Demands, Group, Info, Keep, Retention, Rules};
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]

@@ -286,7 +286,7 @@ impl Node {
     }
 
     /// Builds the next snapshot aside, and swaps it in if `build` returns `true` for a change. Returns what `build` returned.
-    fn swap(&self, build: impl FnOnce(&mut Settings) -> bool) -> bool {
+    pub(crate) fn swap(&self, build: impl FnOnce(&mut Settings) -> bool) -> bool {
         let swapped = self.swapped.lock();
         let mut next = Settings::clone(&self.settings.load());
         let differs = build(&mut next);
@@ -299,7 +299,7 @@ impl Node {
 
     /// Returns the configuration after an edit. The URLs stay, because the store and open connections depend on them.
     fn edited(settings: &Settings, edit: impl FnOnce(&mut Rules)) -> Rules {
-        let mut rules = Rules::clone(&settings.rules);
+        let mut rules = Rules::clone(&settings.given);
         edit(&mut rules);
         rules.info.url.clone_from(&settings.rules.info.url);
         rules.info.other_urls.clone_from(&settings.rules.info.other_urls);

@@ -66,6 +66,13 @@ impl Reloader {
     pub async fn update(&self, edit: impl FnOnce(&mut Rules) + Send) -> Result<(), Error> {
         Ok(self.0.reconfigure(edit).await?)
     }
+
+    /// Fails if the store has a limit on reading that the relay can neither apply nor has [lifted](Rules::lifted). A
+    /// relay that runs anyway serves nobody, and logs this error (RELAY-231).
+    pub async fn check_access(&self) -> Result<(), Error> {
+        crate::state::inherit_access(&self.0).await?;
+        crate::state::check_access(&self.0)
+    }
 }
 
 impl Server {

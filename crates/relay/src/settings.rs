@@ -19,6 +19,7 @@ mod grants;
 mod groups;
 mod history;
 mod info;
+mod inherited;
 mod membership;
 mod methods;
 mod reading;
@@ -40,6 +41,7 @@ pub(crate) use self::{
     document::Kinds,
     groups::{Circle, Followed},
     history::HistoryEntry,
+    inherited::ReadLimits,
     methods::{Call, METHODS},
     reading::{Access, may_gain_by_auth},
     record::{Cause, MemberRecord, Record},
@@ -51,6 +53,7 @@ pub(crate) use self::{
 pub use self::{
     change::{Change, Operator, Subject, Value, author, event},
     info::Info,
+    inherited::AccessLimit,
     retention::retention_warnings,
     rules::{Configured, Creators, Demands, Group, Keep, List, Lists, Retention, Rules},
     stored::Effect,
@@ -81,8 +84,12 @@ pub(crate) struct Fixed {
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) fixed: Arc<Fixed>,
-    /// The configuration.
+    /// The configuration, with the recorded limits that it omits.
     pub(crate) rules: Arc<Rules>,
+    /// The configuration as it was given.
+    pub(crate) given: Arc<Rules>,
+    /// The limits of the store's record, or of the configuration before a reload.
+    recorded: Arc<ReadLimits>,
     /// The operators' changes, which override the configuration.
     pub(crate) stored: Arc<Stored>,
     /// For each configured group of authors, the members that it has through follow lists (NIP-02). An entry is `None`
@@ -100,12 +107,14 @@ impl Settings {
         let mut settings = Self {
             fixed: Arc::new(fixed),
             rules: Arc::default(),
+            given: Arc::default(),
+            recorded: Arc::default(),
             stored: Arc::default(),
             followed: Vec::new(),
             shadowed: Arc::default(),
             own_key: None,
         };
-        settings.configure(rules);
+        settings.apply(Arc::new(rules));
         settings
     }
 

@@ -35,7 +35,7 @@ pub use self::{
     rotation::rotate_sessions,
 };
 pub(crate) use self::{
-    access::{AccessState, accept_access, mark_access_restored},
+    access::{AccessState, accept_access, check_access, inherit_access, mark_access_restored},
     restore::{carry_over, merge, republish},
     rotation::{adopt_key, retire_keys},
     settings::SettingsStream,

@@ -126,6 +126,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let mut server = builder
         .listener(port.listener)
         .build(Arc::clone(store.events()))?;
+    server.reloader().check_access().await?;
     tracing::info!(store = without_password(&config.store), listen = %server.local_addr(), "serving");
     reload::on_hangup(
         config.clone(),
@@ -152,6 +153,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
             &store,
         );
         let reloader = builder.add_to(&mut server, Arc::clone(store.events()))?;
+        reloader.check_access().await?;
         tracing::info!(
             store = without_password(&host.store),
             url = host.relay.url.as_deref().unwrap_or_default(),

@@ -141,7 +141,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     let mut sync = Synchronisation::new(connection, rules.events, args.direction.into())
         .connecting_with(connect)
         .screening(rules.down, rules.up)
-        .without(context.config.events.private_kinds.iter().copied().collect())
+        .without(rules.private_kinds.into_iter().collect())
         .telling(|progress| report.show(&progress));
     if args.dry_run {
         sync = sync.only_compare();

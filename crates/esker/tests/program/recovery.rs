@@ -1,5 +1,6 @@
 //! Restores, power cuts, failed flushes and damage, as an operator meets them.
 
+mod access;
 mod accidents;
 mod backups;
 mod damage;

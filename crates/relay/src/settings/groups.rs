@@ -90,6 +90,12 @@ impl Settings {
     /// Replaces the configuration. A group keeps its members if an earlier group had the same circle. Otherwise
     /// its members are unknown until `resolve` sets them, unless it follows nobody.
     pub(crate) fn configure(&mut self, rules: Rules) {
+        self.recorded = Arc::new(self.read_limits());
+        self.apply(Arc::new(rules));
+    }
+
+    pub(super) fn apply(&mut self, given: Arc<Rules>) {
+        let rules = self.recorded.complete(&given);
         let followed = |group: &Group| {
             let mut known = self
                 .groups()
@@ -102,7 +108,7 @@ impl Settings {
         // `shadowed` depends on the configuration too. It tells for each retention rule whether earlier rules already
         // match all of its events.
         self.shadowed = super::retention::shadowed(&rules.retention.rules).into();
-        self.rules = Arc::new(rules);
+        (self.rules, self.given) = (rules, given);
     }
 
     /// Sets the members of the groups with this circle, and returns whether that changed anything.

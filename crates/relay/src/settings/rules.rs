@@ -6,7 +6,7 @@
 
 use esker_nostr::{PublicKey, SortedList};
 
-use super::Info;
+use super::{AccessLimit, Info};
 
 /// The part of a relay's configuration that can change while it runs. Change it with
 /// [`Builder::rules`](crate::Builder::rules) and [`Reloader::update`](crate::Reloader::update).
@@ -28,6 +28,9 @@ pub struct Rules {
     pub retention: Retention,
     /// Serves only clients that have authenticated as an allowed author (RELAY-37).
     pub only_allowed_read: bool,
+    /// The limits that these rules replace on purpose. A store keeps each other limit on reading under which it was
+    /// served, and the relay serves nobody while it cannot apply one (RELAY-231).
+    pub lifted: Vec<AccessLimit>,
     /// Where only allowed authors may write, also accepts events that tag one of them, and what they send
     /// under one-time keys (RELAY-38).
     pub accept_replies: bool,
@@ -128,6 +131,7 @@ impl Default for Rules {
             demands: Demands::default(),
             retention: Retention::default(),
             only_allowed_read: false,
+            lifted: Vec::new(),
             accept_replies: false,
             accept_group_messages: true,
             auth_on_demand: true,

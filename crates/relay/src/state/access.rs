@@ -1,18 +1,15 @@
-//! Records the relay's access rules in its store, so that a restore under a more open configuration is
-//! noticed (RELAY-164).
+//! Records the relay's access rules in its store, because neither a backup nor `--store` brings the configuration along.
 //!
-//! The rules are saved with the *epoch* of the change log, which a restore replaces. Rules from another epoch
-//! are therefore those of a backup. The relay warns instead of overwriting them, until it applies them all or
-//! an operator accepts the change.
-//!
-//! For example, a private relay is restored on a new host whose configuration lacks `policy.readers`. Without this
-//! record, it would serve its events to everyone, and nobody would be told.
+//! The store keeps its limits on reading until a configuration lifts them (RELAY-231). Its other rules only cause a
+//! warning after a restore (RELAY-164). They are saved with the *epoch* of the change log, which a restore replaces, so
+//! rules from another epoch are those of a backup.
 //!
 //! A `Node` is one process's view of a relay: its store and its current settings. A *blob* is a small named value in
 //! the store. An *allowed author* is a key that the relay's operators have admitted.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
+use esker_db_api::BoxFuture;
 use esker_events_api::Error;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -21,7 +18,7 @@ use crate::{
     finding::{Finding, Level},
     node::{Copier, Item, Node, Part, Transfer, Work},
     services::{Service, ServiceError},
-    settings::Settings,
+    settings::{ReadLimits, Settings},
 };
 
 /// The name under which the store keeps the `RecordedAccess`.
@@ -29,6 +26,10 @@ const BLOB: &str = "relay.access";
 
 /// The time between two attempts to record rules that are not accepted yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+const INHERITED: &str = "only allowed authors may read, because the store was served so before";
+const INHERITED_REMEDY: &str =
+    "bring back the former configuration, or open the relay with `policy.readers = \"all\"`";
 
 /// A limit on who reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -81,16 +82,34 @@ impl AccessRule {
 }
 
 /// The access rules as they are stored.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct RecordedAccess {
     /// The epoch of the change log in which the rules were in force. `None` for the rules of a backup.
     epoch: Option<u64>,
     rules: BTreeSet<AccessRule>,
+    /// `None` if no relay has served the store, or the last one was 0.1.4.
+    limits: Option<ReadLimits>,
 }
 
 impl RecordedAccess {
     async fn read(node: &Node) -> Result<Self, Error> {
         Ok(node.blob(BLOB).await?.unwrap_or_default())
+    }
+
+    /// The recorded limits, or else what the rules say of them.
+    fn limits(&self) -> ReadLimits {
+        let has = |rule| self.rules.contains(&rule);
+        let private_kinds = self.rules.iter().filter_map(|rule| match rule {
+            AccessRule::PrivateKind(kind) => Some(*kind),
+            _ => None,
+        });
+        self.limits.clone().unwrap_or_else(|| ReadLimits {
+            readers: has(AccessRule::AllowedReaders).then(Vec::new),
+            limits_writers: has(AccessRule::AllowedWriters),
+            kinds: has(AccessRule::ReadKinds).then(Vec::new),
+            has_policy: has(AccessRule::ReadPlugin),
+            private_kinds: private_kinds.collect(),
+        })
     }
 
     /// The recorded rules that a node does not apply.
@@ -143,12 +162,32 @@ pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<Acce
     // Without an epoch, the rules count as those of a backup, so the relay does not overwrite them.
     own.epoch = None;
     own.rules.extend(&expected.rules);
+    own.limits = own.limits.or_else(|| expected.limits.clone());
     node.save_blob(BLOB, &own).await?;
+    inherit_access(node).await?;
     Ok(expected.missing_in(node))
+}
+
+/// Applies the limits that the store has recorded.
+pub(crate) async fn inherit_access(node: &Node) -> Result<(), Error> {
+    let limits = RecordedAccess::read(node).await?.limits();
+    node.swap(|settings| settings.inherit(limits));
+    Ok(())
+}
+
+/// Fails if a relay cannot apply a limit that it has inherited.
+pub(crate) fn check_access(node: &Node) -> Result<(), crate::error::Error> {
+    let limits = node.settings().unmet_limits();
+    if limits.is_empty() {
+        Ok(())
+    } else {
+        Err(crate::error::Error::Access { limits })
+    }
 }
 
 /// Marks the recorded rules as those of a backup, and returns those that the node lacks.
 pub(crate) async fn mark_access_restored(node: &Node) -> Result<Vec<AccessRule>, Error> {
+    inherit_access(node).await?;
     let mut recorded = RecordedAccess::read(node).await?;
     if recorded.epoch.take().is_some() {
         node.save_blob(BLOB, &recorded).await?;
@@ -163,21 +202,28 @@ pub(crate) async fn accept_access(node: &Node) -> Result<(), Error> {
     node.save_blob(BLOB, &recorded).await
 }
 
-/// Records the rules in force. Returns `false` instead while they are more open than those of a restored
-/// backup.
+/// Records the limits and the rules in force. While the rules are more open than those of a restored backup, it keeps
+/// the latter and returns `false`.
 async fn record(node: &Node) -> Result<bool, Error> {
     let recorded = RecordedAccess::read(node).await?;
     let epoch = Some(node.store.log().end().await?.epoch());
-    if recorded.epoch != epoch && !recorded.missing_in(node).is_empty() {
-        return Ok(false);
+    let is_accepted = recorded.epoch == epoch || recorded.missing_in(node).is_empty();
+
+    // Another node may have recorded limits since this one has started.
+    let mut settings = Settings::clone(&node.settings());
+    settings.inherit(recorded.limits());
+    let mut present = RecordedAccess {
+        limits: Some(settings.read_limits()),
+        ..recorded.clone()
+    };
+    if is_accepted {
+        (present.epoch, present.rules) = (epoch, rules_of(&node.settings()));
     }
 
-    let rules = rules_of(&node.settings());
-    let present = RecordedAccess { epoch, rules };
     if present != recorded {
         node.save_blob(BLOB, &present).await?;
     }
-    Ok(true)
+    Ok(is_accepted)
 }
 
 /// Like [`record`], but a failure is only logged. A relay on a full disk or a standby must still serve, and
@@ -193,6 +239,10 @@ async fn try_to_record(node: &Node) -> bool {
 /// serves (`prepared`), so that its first backup has them. The leader is the one node that runs such services.
 pub(super) fn service() -> Service {
     Service::on_leader("access rules", follow).prepared(async |node| {
+        check_access(&node)?;
+        if node.settings().inherits_readers() {
+            tracing::warn!("{INHERITED}; {INHERITED_REMEDY}");
+        }
         try_to_record(&node).await;
         Ok(())
     })
@@ -201,9 +251,11 @@ pub(super) fn service() -> Service {
 /// Records the rules whenever they change, and retries until that succeeds.
 async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
     loop {
-        let rules = rules_of(&node.settings());
+        let before = node.snapshot();
+        let rules = rules_of(&before);
         let is_recorded = try_to_record(&node).await;
-        let has_changed = |settings: &Settings| rules_of(settings) != rules;
+        let has_changed =
+            |settings: &Settings| !Arc::ptr_eq(&settings.rules, &before.rules) || rules_of(settings) != rules;
         tokio::select! {
             _ = node.wait_for(has_changed) => {}
             () = sleep(RETRY_INTERVAL), if !is_recorded => {}
@@ -224,8 +276,18 @@ impl Part for AccessState {
         Some(Box::new(Self))
     }
 
+    fn load<'n>(&'n self, node: &'n Node) -> BoxFuture<'n, Result<(), crate::error::Error>> {
+        Box::pin(async { Ok(inherit_access(node).await?) })
+    }
+
     fn findings<'n>(&'n self, node: &'n Node) -> Work<'n, Vec<Finding>> {
         Box::pin(async move {
+            if node.settings().inherits_readers() {
+                return Ok(vec![
+                    Level::Warning.of("access", INHERITED).remedy(INHERITED_REMEDY),
+                ]);
+            }
+
             let recorded = RecordedAccess::read(node).await?;
             let Some([found, remedy]) = AccessRule::warning(&recorded.missing_in(node)) else {
                 return Ok(Vec::new());

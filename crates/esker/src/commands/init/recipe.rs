@@ -124,7 +124,7 @@ stranger_daily_bytes = "100MB"
 "#
             }
             Self::Community => {
-                r#"# Only members may write and read. Remove `readers` to let anyone read.
+                r#"# Only members may write and read. Set `readers = "all"` to let anyone read.
 writers = "allowed"
 readers = "allowed"
 # Raise the limit on what all strangers together may send.

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_relay::{
-    Builder, Creators, Direction, Group, Keep, Mirror, Retention, Rules,
+    AccessLimit, Builder, Creators, Direction, Group, Keep, Mirror, Retention, Rules,
     policy::{List, Lists, MaxAge, Plugin, Rate},
 };
 
@@ -34,6 +34,7 @@ pub(crate) fn rules(config: &Config) -> Rules {
     rules.operators.clone_from(&config.relay.operators);
     rules.lists = lists(config);
     rules.only_allowed_read = config.policy.readers == Audience::Allowed;
+    rules.lifted = lifted(config);
     rules.demands.read_kinds = config.policy.read_kinds.iter().copied().collect();
     let words = config.policy.denied_words.iter();
     rules.denied_words = words.map(|word| word.to_lowercase()).collect();
@@ -49,6 +50,20 @@ pub(crate) fn rules(config: &Config) -> Rules {
         sections::Creators::Operators => Creators::Operators,
     };
     rules
+}
+
+/// The limits whose keys the user sets. The store keeps the others (RELAY-231).
+fn lifted(config: &Config) -> Vec<AccessLimit> {
+    let limit = |key| match key {
+        "policy.readers" => Some(AccessLimit::Readers),
+        "policy.writers" => Some(AccessLimit::Writers),
+        "policy.read_kinds" => Some(AccessLimit::ReadKinds),
+        "policy.read_plugin" => Some(AccessLimit::ReadPolicy),
+        "events.private_kinds" => Some(AccessLimit::PrivateKinds),
+        "events.private_app_data" => Some(AccessLimit::AppData),
+        _ => None,
+    };
+    config.chosen().filter_map(limit).collect()
 }
 
 /// The groups of authors.

@@ -41,6 +41,8 @@ pub(super) struct SyncRules {
     pub(super) up: Screen,
     /// Decides which downloaded events are held or declined. With `None`, none are.
     pub(super) hold_rule: Option<HoldRule>,
+    /// The kinds that are left out unless a filter names them.
+    pub(super) private_kinds: Vec<u16>,
 }
 
 /// A screen that gives every event the same answer.
@@ -59,13 +61,6 @@ fn warning(privacy: Privacy) -> Screen {
     })
 }
 
-/// Returns `true` if only members may read this relay. The stored settings override the configuration.
-async fn limits_readers(config: &Config) -> anyhow::Result<bool> {
-    let (settings, relay) = administration::open_for(config, Access::Read).await?;
-    settings.close().await;
-    Ok(relay.limits_readers())
-}
-
 impl SyncRules {
     /// Chooses the rules for a sync. A store with rooms is reopened together with its settings, so the
     /// caller must use the store that is returned.
@@ -79,6 +74,12 @@ impl SyncRules {
         let only_reads = args.dry_run || args.direction == Direction::Up;
         // With a key, the sync authenticates to the other relay, which may then send private events.
         let has_key = args.auth || args.key_file.is_some();
+        // An anonymous download gets only public events, so the store's limits do not matter.
+        let (limits_readers, private_kinds) = if sends || has_key {
+            administration::read_limits(config).await?
+        } else {
+            (false, config.events.private_kinds.clone())
+        };
         // By default, every event is stored and sent. The cases below restrict that.
         let mut rules = Self {
             events: Arc::clone(store.events()),
@@ -86,9 +87,10 @@ impl SyncRules {
             down: warning(Privacy::new(config)),
             up: always(Ok(())),
             hold_rule: None,
+            private_kinds,
         };
 
-        if sends && !args.for_member && limits_readers(config).await? {
+        if sends && !args.for_member && limits_readers {
             eprintln!("note: only members may read this relay, so nothing is sent without --for-member");
             rules.up = always(Err(MEMBERS_ONLY.to_owned()));
         }
@@ -113,7 +115,7 @@ impl SyncRules {
                 (rules.events, rules.filters) = relay.public_view(rules.filters).await?;
                 eprintln!("note: only what a stranger may read of the rooms is sent");
             }
-        } else if has_key && !only_reads && !args.include_private && !limits_readers(config).await? {
+        } else if has_key && !only_reads && !args.include_private && !limits_readers {
             // This store has no rooms and anybody may read it, but with a key the other relay may send events of its
             // private rooms.
             rules.decline_private(config);

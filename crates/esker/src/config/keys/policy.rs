@@ -32,7 +32,7 @@ section! {
         writers: Audience = choice("all", &["all", "allowed"]).reloaded();
 
         /// `allowed` serves events only to clients that have authenticated (NIP-42) as an author allowed by a
-        /// list, a group or an operator.
+        /// list, a group or an operator. A store that was served so stays closed until you write `all`.
         readers: Audience = choice("all", &["all", "allowed"]).reloaded();
 
         /// Where only allowed authors may write, also accept events that tag one of them, such as replies,

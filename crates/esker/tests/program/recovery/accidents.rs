@@ -226,10 +226,11 @@ async fn relay_164_a_relay_that_is_more_open_than_its_backup_warns_until_that_is
     let same = family.run(&["restore", "saved.db"]);
     assert!(same.code == Some(0) && !same.stderr.contains(WARNING), "{same:?}");
     serve_once();
-    family.write("esker.toml", open);
+    let open = format!("{open}policy.readers = 'all'");
+    family.write("esker.toml", &open);
     assert!(health(&Relay::start(&family, &[]), "access").is_null());
 
-    let new = folder(open);
+    let new = folder(&open);
     let restored = new.run(&["restore", family.path("saved.db").to_str().unwrap()]);
     assert!(
         restored.stderr.contains(WARNING) && restored.stderr.contains("policy.readers"),

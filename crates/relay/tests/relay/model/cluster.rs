@@ -88,6 +88,7 @@ fn rules(file: &File) -> Rules {
     rules.lists.authors.allowed = public(&file.allowed);
     rules.lists.authors.denied = public(&file.denied);
     rules.lists.kinds.allowed = [1, 3].into_iter().filter(|_| file.only_notes).collect();
+    rules.lifted = vec![esker_relay::AccessLimit::Readers];
     rules.only_allowed_read = file.limits_readers;
     rules.demands.auth_to_read = file.auth_to_read;
     rules.demands.auth_to_write = file.auth_to_write;

@@ -1,0 +1,176 @@
+//! The limits on reading that a store keeps when its configuration omits them (RELAY-231).
+
+use std::sync::Arc;
+
+use esker_nostr::{PublicKey, kind};
+use serde::{Deserialize, Serialize};
+
+use super::{Group, Rules, Settings, has};
+
+/// The name of the group that has the recorded readers.
+const GROUP: &str = "recorded readers";
+
+/// A limit that a store keeps, unless [`Rules::lifted`] names it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AccessLimit {
+    /// [`Rules::only_allowed_read`].
+    Readers,
+    /// Only allowed authors write. A store keeps this only together with its readers.
+    Writers,
+    /// [`Demands::read_kinds`](super::Demands::read_kinds).
+    ReadKinds,
+    /// [`Builder::read_policy`](crate::Builder::read_policy).
+    ReadPolicy,
+    /// [`Config::private_kinds`](crate::Config::private_kinds).
+    PrivateKinds,
+    /// [`Builder::private_app_data`](crate::Builder::private_app_data).
+    AppData,
+}
+
+/// What a configuration keeps from strangers. The operators' changes are not part of it, because the store has those anyway.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReadLimits {
+    /// The keys that the configuration lets read, in hexadecimal. `None` if anyone may read.
+    pub(crate) readers: Option<Vec<String>>,
+    pub(crate) limits_writers: bool,
+    /// The only kinds that may be read. It is empty if 0.1.4 has recorded the limit, without its kinds.
+    pub(crate) kinds: Option<Vec<u16>>,
+    pub(crate) has_policy: bool,
+    pub(crate) private_kinds: Vec<u16>,
+}
+
+impl ReadLimits {
+    /// The limits that a configuration does not lift.
+    fn kept_by(&self, rules: &Rules) -> Self {
+        let keeps = |limit| !rules.lifted.contains(&limit);
+        let keeps_private = |number: &u16| {
+            if kind::APP_DATA.contains(number) {
+                keeps(AccessLimit::AppData)
+            } else {
+                keeps(AccessLimit::PrivateKinds)
+            }
+        };
+        Self {
+            readers: self.readers.clone().filter(|_| keeps(AccessLimit::Readers)),
+            limits_writers: self.limits_writers && keeps(AccessLimit::Writers),
+            kinds: self.kinds.clone().filter(|_| keeps(AccessLimit::ReadKinds)),
+            has_policy: self.has_policy && keeps(AccessLimit::ReadPolicy),
+            private_kinds: self.private_kinds.iter().copied().filter(keeps_private).collect(),
+        }
+    }
+
+    /// Adds the limits that a configuration omits.
+    pub(super) fn complete(&self, given: &Arc<Rules>) -> Arc<Rules> {
+        let kept = self.kept_by(given);
+        let mut completed = Arc::clone(given);
+        if let Some(kinds) = kept.kinds.filter(|_| given.demands.read_kinds.is_empty()) {
+            Arc::make_mut(&mut completed).demands.read_kinds = kinds.into_iter().collect();
+        }
+
+        let Some(readers) = kept.readers.filter(|_| !given.only_allowed_read) else {
+            return completed;
+        };
+        let rules = Arc::make_mut(&mut completed);
+        rules.only_allowed_read = true;
+        rules.lists.only_allowed |= kept.limits_writers;
+        // A configuration that names authors decides who they are, so that it can still remove one.
+        if rules.lists.authors.allowed.is_empty() && rules.groups.is_empty() {
+            let keys = readers.iter().filter_map(|key| PublicKey::from_hex(key));
+            rules.groups.push(Group {
+                name: GROUP.into(),
+                authors: keys
+                    .filter(|key| !has(&given.lists.authors.denied, key))
+                    .collect(),
+                writes: Some(true),
+                ..Group::default()
+            });
+        }
+        completed
+    }
+}
+
+impl Settings {
+    /// Applies the limits that the store has recorded, and returns whether they are new.
+    pub(crate) fn inherit(&mut self, recorded: ReadLimits) -> bool {
+        let is_new = *self.recorded != recorded;
+        if is_new {
+            self.recorded = Arc::new(recorded);
+            self.apply(Arc::clone(&self.given));
+        }
+        is_new
+    }
+
+    /// True if readers are limited only because they were before.
+    pub(crate) fn inherits_readers(&self) -> bool {
+        self.rules.only_allowed_read && !self.given.only_allowed_read && self.limits_readers()
+    }
+
+    /// The limits to record: those in force, and the recorded ones that this node neither applies nor lifts.
+    pub(crate) fn read_limits(&self) -> ReadLimits {
+        let rules = &self.rules;
+        let kept = self.recorded.kept_by(rules);
+        let mut private_kinds = [&kept.private_kinds[..], &self.fixed.private_kinds].concat();
+        private_kinds.sort_unstable();
+        private_kinds.dedup();
+
+        let kinds = &rules.demands.read_kinds;
+        ReadLimits {
+            readers: rules.only_allowed_read.then(|| self.named_readers()),
+            limits_writers: rules.lists.only_allowed || !rules.lists.authors.allowed.is_empty(),
+            kinds: (!kinds.is_empty()).then(|| kinds.to_vec()).or(kept.kinds),
+            has_policy: kept.has_policy || self.fixed.has_read_policies,
+            private_kinds,
+        }
+    }
+
+    /// The allowed authors that the configuration names by their keys, and that no group forbids to write.
+    fn named_readers(&self) -> Vec<String> {
+        let Rules { lists, groups, .. } = &*self.rules;
+        let named = |group: &'_ Group| [&group.authors[..], &group.follows_of].concat();
+        let of_groups = groups
+            .iter()
+            .filter(|group| group.writes == Some(true) && !group.write_only);
+        let listed = lists.authors.allowed.iter().copied();
+        let listed = listed.filter(|key| !has(&lists.authors.denied, key));
+        let operators = self.configured_operators().map(|(key, _)| key);
+
+        let is_excluded = |key: &PublicKey| {
+            self.group_of(&[*key])
+                .is_some_and(|group| group.writes == Some(false))
+        };
+        let keys = listed.chain(operators).chain(of_groups.flat_map(named));
+        let mut keys: Vec<_> = keys
+            .filter(|key| !is_excluded(key))
+            .map(|key| key.to_string())
+            .collect();
+        keys.sort_unstable();
+        keys.dedup();
+        keys
+    }
+
+    /// For each recorded limit that this relay can neither apply nor has lifted: its name, and the line that lifts it.
+    pub(crate) fn unmet_limits(&self) -> Vec<String> {
+        let kept = self.recorded.kept_by(&self.rules);
+        let mut unmet = Vec::new();
+        if kept.has_policy && !self.fixed.has_read_policies {
+            unmet.push("a read plugin (to do without, set `policy.read_plugin = \"\"`)".into());
+        }
+        if kept.kinds.is_some() && self.rules.demands.read_kinds.is_empty() {
+            unmet.push("a list of readable kinds (to do without, set `policy.read_kinds = []`)".into());
+        }
+
+        let lacks = |number: &&u16| !has(&self.fixed.private_kinds, number);
+        for number in kept.private_kinds.iter().filter(lacks) {
+            let line = if kind::APP_DATA.contains(number) {
+                "`events.private_app_data = false`"
+            } else {
+                "`events.private_kinds` without it"
+            };
+            unmet.push(format!(
+                "the private kind {number} (to make it public, set {line})"
+            ));
+        }
+        unmet
+    }
+}
