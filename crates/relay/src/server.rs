@@ -64,7 +64,9 @@ impl Reloader {
     /// Changes any of the [`Rules`]. The relay finds the members of their groups first, and then switches to the new
     /// rules in one step (RELAY-30). After an error, the old ones stay.
     pub async fn update(&self, edit: impl FnOnce(&mut Rules) + Send) -> Result<(), Error> {
-        Ok(self.0.reconfigure(edit).await?)
+        self.0.reconfigure(edit).await?;
+        crate::state::warn_of_inherited_access(&self.0);
+        Ok(())
     }
 
     /// Fails if the store has a limit on reading that the relay can neither apply nor has [lifted](Rules::lifted). A

@@ -35,7 +35,10 @@ pub use self::{
     rotation::rotate_sessions,
 };
 pub(crate) use self::{
-    access::{AccessState, accept_access, check_access, inherit_access, mark_access_restored},
+    access::{
+        AccessState, accept_access, check_access, inherit_access, mark_access_restored,
+        warn_of_inherited_access,
+    },
     restore::{carry_over, merge, republish},
     rotation::{adopt_key, retire_keys},
     settings::SettingsStream,

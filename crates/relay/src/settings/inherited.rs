@@ -74,8 +74,9 @@ impl ReadLimits {
         let rules = Arc::make_mut(&mut completed);
         rules.only_allowed_read = true;
         rules.lists.only_allowed |= kept.limits_writers;
-        // A configuration that names authors decides who they are, so that it can still remove one.
-        if rules.lists.authors.allowed.is_empty() && rules.groups.is_empty() {
+        // A configuration that names any key decides who reads, so that it can still remove a reader.
+        let has_operator = !rules.operators.is_empty() || !rules.info.pubkey.is_empty();
+        if !has_operator && rules.lists.authors.allowed.is_empty() && rules.groups.is_empty() {
             let keys = readers.iter().filter_map(|key| PublicKey::from_hex(key));
             rules.groups.push(Group {
                 name: GROUP.into(),

@@ -76,7 +76,7 @@ impl AccessRule {
             "the relay is more open than its backup, which had {}",
             names.join(", ")
         );
-        let remedy = "bring back the former configuration; if the change is intended, run `esker restore --accept-access`";
+        let remedy = "bring back the former configuration; if the change is intended, set that key explicitly, and run `esker restore --accept-access`";
         (!missing.is_empty()).then(|| [found, remedy.to_owned()])
     }
 }
@@ -175,6 +175,12 @@ pub(crate) async fn inherit_access(node: &Node) -> Result<(), Error> {
     Ok(())
 }
 
+pub(crate) fn warn_of_inherited_access(node: &Node) {
+    if node.settings().inherits_readers() {
+        tracing::warn!("{INHERITED}; {INHERITED_REMEDY}");
+    }
+}
+
 /// Fails if a relay cannot apply a limit that it has inherited.
 pub(crate) fn check_access(node: &Node) -> Result<(), crate::error::Error> {
     let limits = node.settings().unmet_limits();
@@ -240,9 +246,7 @@ async fn try_to_record(node: &Node) -> bool {
 pub(super) fn service() -> Service {
     Service::on_leader("access rules", follow).prepared(async |node| {
         check_access(&node)?;
-        if node.settings().inherits_readers() {
-            tracing::warn!("{INHERITED}; {INHERITED_REMEDY}");
-        }
+        warn_of_inherited_access(&node);
         try_to_record(&node).await;
         Ok(())
     })

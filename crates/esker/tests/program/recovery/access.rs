@@ -108,6 +108,10 @@ async fn relay_231_a_reload_keeps_the_limit_and_can_still_remove_an_author() {
             format!("policy.allowed_authors = '{}'", key(MEMBER)),
             [false, true, false, false],
         ),
+        (
+            format!("relay.pubkey = '{}'", key(OWNER)),
+            [true, false, false, false],
+        ),
         ("policy.readers = 'all'".to_owned(), [true; 4]),
     ] {
         folder.write("esker.toml", configuration);
