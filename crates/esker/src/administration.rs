@@ -20,7 +20,7 @@ use esker_events_api::{EventStore, Options, audience::held};
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Filter, nip19};
 use esker_relay::internal::{
-    Administration, Change, Effect, Listed, Operator, ROOM_RECORD, Relay, Subject, author, event,
+    Administration, Change, Effect, Listed, Operator, ROOM_RECORD, Readership, Relay, Subject, author, event,
 };
 use esker_support::format::counted;
 use serde_json::json;
@@ -88,15 +88,25 @@ pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<
     Ok((store, relay))
 }
 
-/// Returns whether only members may read, and the private kinds, according to both the configuration and the store.
-pub(crate) async fn read_limits(config: &Config) -> anyhow::Result<(bool, Vec<u16>)> {
-    let (store, relay) = open_for(config, Access::Read).await?;
-    store.close().await;
-    let private_kinds = [
-        relay.recorded_private_kinds(),
-        config.events.private_kinds.clone(),
-    ];
-    Ok((relay.limits_readers(), private_kinds.concat()))
+/// Reads who may read the events of an open store. It needs no more of the store than its events.
+pub(crate) async fn readership(config: &Config, events: &Arc<dyn EventStore>) -> Readership {
+    let mut settings = None;
+    if store::has_coordination(config) {
+        settings = store::open(config, Purpose::Coordination, Access::Read)
+            .await
+            .ok();
+    }
+    let coordination = settings
+        .as_ref()
+        .and_then(|store| store.coordination().ok().cloned());
+
+    // A store that is too damaged to answer is assumed to have rooms.
+    let may_have_rooms = has_records(&**events).await.unwrap_or(true);
+    let readership = Readership::load(events, coordination, policies::rules(config), may_have_rooms).await;
+    if let Some(store) = settings {
+        store.close().await;
+    }
+    readership
 }
 
 /// Bundles the components of an open store with the configured rules, for commands that work on a relay without running

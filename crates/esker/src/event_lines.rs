@@ -11,10 +11,13 @@ use std::{io, path::Path, time::Duration};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use esker_events_api::{
-    Accepted, Change, Error, EventStore, LogTail, PageLimits, Pager, Position, Query, Tailed,
+    Accepted, Change, Error, EventStore, LogTail, Page, PageLimits, Pager, Position, Query, Tailed,
     admission::position,
+    audience::{self, Reaches},
 };
-use esker_nostr::{Canonical, Filter};
+use esker_events_import::LIMITS_MEMBER;
+use esker_nostr::{Canonical, Event, EventFields as _, Filter};
+use esker_relay::internal::{Privacy, Readership};
 
 use crate::{
     context::Context,
@@ -39,6 +42,8 @@ enum Pages<'s> {
 
 /// Writes events page by page to a file, which replaces an existing one only when it is complete.
 ///
+/// With a `readership`, each event has the limits on its readers in one more member (RELAY-209).
+///
 /// It ends early at an interrupt, or when the reader of the output has closed it.
 ///
 /// Returns the number of events, with [`Exit::Interrupted`] if the user stopped it, or [`Exit::Partly`] if the store is damaged.
@@ -47,6 +52,7 @@ pub(crate) async fn write(
     store: &dyn EventStore,
     filters: Vec<Filter>,
     file: &Path,
+    readership: Option<&Readership>,
     progress: impl Fn(u64),
 ) -> anyhow::Result<(u64, Exit)> {
     let failed = || format!("cannot write {}", file.display());
@@ -69,7 +75,7 @@ pub(crate) async fn write(
         }
 
         let page = match &mut pages {
-            Pages::Query(query) => match query.page(store).await {
+            Pages::Query(query) => match query.read(|query| page(store, query, readership.is_some())).await {
                 Err(error) if is_damage(&error) && filters.iter().all(is_plain) => {
                     eprintln!("warning: an index is damaged, so the rest is in the order of arrival");
                     pages = Pages::Log(Box::new(LogTail::new(store, None).with_limits(PAGE)), last);
@@ -84,7 +90,7 @@ pub(crate) async fn write(
         };
 
         for event in &page {
-            if let Err(error) = output.add(event) {
+            if let Err(error) = output.add(&line(event, readership)) {
                 return reader_left(error, events).with_context(failed);
             }
             events += 1;
@@ -103,6 +109,37 @@ pub(crate) async fn write(
     }
     let is_whole = damaged == 0 && matches!(pages, Pages::Query(_));
     Ok((events, if is_whole { Exit::Done } else { Exit::Partly }))
+}
+
+/// Reads a page. With `needs_rooms`, its events are in their stored form, which names their rooms.
+async fn page(store: &dyn EventStore, query: Query, needs_rooms: bool) -> Result<Page, Error> {
+    let stored_page = |query| audience::page(store, query, Reaches::default());
+    if !needs_rooms {
+        return store.page(query).await;
+    } else if query.filters.iter().all(|filter| filter.search.is_none()) {
+        return stored_page(query).await;
+    }
+
+    // A search does not return the stored form.
+    let mut page = store.page(query).await?;
+    let ids = page.events.drain(..).map(|json| Canonical::new(&json).id());
+    let mut found = Pager::unbudgeted(Query::new([Filter::default().ids(ids)]));
+    while let Some(part) = found.read(stored_page).await? {
+        page.events.extend(part.events);
+    }
+    Ok(page)
+}
+
+/// The line for an event in its stored form.
+fn line(stored: &Bytes, readership: Option<&Readership>) -> Bytes {
+    let json = Event::without_audience(stored.clone());
+    let privacy = readership.map_or_default(|readership| readership.privacy_of(stored));
+    if privacy == Privacy::default() {
+        return json;
+    }
+    let limits = serde_json::to_string(&privacy).expect("limits are JSON");
+    let member = format!(",\"{LIMITS_MEMBER}\":{limits}}}");
+    [&json[..json.len() - 1], member.as_bytes()].concat().into()
 }
 
 /// True if SQLite has found a damaged page.
@@ -130,7 +167,7 @@ fn unwritten_matches(
         Change::Accepted(Accepted { event, .. })
             if Some(position(&*event)) > written && filters.iter().any(|filter| filter.matches(&*event)) =>
         {
-            Some(event.json().clone())
+            Some(event.stored().clone())
         }
         _ => None,
     };

@@ -13,6 +13,7 @@
 
 mod error;
 mod members;
+mod readership;
 mod recovery;
 mod replies;
 mod rooms;
@@ -25,7 +26,8 @@ use esker_nostr::EventId;
 
 pub use self::{
     error::CommandError,
-    recovery::{Relay, accept_access, carry_over, finish_restore, jump, merge, rotate_key},
+    readership::{Privacy, Readership},
+    recovery::{Relay, accept_access, carry_over, ensure_stopped, finish_restore, jump, merge, rotate_key},
     rooms::{ListedCode, ListedRoom, Moved},
 };
 use crate::{
@@ -78,7 +80,12 @@ pub struct Listed {
 
 /// A node on these stores, without listeners or services.
 fn node(events: Arc<dyn EventStore>, coordination: Store, rules: Rules) -> Arc<Node> {
-    let settings = Settings::new(Fixed::default(), rules);
+    let fixed = Fixed {
+        private_kinds: rules.private_kinds.iter().copied().collect(),
+        has_read_policies: rules.has_read_plugin,
+        ..Fixed::default()
+    };
+    let settings = Settings::new(fixed, rules);
     Node::new(
         events,
         coordination,
@@ -88,17 +95,25 @@ fn node(events: Arc<dyn EventStore>, coordination: Store, rules: Rules) -> Arc<N
     )
 }
 
-/// Begins to copy a relay into another store. `source` and `target` are each an event store and a coordination
+/// Begins to copy a relay into another store, which is an event store and a coordination
 /// store. `kind` says whether the source is a relay's store, a store with only jobs, or a backup. With `takes_apps`,
 /// the queues, streams and schedules of applications are copied too.
 pub async fn copy_store(
-    source: (Arc<dyn EventStore>, Store),
+    Relay(events, coordination, rules): Relay,
     target: (Arc<dyn EventStore>, Store),
     kind: CopySource,
     takes_apps: bool,
 ) -> Result<StoreCopy, CopyError> {
-    let [source, target] =
-        [source, target].map(|(events, coordination)| node(events, coordination, Rules::default()));
+    // The copy has the limits of both the source's record and its configuration.
+    let source = node(
+        events,
+        coordination,
+        Rules {
+            lifted: Vec::new(),
+            ..rules
+        },
+    );
+    let target = node(target.0, target.1, Rules::default());
     StoreCopy::begin(source, target, kind, takes_apps).await
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::{
     community::{Members, RoomVisibility, Rooms},
     hooks::{Hook, HookState},
-    mirrors::SyncPositions,
+    mirrors::{DeletedEvents, SyncPositions},
     node::Extensions,
     state::{AccessState, Keys, LeaderState, RetentionState, SettingsStream, VanishProgress},
 };
@@ -32,6 +32,7 @@ pub(crate) fn extensions(hooks: &[Hook]) -> Extensions {
             Arc::new(LeaderState),
             Arc::new(HookState::new(hooks)),
             Arc::new(SyncPositions),
+            Arc::new(DeletedEvents::default()),
             #[cfg(feature = "media")]
             Arc::new(crate::media::Files),
             #[cfg(feature = "serve-tls")]

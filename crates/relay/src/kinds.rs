@@ -52,10 +52,19 @@ pub(crate) fn is_list(kind: u16) -> bool {
 }
 
 /// Returns a filter that matches the same events, except for the records of rooms.
-pub fn without_records(mut filter: Filter) -> Filter {
+pub fn without_records(filter: Filter) -> Filter {
+    without_kinds(filter, &[ROOM_RECORD])
+}
+
+/// Returns a filter that matches the same events, except for those of these kinds.
+pub fn without_kinds(mut filter: Filter, kinds: &[u16]) -> Filter {
     // A filter returns events of a private kind only to its reader's keys. This reader has none.
+    let earlier = filter
+        .reader
+        .iter()
+        .flat_map(|reader| reader.private_kinds.iter());
     filter.reader = Some(Reader {
-        private_kinds: [ROOM_RECORD].into_iter().collect(),
+        private_kinds: earlier.chain(kinds).copied().collect(),
         keys: SortedList::default(),
     });
     filter

@@ -90,15 +90,16 @@ pub mod internal {
     pub use crate::tls::{Authority, CertificateSource, Identity, Ports};
     pub use crate::{
         commands::{
-            Administration, CommandError, Listed, ListedCode, ListedRoom, Moved, Relay, accept_access,
-            carry_over, copy_store, finish_restore, jump, merge, rotate_key,
+            Administration, CommandError, Listed, ListedCode, ListedRoom, Moved, Privacy, Readership, Relay,
+            accept_access, carry_over, copy_store, ensure_stopped, finish_restore, jump, merge, rotate_key,
         },
         community::Invite,
         file_counts::FileCounts,
         finding::{Finding, Level},
         http::{sign_in_path, sign_in_path_of},
         identity::{RELAY_KEY, new_secret},
-        kinds::{ROOM_RECORD, without_records},
+        kinds::{ROOM_RECORD, without_kinds, without_records},
+        mirrors::{DECLINED_AS_PERSONAL, DeletedEvents, Upload},
         node::{Carried, ChangeError, Holder, Item, LaterGrants, Problem, SETTINGS_STREAM},
         services::{
             leader::leader_address,

@@ -9,35 +9,47 @@
 //! relay's own rules keep it from being transferred. A *room* is a NIP-29 group, and only its members may read a
 //! private one. A *plugin* is an external program that accepts or refuses events.
 
+mod deleted;
 mod panel;
+mod screens;
+mod upload;
 
-use std::sync::{Arc, Weak};
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use esker_events_api::Observing;
 use esker_events_sync::{
     DECLINED_AS_PRIVATE, Direction, Phase, Screen, Seen, Status, Synchronisation, dialer, document_fetcher,
 };
 use esker_external::Connector;
-use esker_nostr::{Event, EventFields as _, Filter, Keys};
+use esker_nostr::{Filter, Keys};
 use esker_support::redact;
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 
+use self::deleted::DeletedCache;
 pub(crate) use self::panel::MirrorPanel;
+pub use self::{
+    deleted::DeletedEvents,
+    upload::{DECLINED_AS_PERSONAL, Upload},
+};
 use crate::{
     node::{Copier, Item, Node, Part},
-    policy::{Plugin, Policies, Source, Verdict},
-    reason::PrefixedReason,
+    policy::{Plugin, Policies},
     services::{Service, ServiceError, status::Health},
-    settings::Settings,
+    settings::{Settings, is_lasting},
 };
 
 /// The advice in a mirror's status for events that this relay's own rules have declined.
 const RULES_REMEDY: &str = "to copy the declined events, admit their authors with `esker allow`, \
-    fetch a missing room with `esker room move-in`, or change the rule that declined them, and restart the relay; \
+    fetch a missing room with `esker room move-in`, or change the rule that declined them; \
     `esker sync` copies strangers' events once, without admitting their authors";
-/// The reason why a mirror uploads nothing from a relay that only its members may read.
-const MEMBERS_ONLY: &str =
-    "only members may read this relay; to send its events anyway, set `for_member = true` for the mirror";
+/// Contact lists change all the time, so the pass that they cause waits this many times as long as the last one took.
+const REST_FACTOR: u32 = 100;
 
 /// Another relay that is kept in sync with this one, for [`Builder::mirror`](crate::Builder::mirror).
 #[derive(Debug, Clone)]
@@ -51,8 +63,9 @@ pub struct Mirror {
     identity: MirrorIdentity,
     /// True if the other relay counts as a member, and so gets events that only members may read.
     is_member: bool,
-    /// True if events of the other relay's private rooms are stored even where anybody can read them.
+    /// True if the other relay's private events are stored even where more people can read them.
     includes_private: bool,
+    keeps_withdrawn: bool,
 }
 
 /// The key that a mirror authenticates with (NIP-42).
@@ -79,6 +92,7 @@ impl Mirror {
             identity: MirrorIdentity::Relay,
             is_member: false,
             includes_private: false,
+            keeps_withdrawn: false,
         }
     }
 
@@ -115,10 +129,18 @@ impl Mirror {
         }
     }
 
-    /// Stores the events of the other relay's private rooms, even if anybody can read them on this relay.
+    /// Stores what the other relay hides from strangers, even if more people can read it on this relay.
     pub fn including_private(self) -> Self {
         Self {
             includes_private: true,
+            ..self
+        }
+    }
+
+    /// Fetches deletion requests and requests to vanish only if they match the filter, as an archive may want.
+    pub fn keeping_withdrawn(self) -> Self {
+        Self {
+            keeps_withdrawn: true,
             ..self
         }
     }
@@ -133,7 +155,23 @@ impl Mirror {
 
     /// Returns `true` if the mirror should upload events, but the other relay may not read them.
     fn is_closed(&self, settings: &Settings) -> bool {
-        self.direction != Direction::Down && !self.is_member && settings.limits_readers()
+        self.direction != Direction::Down && !self.is_member && Upload::is_closed(settings)
+    }
+
+    /// True if the filter is meant for profiles, lists or wallets too, which outlast a retention rule for all events.
+    fn asks_for_lasting_kinds(&self) -> bool {
+        match &self.filter.kinds {
+            Some(kinds) => kinds.iter().copied().any(is_lasting),
+            None => self.filter.authors.is_some(),
+        }
+    }
+
+    fn upload(&self) -> Upload {
+        Upload {
+            filters: vec![self.filter.clone()],
+            is_for_member: self.is_member,
+            remedy: "set `for_member = true` for the mirror",
+        }
     }
 }
 
@@ -171,8 +209,11 @@ pub(crate) fn services(
 
     let ephemeral = Arc::new(Seen::default());
     let seen = Arc::clone(&ephemeral);
+    let deleted = Arc::new(DeletedCache::default());
+    let cache = Arc::clone(&deleted);
     let observing = Arc::new(Observing::new(&node.store, move |changes| {
         seen.add_ephemeral(changes);
+        cache.observe(changes);
     }));
 
     let service = |mirror: Mirror| {
@@ -180,8 +221,8 @@ pub(crate) fn services(
             node,
             MirrorTask {
                 screens: (
-                    download_screen(node, policies, &mirror),
-                    upload_screen(node, &mirror),
+                    screens::download(node, policies, &deleted, &mirror),
+                    screens::upload(node, &mirror),
                 ),
                 mirror,
                 connector: connector.clone(),
@@ -189,6 +230,7 @@ pub(crate) fn services(
                 status: watch::Sender::default(),
                 _observing: Arc::clone(&observing),
                 running: Arc::default(),
+                awaits_pass: Arc::default(),
             },
         )
     };
@@ -228,6 +270,8 @@ struct MirrorTask {
     _observing: Arc<Observing>,
     /// Its reference count tells the [`MirrorHandle`] whether the mirror runs on this node.
     running: Arc<()>,
+    /// True while a pass is due for the declined events, which the settings may accept by now.
+    awaits_pass: Arc<AtomicBool>,
 }
 
 /// Creates the service of one mirror, with the text and health that the console shows for it.
@@ -246,6 +290,7 @@ fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
 
     let status = task.status.subscribe();
     let mirror = task.mirror.clone();
+    let awaits_pass = Arc::clone(&task.awaits_pass);
     let node = Arc::clone(node);
     let service = Service::on_leader(format!("mirror {}", handle.url), move |node| {
         task.clone().run(node)
@@ -255,8 +300,12 @@ fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
         service.health(move || {
             let status = status.borrow();
             if mirror.is_closed(&node.settings()) {
-                let reason = PrefixedReason::restricted(MEMBERS_ONLY);
+                let reason = mirror.upload().closed_reason();
                 return (Health::Failing, format!("sends nothing ({reason}); {}", *status));
+            }
+            if awaits_pass.load(Relaxed) && status.is_up_to_date() {
+                let text = format!("{direction}; a later pass fetches the events of newly followed keys");
+                return (Health::Lagging, text);
             }
 
             // The text of a status that is not up to date already includes its own advice.
@@ -272,8 +321,10 @@ fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
 }
 
 fn health(status: &Status) -> Health {
+    let delivers_nothing = status.figures.transferred() == 0 && !status.refused.is_empty();
     match status.phase {
         Phase::Interrupted(_) => Health::Failing,
+        _ if status.is_shut_out || delivers_nothing => Health::Failing,
         _ if status.is_up_to_date() => Health::Working,
         _ => Health::Lagging,
     }
@@ -298,6 +349,34 @@ impl MirrorTask {
         }
     }
 
+    /// Returns when the mirror has caught up and declined events, and the settings may accept more than when it began.
+    async fn wait_for_admission(&self, node: &Node) {
+        let began = Instant::now();
+        let first = node.snapshot();
+        self.awaits_pass.store(false, Relaxed);
+
+        // `self` has the sender, so waiting cannot fail.
+        let mut status = self.status.subscribe();
+        let _ = status.wait_for(|status| status.phase == Phase::CaughtUp).await;
+        let rest_until = Instant::now() + REST_FACTOR * began.elapsed();
+        let _ = status.wait_for(|status| status.declined_events() > 0).await;
+
+        let is_changed = |settings: &Settings| {
+            let history = settings.stored.history.iter().rev();
+            let mut changes = history.take_while(|made| made.number > first.stored.number);
+            !Arc::ptr_eq(&settings.rules, &first.rules) || changes.any(|made| !made.change.denies())
+        };
+        let has_new_follows = async {
+            node.wait_for(|settings| !settings.has_groups_of(&first)).await;
+            self.awaits_pass.store(true, Relaxed);
+            sleep_until(rest_until).await;
+        };
+        tokio::select! {
+            _ = node.wait_for(is_changed) => {}
+            () = has_new_follows => {}
+        }
+    }
+
     /// Runs the mirror, and restarts it whenever a setting that it was built from changes.
     async fn run(self, node: Arc<Node>) -> Result<(), ServiceError> {
         let Mirror {
@@ -315,6 +394,7 @@ impl MirrorTask {
         loop {
             // Events beyond the longest retention are skipped, or each pass would fetch and refuse them.
             let longest = node.settings().longest_retention();
+            let horizon = longest.filter(|_| !self.mirror.asks_for_lasting_kinds());
             let clock = node.clock.clone();
             self.status.send_replace(Status::default());
 
@@ -327,7 +407,7 @@ impl MirrorTask {
             let (store, filter) = node.public_view(filter.clone());
             let is_closed = self.mirror.is_closed(&node.settings());
             if is_closed {
-                let reason = PrefixedReason::restricted(MEMBERS_ONLY);
+                let reason = self.mirror.upload().closed_reason();
                 tracing::warn!("nothing is sent to {}: {reason}", redact::url(url));
             }
 
@@ -344,12 +424,17 @@ impl MirrorTask {
                 .screening(Arc::clone(&self.screens.0), Arc::clone(&self.screens.1))
                 .holding_replies(node.hold_rule(self.mirror.includes_private))
                 .fetching_document_with(document_fetcher(self.connector.clone(), url.clone()))
-                .not_before(move || longest.map(|seconds| clock.now().saturating_sub(seconds)))
+                .not_before(move || horizon.map(|seconds| clock.now().saturating_sub(seconds)))
                 .sharing(Arc::clone(&self.ephemeral))
                 .with_clock(node.clock.clone())
                 .reporting_to(self.status.clone());
-            if let Some(keys) = &keys {
-                mirror = mirror.authenticating(keys.clone());
+            mirror = match (keys.clone(), &self.mirror.identity) {
+                (Some(keys), MirrorIdentity::Own(_)) => mirror.authenticating_user(keys),
+                (Some(keys), _) => mirror.authenticating(keys),
+                (None, _) => mirror,
+            };
+            if !self.mirror.keeps_withdrawn {
+                mirror = mirror.fetching_withdrawals();
             }
 
             let is_outdated = |settings: &Settings| {
@@ -364,70 +449,10 @@ impl MirrorTask {
                 _ = node.wait_for(is_outdated) => {}
                 _ = node.wait_for(|settings| privacy(settings) != initial_privacy) => {}
                 () = self.wait_for_private_room(&node) => {}
+                () = self.wait_for_admission(&node) => {}
                 // The rule can also become active without a change of the settings.
                 _ = changes.wait_for(|()| rule.is_active(&node.settings())), if !hides_events => {}
             }
         }
-    }
-}
-
-/// Applies the relay's policies to downloaded events, so that a mirror cannot bypass its limits and bans.
-fn download_screen(node: &Arc<Node>, policies: &Arc<Policies>, mirror: &Mirror) -> Screen {
-    let source = Source::Stream(mirror.url.clone());
-    let shared = Arc::new((
-        Arc::clone(node),
-        Arc::clone(policies),
-        mirror.plugin_down.clone(),
-        source,
-    ));
-
-    Arc::new(move |event: Arc<Event>| {
-        let shared = Arc::clone(&shared);
-        Box::pin(async move {
-            let (node, policies, plugin, source) = &*shared;
-            // `None` says that no client has sent the event. The plugin is asked only if the policies accept.
-            let verdict = match (policies.decide(None, &event).await, plugin) {
-                (Verdict::Accept, Some(plugin)) => plugin.ask(&event, source).await,
-                (verdict, _) => verdict,
-            };
-            if let Verdict::Refuse { reason, .. } = &verdict {
-                node.counters.refused(*reason).increment();
-            }
-            result_of(verdict)
-        })
-    })
-}
-
-/// The kinds of wallets (NIP-60) and drafts, which a mirror uploads only if its filter names them.
-const HOME_KINDS: [u16; 6] = [7374, 7375, 7376, 17_375, 30_024, 31_234];
-
-/// Refuses uploads that the other relay may not read, or that the mirror's plugin refuses.
-fn upload_screen(node: &Arc<Node>, mirror: &Mirror) -> Screen {
-    let node = Arc::clone(node);
-    let mirror = mirror.clone();
-
-    Arc::new(move |event: Arc<Event>| {
-        let plugin = mirror.plugin_up.clone();
-        let is_closed = mirror.is_closed(&node.settings());
-        let stays_home = mirror.filter.kinds.is_none() && HOME_KINDS.contains(&event.kind());
-        Box::pin(async move {
-            if is_closed {
-                return Err(PrefixedReason::restricted(MEMBERS_ONLY).into());
-            }
-            if stays_home {
-                let detail = "drafts and wallets are sent only if the mirror's filter names their kinds";
-                return Err(PrefixedReason::blocked(detail).into());
-            }
-            let Some(plugin) = plugin else { return Ok(()) };
-            result_of(plugin.ask(&event, &Source::Stored).await)
-        })
-    })
-}
-
-/// Converts a verdict into the result of a screen, with a reason that is short and safe to print.
-fn result_of(verdict: Verdict) -> Result<(), String> {
-    match verdict {
-        Verdict::Accept => Ok(()),
-        Verdict::Refuse { message, .. } => Err(esker_nostr::text::printable(crate::text::shorten(&message))),
     }
 }

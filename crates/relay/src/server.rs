@@ -72,7 +72,8 @@ impl Reloader {
     /// Fails if the store has a limit on reading that the relay can neither apply nor has [lifted](Rules::lifted). A
     /// relay that runs anyway serves nobody, and logs this error (RELAY-231).
     pub async fn check_access(&self) -> Result<(), Error> {
-        crate::state::inherit_access(&self.0).await?;
+        // If the store fails, the relay tries again when it runs.
+        let _ = crate::state::inherit_access(&self.0).await;
         crate::state::check_access(&self.0)
     }
 }

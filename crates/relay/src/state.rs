@@ -36,8 +36,8 @@ pub use self::{
 };
 pub(crate) use self::{
     access::{
-        AccessState, accept_access, check_access, inherit_access, mark_access_restored,
-        warn_of_inherited_access,
+        AccessState, accept_access, check_access, inherit_access, inherit_last_access, keep_limits,
+        mark_access_restored, warn_of_inherited_access,
     },
     restore::{carry_over, merge, republish},
     rotation::{adopt_key, retire_keys},
@@ -45,8 +45,9 @@ pub(crate) use self::{
     vanish::VanishProgress,
 };
 use crate::{
+    finding::{Finding, Level},
     identity::{RELAY_KEY, SESSION_KEY, stored_secret},
-    node::{Copier, Item, Part, Transfer, Work},
+    node::{Copier, Item, Node, Part, Transfer, Work},
     services::{
         Service, leader,
         retention::{AppliedSettings, Timeline},
@@ -134,6 +135,16 @@ impl Part for RetentionState {
 
     fn copier(&self) -> Option<Box<dyn Copier>> {
         Some(Box::new(Self))
+    }
+
+    fn findings<'n>(&'n self, node: &'n Node) -> Work<'n, Vec<Finding>> {
+        let found = "strangers' events are refused, because the members' events and messages fill `events.kept_bytes`";
+        let finding = node.settings().has_no_room_for_strangers().then(|| {
+            let remedy =
+                "raise `events.kept_bytes`, or remove old messages with a `[[retention]]` rule for kind 1059";
+            Level::Warning.of("strangers", found).remedy(remedy)
+        });
+        Box::pin(async { Ok(Vec::from_iter(finding)) })
     }
 }
 

@@ -186,10 +186,10 @@ impl Restorer {
     pub(crate) async fn copy_of_relay(&self, relay: &Relay) -> Result<SourceStore> {
         let target = self.open_copy(StagedCopy::empty(&self.file)?)?;
 
-        let stores = |relay: &Relay| (Arc::clone(&relay.0), relay.1.clone());
+        let stores = (Arc::clone(&target.relay.0), target.relay.1.clone());
         // The source is treated as a backup, so the target records the copy's position and the source is not written. 0
         // stands in for the backup's hash, and `false` leaves out the queues, streams and schedules of apps.
-        let mut copy = copy_store(stores(relay), stores(&target.relay), CopySource::Backup(0), false).await?;
+        let mut copy = copy_store(relay.clone(), stores, CopySource::Backup(0), false).await?;
         // Each call copies one page, and returns `true` after the last.
         while !copy.copy_events().await? {}
         copy.copy_state().await?;

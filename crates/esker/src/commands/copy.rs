@@ -26,7 +26,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    administration::{contents, events},
+    administration::{self, contents, events},
     commands::serve::port::store_name,
     config::Config,
     context::Context,
@@ -46,7 +46,7 @@ positions and jobs of hooks. Later runs copy only what has changed, including re
 The backup of an older release or of a job database is never changed.
 
 The destination keeps any state that it has changed itself, and the command then exits with 3. It is refused if its rooms \
-have changed, or if it holds another state of the same relay.
+have changed, if it holds another state of the same relay, or if it was served to more readers than the source.
 
 To move a relay to another store without losing events: copy, stop the relay, copy again, and start the \
 relay on the new store. With --all, stop the apps too before the last run.
@@ -167,9 +167,14 @@ async fn copy(
         return Err(Usage(SAME_STORE.into()).into());
     }
 
-    let stores_of =
-        |store: &OpenStore| Ok::<_, Usage>((Arc::clone(store.events()), store.coordination()?.clone()));
-    let mut copy = copy_store(stores_of(source)?, stores_of(target)?, kind, args.with_apps).await?;
+    let stores = (Arc::clone(target.events()), target.coordination()?.clone());
+    let mut copy = copy_store(
+        administration::relay(&context.config, source)?,
+        stores,
+        kind,
+        args.with_apps,
+    )
+    .await?;
     let bar = progress::count(Some(end.offset().unsigned_abs()), context.json);
     let mut interrupt = context.interrupt.clone();
     if !args.follow {

@@ -1,8 +1,8 @@
-//! `esker delete`: removes events. They may be published again.
+//! `esker delete`: removes events. Clients may publish them again.
 
 use esker_events_api::{EventStore, Filters, Query};
-use esker_nostr::{EventId, Filter, Reader, SortedList, kind};
-use esker_relay::internal::without_records;
+use esker_nostr::{EventId, Filter, kind};
+use esker_relay::internal::{DeletedEvents, without_kinds, without_records};
 use esker_support::time::ensure_seconds;
 use serde_json::json;
 
@@ -17,7 +17,7 @@ use crate::{
 /// Arguments of `delete`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Deleted events can be published again. A filter without conditions, or with a time in milliseconds or a smaller unit, is refused. A filter with a limit \
+Clients can publish deleted events again, but mirrors do not bring them back. A filter without conditions, or with a time in milliseconds or a smaller unit, is refused. A filter with a limit \
 deletes only the newest matching events. Other filters, except searches, also delete events that a ban hides. \
 Deletion requests and requests to vanish are deleted only by their ids or kinds. The state of rooms (kind 9029) is never deleted.
 
@@ -100,27 +100,25 @@ async fn delete(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyh
     // The quarantine has the events that a ban hides. They are deleted too, because undoing the ban would bring them
     // back.
     let hidden = quarantine::delete(store, &filters, dry_run).await?;
-    let stored = if dry_run {
-        store.count(filters).await?
-    } else {
-        store.delete(filters).await?
-    };
+    if dry_run {
+        return Ok(hidden + store.count(filters).await?);
+    }
+
+    // Mirrors must know of the deletion before it happens. A full store has room for that only afterwards.
+    let deleted = DeletedEvents::find(store, &filters).await?;
+    let is_saved = deleted.save(store).await.is_ok();
+    let stored = store.delete(filters).await?;
+    if !is_saved && let Err(error) = deleted.save(store).await {
+        eprintln!("warning: a mirror may bring these events back: {error}");
+    }
     Ok(hidden + stored)
 }
 
 /// Spares deletion requests and requests to vanish, unless the filter names kinds or ids. Without them, the relay would
 /// accept again what they have withdrawn (RELAY-36).
-fn without_withdrawals(mut filter: Filter) -> Filter {
-    if filter.kinds.is_none() && filter.ids.is_none() {
-        // A reader without keys sees no event of its private kinds.
-        let spared = filter
-            .reader
-            .iter()
-            .flat_map(|reader| reader.private_kinds.iter().copied());
-        filter.reader = Some(Reader {
-            private_kinds: spared.chain([kind::DELETION, kind::VANISH]).collect(),
-            keys: SortedList::default(),
-        });
+fn without_withdrawals(filter: Filter) -> Filter {
+    if filter.kinds.is_some() || filter.ids.is_some() {
+        return filter;
     }
-    filter
+    without_kinds(filter, &[kind::DELETION, kind::VANISH])
 }

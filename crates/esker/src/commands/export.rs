@@ -8,7 +8,7 @@ use esker_relay::internal::without_records;
 use serde_json::json;
 
 use crate::{
-    administration::has_records,
+    administration,
     context::Context,
     event_lines,
     exit::{Exit, Usage},
@@ -22,8 +22,8 @@ use crate::{
 #[command(after_help = "\
 Writes one event per line as canonical JSON, newest first. A file named .json gets one array. Add .gz, .zst, .xz or \
 .bz2 to compress it. The file gets its name only when it is complete, so an older one stays if the export fails or is stopped. With --json, \
-a report is printed to standard error. Only your user can read the file. To copy the whole store, including \
-queues, use `esker backup`.
+a report is printed to standard error. Only your user can read the file. An event that strangers may not read has the extra member \
+`limited`, which `esker import` obeys and other relays ignore. To copy the whole store, including members, rooms and queues, use `esker backup`.
 
 From a damaged store, it saves all events that can be read, and exits with 3.
 
@@ -85,13 +85,8 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
 
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
 
-    // A room is a NIP-29 group. Its state is kept in events called records, which an export leaves out. A store that is
-    // too damaged to answer is assumed to have rooms (RELAY-209).
-    let may_have_rooms = has_records(store.events().as_ref()).await.unwrap_or(true);
-    let filters = if may_have_rooms {
-        tracing::warn!(
-            "an export has the events of rooms, but not their state, so a relay that imports it makes private ones public; to move a relay, use `esker copy` or `esker backup`"
-        );
+    let readership = administration::readership(&context.config, store.events()).await;
+    let filters = if readership.has_rooms() {
         filters.into_iter().map(without_records).collect()
     } else {
         filters
@@ -106,9 +101,16 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     let silent = context.json || (lines::is_pipe(&args.file) && io::IsTerminal::is_terminal(&io::stdout()));
     let bar = progress::count(total, silent);
 
-    let written = event_lines::write(&context, store.events().as_ref(), filters, &args.file, |count| {
-        bar.set_position(count);
-    })
+    let written = event_lines::write(
+        &context,
+        store.events().as_ref(),
+        filters,
+        &args.file,
+        Some(&readership),
+        |count| {
+            bar.set_position(count);
+        },
+    )
     .await;
     bar.finish_and_clear();
     let (events, exit) = written?;

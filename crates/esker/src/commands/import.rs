@@ -1,18 +1,21 @@
 //! `esker import`: verifies the events in files of any common format, and stores them in batches. Memory stays constant.
 
-pub(super) mod privacy;
+mod privacy;
 mod report;
+mod waiting;
 
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 use esker_events_import::{ImportError, ImportSource, import};
 
-use self::{privacy::Privacy, report::Report};
+use self::{privacy::Gate, report::Report};
 use crate::{
     administration,
     commands::room::replies,
     context::Context,
     exit::Exit,
+    lines::Output,
     progress,
     store::{self, Access, Purpose},
 };
@@ -26,8 +29,8 @@ tar archive. Invalid events are reported and skipped, and the exit code is then 
 left the store because a newer version or a deletion was stored after them, also within this import. Ctrl-C stops the import \
 after it has stored what it has read. To continue, run it again: events that are stored already are skipped.
 
-An import does not carry over who may read the events. It warns of haven's private.jsonl and chat.jsonl, \
-of private groups, and of messages that are not in events.private_kinds.
+An event is left out if more people could read it here than where it comes from, and the exit code is then 3. That covers \
+the limits that `esker export` writes, haven's private.jsonl and chat.jsonl, and private rooms.
 
 Examples:
   esker import backup.jsonl.zst
@@ -43,6 +46,9 @@ pub(crate) struct Import {
     /// Do not check signatures; ids are still checked
     #[arg(long)]
     no_verify: bool,
+    /// Store private events, even if a relay on this store would serve them to more people
+    #[arg(long)]
+    include_private: bool,
     /// Write the source, line number and reason for each refused line to this file, as JSON Lines
     #[arg(long, value_name = "FILE")]
     rejects: Option<PathBuf>,
@@ -53,15 +59,17 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
     let sources = args.files.into_iter().map(ImportSource::examine);
     let sources = sources.collect::<Result<Vec<_>, _>>()?;
     let bar = progress::bytes(sources.iter().map(ImportSource::bytes).sum(), context.json);
-    let privacy = Privacy::new(&context.config);
-    let mut report = Report::new(args.rejects.as_deref(), privacy, bar.clone())?;
+    let create = |path: PathBuf| {
+        Output::create(&path, false).with_context(|| format!("cannot write {}", path.display()))
+    };
+    let rejects = args.rejects.map(create).transpose()?;
 
     // `Announce` creates a missing store and says so, because the path may be mistyped.
     let store = store::open(&context.config, Purpose::Events, Access::Announce).await?;
-    // A room is a NIP-29 group, and may be private. On a relay with rooms, a reply whose parent is missing is *held*:
-    // only its author can read it until the parent arrives. That applies even if no room is private yet, because a file
-    // can have the events of rooms that do not exist here.
-    report.holds_replies = administration::has_rooms(&context.config, &**store.events()).await?;
+    let readership = administration::readership(&context.config, store.events()).await;
+    readership.record().await?;
+    let mut report = Report::new(rejects, Gate::new(readership, args.include_private), bar.clone());
+    let start = store.events().log().end().await?.offset();
     store.events().observe(report.count_removals());
     store.begin_bulk_load();
 
@@ -71,15 +79,23 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
 
     // Errors are kept until the store is closed and the report is printed. `Ok(None)` means that a step was skipped or
     // interrupted. After an unreadable source, the events so far are stored, so the bulk load is still finished.
+    let mut waited = Ok(());
     let mut finished = Ok(None);
     if matches!(imported, Ok(()) | Err(ImportError::Source(..))) {
+        let is_complete = imported.is_ok() && !context.interrupt.is_set();
+        let events = &**store.events();
+        waited = async {
+            report.gate.close(events, is_complete).await?;
+            waiting::finish(events, &mut report, start).await
+        }
+        .await;
         report.show_finishing();
         // This also carries out the requests to vanish, whose removals the report counts.
         finished = context.unless_interrupted(store.end_bulk_load()).await;
     }
     // Release or reassign the held replies whose parents were imported. The result is a note about the rest.
     let mut held = Ok(None);
-    if report.holds_replies && finished.as_ref().is_ok_and(Option::is_some) {
+    if finished.as_ref().is_ok_and(Option::is_some) {
         held = replies::settle(&**store.events()).await;
     }
 
@@ -88,14 +104,16 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
 
     let interrupted = context.interrupt.is_set();
     report.finish(context.json, interrupted)?;
+    let has_private = report.explain_private();
     imported?;
+    waited?;
     finished?;
     if let Some(note) = held? {
         eprintln!("{note}");
     }
     Ok(if interrupted {
         Exit::Interrupted
-    } else if report.has_invalid() {
+    } else if report.has_invalid() || has_private {
         Exit::Partly
     } else {
         Exit::Done

@@ -30,8 +30,15 @@ pub(crate) async fn run(context: Context, args: QueryArgs) -> anyhow::Result<Exi
     let filters = context.filters(&args.filters)?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     // The path `-` is standard output. Neither the progress nor the number of events is shown.
-    let (_, exit) =
-        event_lines::write(&context, store.events().as_ref(), filters, Path::new("-"), |_| ()).await?;
+    let (_, exit) = event_lines::write(
+        &context,
+        store.events().as_ref(),
+        filters,
+        Path::new("-"),
+        None,
+        |_| (),
+    )
+    .await?;
     store.close().await;
     Ok(exit)
 }

@@ -33,7 +33,7 @@ use anyhow::{Context as _, bail};
 use esker_coord::Location;
 use esker_db_sqlite::{ensure_log_present, find_damage, other_processes};
 use esker_nostr::Filter;
-use esker_relay::internal::{Relay, accept_access, jump, merge, rotate_sessions};
+use esker_relay::internal::{Relay, accept_access, ensure_stopped, jump, merge, rotate_sessions};
 use serde_json::json;
 use tracing::subscriber::{NoSubscriber, with_default};
 
@@ -353,6 +353,9 @@ async fn finish_in_place(
     let restored = target.relay(config)?;
     // A `Relay` is the store of events, the coordination store, and the configured rules.
     let Relay(restored_events, coordination, _) = &restored;
+    if store::file(config).is_none() && !mode.is_dry_run {
+        ensure_stopped(coordination).await?;
+    }
     jump(coordination).await?;
     if lacks_log {
         let count = restored_events.count([Filter::default()].into()).await?;

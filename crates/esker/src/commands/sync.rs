@@ -31,11 +31,11 @@ use rules::SyncRules;
 If the other relay supports NIP-77, the two sides compare fingerprints, so little data is sent when they are \
 nearly in sync. Any other relay is read page by page, and an interrupted run continues where it was. The command \
 adapts to the relay's limits, and waits when it is asked to slow down. Every event is verified before it is \
-stored. It also works while a relay is serving the store. Encrypted messages need a filter that \
-lists their kinds, both to send and to fetch them. Most relays serve them only with --key-file.
+stored. It also works while a relay is serving the store. With --key-file, it also fetches that key's \
+encrypted messages. Those, drafts and wallets are sent only if a filter lists their kinds.
 
 Only what a stranger may read is sent. An event for a room is stored only if the room takes it from a client, whatever its age. \
-Events of the other relay's private rooms are left out if anybody could read them here, unless you add --include-private.
+Events that the other relay hides from strangers are left out if more people could read them here, unless you add --include-private.
 
 The exit code is 3 if any event was left out, or may have been. The report says why.
 
@@ -60,12 +60,15 @@ pub(crate) struct Sync {
     /// Only list the ids of the events that would be transferred
     #[arg(long)]
     dry_run: bool,
-    /// Send events although only members may read this relay; private rooms still stay here
+    /// Send events that this relay keeps from strangers; private rooms still stay here
     #[arg(long)]
     for_member: bool,
-    /// Store the events of private rooms even if a relay on this store would serve them to anybody
+    /// Store private events, even if a relay on this store would serve them to more people
     #[arg(long)]
     include_private: bool,
+    /// Fetch deletion requests and requests to vanish only if they match a filter, as for an archive
+    #[arg(long)]
+    keep_withdrawn: bool,
     /// Authenticate (NIP-42) with this store's own relay key
     #[arg(long)]
     auth: bool,
@@ -142,6 +145,8 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         .connecting_with(connect)
         .screening(rules.down, rules.up)
         .without(rules.private_kinds.into_iter().collect())
+        .holding_replies(rules.hold_rule)
+        .fetching_document_with(document_fetcher(connector, args.url.clone()))
         .telling(|progress| report.show(&progress));
     if args.dry_run {
         sync = sync.only_compare();
@@ -150,16 +155,14 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         // Save the progress in the store, so that the next run continues an interrupted download.
         sync = sync.resumable();
     }
-    if let Some(rule) = rules.hold_rule {
-        // The rule selects the replies to hold. The other relay's information document (NIP-11) helps to tell whether
-        // that relay has rooms.
-        let fetcher = document_fetcher(connector, args.url.clone());
-        sync = sync.holding_replies(rule).fetching_document_with(fetcher);
+    if !args.keep_withdrawn {
+        sync = sync.fetching_withdrawals();
     }
-    let has_key = keys.is_some();
-    if let Some(keys) = keys {
-        sync = sync.authenticating(keys);
-    }
+    sync = match keys {
+        Some(keys) if args.auth => sync.authenticating(keys),
+        Some(keys) => sync.authenticating_user(keys),
+        None => sync,
+    };
 
     let done = context
         .unless_interrupted(Box::pin(sync.run(rules.filters)))
@@ -179,7 +182,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     // Errors are returned only after the report, so that a failed run still shows what it transferred.
     let status = sync.status();
     report.finish(status, args.dry_run, interrupted, matches!(done, Ok(Some(()))))?;
-    if !has_key && status.needs_key && !status.is_up_to_date() {
+    if !args.auth && args.key_file.is_none() && status.needs_key && !status.is_up_to_date() {
         eprintln!("to authenticate, add --auth for this relay's own key, or --key-file FILE for another");
     }
     explain_declined(status);
@@ -191,7 +194,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     }
     Ok(match interrupted {
         true => Exit::Interrupted,
-        false if status.is_up_to_date() && status.declined_events() == 0 => Exit::Done,
+        false if report::is_complete(status) => Exit::Done,
         false => Exit::Partly,
     })
 }
@@ -200,9 +203,9 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
 fn explain_declined(status: &Status) {
     if let Some(private) = status.declined.get(DECLINED_AS_PRIVATE) {
         eprintln!(
-            "left out {} that may belong to a private room; to keep them private, make their room private here \
-             (if rooms are off, turn them on and run `esker room move-in` for every room, including the public ones), \
-             or set `policy.readers = \"allowed\"`; for an archive that no relay serves, add --include-private",
+            "left out {} that more people could read here; to keep them private, set `policy.readers = \"allowed\"` \
+             if the other relay is closed, and bring each of its rooms here with `esker room move-in`; \
+             to copy them anyway, add --include-private",
             events(private.events)
         );
     }

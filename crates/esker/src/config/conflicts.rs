@@ -63,6 +63,18 @@ impl Config {
             refuse(values, lists, "every allowed author is denied");
         }
 
+        let authors = "policy.allowed_authors";
+        if values.is_chosen(authors)
+            && self.policy.allowed_authors.is_empty()
+            && !values.is_chosen("policy.writers")
+        {
+            refuse(
+                values,
+                [authors, "policy.writers"],
+                "an empty list lets everybody write; set `policy.writers` to \"allowed\", or to \"all\" if you mean that",
+            );
+        }
+
         for (mirror, table) in self.mirrors.iter().zip(values.tables("mirror")) {
             if !mirror.auth && mirror.key_file.is_some() {
                 refuse(table, ["auth", "key_file"], "the key would never be used");

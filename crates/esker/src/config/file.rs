@@ -116,13 +116,6 @@ impl TomlReader<'_> {
             }
             other => match self.values.find(name) {
                 Some((_, key)) => {
-                    if name.starts_with("policy.allowed_")
-                        && other.as_array().is_some_and(|list| list.is_empty())
-                    {
-                        eprintln!(
-                            "warning: {origin}: an empty `{name}` restricts nothing; `policy.writers = \"allowed\"` closes the relay"
-                        );
-                    }
                     self.values
                         .set_read(name, key.read_toml(other), origin, self.problems);
                 }

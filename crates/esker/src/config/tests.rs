@@ -526,7 +526,7 @@ fn a_key_that_is_declared_with_an_option_sets_that_option() {
         ("rooms.max = 7", |rules| rules.rooms_max = 7),
     ];
     for (text, set_option) in cases {
-        let mut expected = esker_relay::Rules::default();
+        let mut expected = crate::commands::serve::policies::rules(&read("").0);
         set_option(&mut expected);
 
         let rules = crate::commands::serve::policies::rules(&read(text).0);

@@ -189,7 +189,21 @@ impl Values {
                 }
                 continue;
             };
+            let is_guard = GUARDS.iter().any(|guard| key.name.starts_with(guard));
             match value.to_str() {
+                // This is what a script's unset variable looks like, so it must lift no limit.
+                Some("")
+                    if is_guard
+                        && key.name != "policy.allowed_authors"
+                        && self.setting(key.name).value != Value::Text(String::new()) =>
+                {
+                    let key = key.name;
+                    problems.0.push(format!(
+                        "{name} is empty; remove it, or pass `--set {key}=` to empty that key"
+                    ));
+                }
+                // A chosen value would lift the limit that the store has recorded.
+                Some("") if key.name.starts_with("policy.read_") => {}
                 Some(value) => self.set_text(key.name, value, Origin::Variable(name), problems),
                 None => problems.0.push(format!("{name}: the value is not UTF-8")),
             }

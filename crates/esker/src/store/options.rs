@@ -28,6 +28,7 @@ const PAGE_BYTES: u64 = 4096;
 pub(crate) fn events(config: &Config, purpose: Purpose) -> Options {
     let mut options = Options {
         relay_urls: config.info().all_urls(),
+        blocks_deleted_ids: true,
         query_budget: if purpose == Purpose::Serving {
             Duration::from_secs(config.events.query_secs)
         } else {

@@ -244,7 +244,7 @@ async fn relay_57_the_state_is_neither_deleted_nor_exported() {
         assert!(
             exported.stdout.contains(r#""kind":9,"#)
                 && !exported.stdout.contains(r#""kind":9029"#)
-                && exported.stderr.contains("makes private ones public"),
+                && exported.stdout.contains(r#""limited":{"room":"pond"}"#),
             "{exported:?}"
         );
         let events = exported.stdout.lines().count();
@@ -477,10 +477,9 @@ async fn relay_11_a_client_reconciles_a_hundred_favourite_rooms_by_default() {
 }
 
 #[tokio::test]
-async fn relay_115_sync_makes_no_room_elsewhere_and_warns_of_private_events_that_lose_their_room() {
+async fn relay_115_sync_makes_no_room_elsewhere() {
     let folder = community("");
     let other = community("");
-    let plain = Folder::new();
     let relay = Relay::start(&folder, &[]);
     let host = Relay::start(&other, &[]);
     fill(&relay).await;
@@ -492,18 +491,4 @@ async fn relay_115_sync_makes_no_room_elsewhere_and_warns_of_private_events_that
     folder.run(&["sync", "--direction", "up", &host.url]);
     assert_eq!(other.json(&["room", "list"]), json!([]));
     other.ok(&["room", "move-in", &relay.url, "open"]);
-
-    plain.write("member.key", "02".repeat(32));
-    let synced = plain.run(&[
-        "sync",
-        "--include-private",
-        "--key-file",
-        "member.key",
-        &relay.url,
-    ]);
-    assert_eq!(
-        synced.stderr.matches("events of a private group").count(),
-        1,
-        "{synced:?}"
-    );
 }

@@ -210,3 +210,37 @@ fn a_setting_for_a_cache_is_pointed_to_the_memory_budget() {
     unset.write("esker.toml", unset.ok(&["config"]));
     assert_eq!(unset.run(&["config"]).stderr, "");
 }
+
+#[test]
+fn relay_228_an_empty_list_or_variable_opens_nothing() {
+    let run = |file: &str, variable: &str| {
+        let folder = Folder::new();
+        folder.write("esker.toml", file);
+        Done::from(folder.esker(["config"]).env(variable, "").output().unwrap())
+    };
+    for (file, variable, remedy) in [
+        ("policy.allowed_authors = []", "OTHER", "set `policy.writers`"),
+        ("", "ESKER_POLICY_ALLOWED_AUTHORS", "set `policy.writers`"),
+        ("", "ESKER_EVENTS_PRIVATE_KINDS", "--set events.private_kinds="),
+        (
+            "policy.read_plugin = 'cat'",
+            "ESKER_POLICY_READ_PLUGIN",
+            "--set policy.read_plugin=",
+        ),
+    ] {
+        let done = run(file, variable);
+        assert!(
+            done.code == Some(2) && done.stderr.contains(remedy),
+            "{variable}: {done:?}"
+        );
+    }
+
+    let closed = run(
+        "policy.allowed_authors = []\npolicy.writers = 'allowed'",
+        "ESKER_POLICY_READ_KINDS",
+    );
+    assert!(
+        closed.code == Some(0) && !closed.stdout.contains("ESKER_POLICY_READ_KINDS"),
+        "{closed:?}"
+    );
+}

@@ -274,60 +274,20 @@ fn store_k09_an_import_or_a_copy_leaves_few_runs() {
     }
 }
 
-/// The warnings of an import that succeeds.
-fn warnings(name: &str, bytes: &[u8], flags: &[&str]) -> Vec<String> {
+#[test]
+fn relay_83_the_private_files_in_a_backup_of_haven_are_left_out() {
+    let files = events().map(|event| lines([&event]));
     let folder = Folder::new();
-    folder.write(name, bytes);
-    let done = folder.run(&[&["import", name, "--json"], flags].concat());
-    assert_eq!(done.code, Some(0), "{done:?}");
-    let found = done
-        .stderr
-        .lines()
-        .filter_map(|line| line.strip_prefix("warning: "));
-    found.map(str::to_owned).collect()
-}
-
-#[test]
-fn relay_83_the_private_files_of_haven_cause_a_warning() {
-    let many = lines(&events()).repeat(200);
-    let names = ["chat.jsonl", "inbox.jsonl", "outbox.jsonl", "private.jsonl"];
-    let found = warnings("a.zip", &zipped(&names.map(|name| (name, &many[..]))), &[]);
-    let sources: Vec<_> = found
-        .iter()
-        .map(|text| text.split_once(": haven").unwrap().0)
-        .collect();
-    assert_eq!(sources, ["a.zip/chat.jsonl", "a.zip/private.jsonl"]);
-    assert!(found[0].contains("set `policy.readers"), "{found:?}");
-    let closed = warnings("private.jsonl", &many, &["-s", "policy.readers=allowed"]);
-    assert!(closed[0].contains("keeps them from strangers"), "{closed:?}");
-    assert_eq!(
-        warnings("private.jsonl.gz", &exported("a.jsonl.gz"), &[]).len(),
-        1
+    let members = [
+        ("chat.jsonl", &files[0][..]),
+        ("outbox.jsonl", &files[1]),
+        ("private.jsonl", &files[2]),
+    ];
+    folder.write("a.zip", zipped(&members));
+    let done = folder.run(&["import", "a.zip"]);
+    assert!(
+        done.code == Some(3) && done.stderr.contains("a.zip/chat.jsonl:1: private"),
+        "{done:?}"
     );
-    assert_eq!(
-        warnings("a.zip", &zipped(&[("private.jsonl", b"")]), &[]).len(),
-        0
-    );
-}
-
-#[test]
-fn relay_83_unguarded_messages_and_private_groups_cause_a_warning() {
-    for (kind, tag, guarded, count) in [
-        (4, "t", 4, 0),
-        (4, "t", 1059, 1),
-        (44, "t", 4, 1),
-        (1059, "t", 4, 1),
-        (39_000, "private", 4, 1),
-        (9002, "hidden", 4, 1),
-        (39_000, "public", 4, 0),
-        (1, "private", 4, 0),
-    ] {
-        let events = [1, 2].map(|seed| esker_nostr::Keys::from_seed(seed).sign(kind, 1, &[vec![tag]], ""));
-        let found = warnings(
-            "a",
-            &lines(&events),
-            &["-s", &format!("events.private_kinds={guarded}")],
-        );
-        assert_eq!(found.len(), count, "{kind} {tag}: {found:?}");
-    }
+    assert_eq!(folder.ok(&["export"]).as_bytes(), files[1]);
 }

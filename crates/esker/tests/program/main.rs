@@ -41,6 +41,7 @@ mod package;
 mod payload_lines;
 mod platforms;
 mod postgres_connections;
+mod privacy;
 mod recipe_clients;
 mod recovery;
 mod releases;

@@ -135,11 +135,13 @@ async fn relay_199_ordinary_events_reach_a_reader_by_every_way_under_every_recip
     let mixes = ["client", "import", "sync", "mirror", "merge"].map(Mix::new);
     let [sent, imported, synced, mirrored, merged] = &mixes;
 
-    // A family relay is the hardest source, because it hides everything from strangers.
-    let source_folder = init("family");
-    synced.import_into(&source_folder);
-    mirrored.import_into(&source_folder);
-    let source = Relay::start(&source_folder, &[]);
+    // A family relay hides everything from strangers, so it feeds only the closed relays.
+    let source_folders = ["personal", "family"].map(init);
+    let sources = source_folders.each_ref().map(|folder| {
+        synced.import_into(folder);
+        mirrored.import_into(folder);
+        Relay::start(folder, &["--set", "policy.auth_to_read=true"])
+    });
 
     let backup_folder = Folder::new();
     merged.import_into(&backup_folder);
@@ -147,7 +149,8 @@ async fn relay_199_ordinary_events_reach_a_reader_by_every_way_under_every_recip
 
     for recipe in ["public", "personal", "family", "inbox", "community"] {
         let folder = init(recipe);
-        add_mirror(&folder, &source, &mirrored.filter());
+        let source = &sources[usize::from(is_closed(recipe))];
+        add_mirror(&folder, source, &mirrored.filter());
         let relay = Relay::start(&folder, &[]);
         let mut client = if is_closed(recipe) {
             Client::connect_as(&relay, &reader()).await

@@ -178,3 +178,16 @@ fn relay_136_init_does_not_restart_the_service_on_a_port_that_is_taken() {
     assert!(done.stderr.contains("Starting the relay"), "{done:?}");
     machine.sh("esker init public --replace --set tls.acme=false | grep nginx");
 }
+
+#[test]
+#[ignore = "needs root"]
+fn relay_71_init_writes_no_password_to_the_packages_file() {
+    let machine = Machine::new();
+    let before = machine.0.read("etc/esker.toml");
+    let done = machine.sh(&format!(
+        "! esker init public --url wss://relay.test --operator {} --replace --store postgres://me:s3cret@localhost/db",
+        esker_nostr::Keys::from_seed(1).public()
+    ));
+    assert!(done.stderr.contains("/etc/esker.env"), "{done:?}");
+    assert_eq!(machine.0.read("etc/esker.toml"), before);
+}

@@ -13,6 +13,7 @@ mod hidden;
 mod manual;
 #[cfg(target_os = "linux")]
 mod power_cuts;
+mod refusals;
 mod replication;
 mod restoring;
 mod rollbacks;

@@ -121,7 +121,11 @@ impl Released {
     /// `further` has the events that are newer than those of the first format.
     async fn check_events(&self, further: &[u8]) {
         let written = fixture("first-format.jsonl.zst");
-        assert!(self.folder.ok(&["export"]).as_bytes() == [further, &written].concat());
+        let exported = self.folder.ok(&["export"]);
+        let events = exported
+            .lines()
+            .map(|line| Event::parse(line.as_bytes()).unwrap());
+        assert!(lines(&events.collect::<Vec<_>>()) == [further, &written].concat());
         self.folder.ok(&["check"]);
 
         let stored = written

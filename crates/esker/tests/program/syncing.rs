@@ -279,6 +279,7 @@ async fn relay_46_sync_and_mirrors_move_an_inbox_with_its_owners_key() {
 async fn relay_46_the_relays_own_key_opens_a_private_relay() {
     let (here, there) = (Folder::new(), with_events(&notes(0..5)));
     let relay = Relay::start(&there, &["--set", "policy.readers=allowed"]);
+    here.write("esker.toml", "policy.readers = 'allowed'");
     let refused = here.run(&["sync", "--auth", &relay.url]);
     // The error names the key that the other operator has to allow.
     let key = &refused.stderr[refused.stderr.find("npub1").expect(&refused.stderr)..][..63];

@@ -90,12 +90,11 @@ pub fn decide<F: Facts>(
     }
 
     let address = Address::of(event);
-    // A stored deletion request of the owner blocks the event, unless the request is older. `may_reach` is asked about
-    // the owner's own requests, because some kinds cannot be deleted even by their owner, and need no lookup.
+    // Some kinds cannot be deleted even by their owner, and need no lookup.
     if deletion::may_reach(owner, owner, event.kind(), options.revocable_deletions)
-        && facts
-            .deleted_at(owner, event.id(), address.as_ref())?
-            .is_some_and(|deleted| deletion::blocks(deleted, event))
+        && let Some(deleted) = facts.deleted_at(owner, event.id(), address.as_ref())?
+        && (deletion::blocks(deleted, event)
+            || options.blocks_deleted_ids && facts.deleted_at(owner, event.id(), None)?.is_some())
     {
         return refuse(Rejection::Deleted);
     }

@@ -31,6 +31,8 @@ pub struct Options {
     pub hide_expired: bool,
     /// Allows a kind 5 event to also delete and block events of kinds 5 and 62 (STORE-D05).
     pub revocable_deletions: bool,
+    /// Lets a kind 5 block the events that it names by id, even if they are dated after it (STORE-D04).
+    pub blocks_deleted_ids: bool,
     /// The store's clock.
     pub clock: Clock,
     /// The total time that one query may run, excluding the pauses between pages (STORE-K05).
@@ -54,6 +56,7 @@ impl Default for Options {
             relay_urls: Vec::new(),
             hide_expired: false,
             revocable_deletions: false,
+            blocks_deleted_ids: false,
             clock: Clock::system(),
             query_budget: Duration::from_secs(5),
             removals_kept: Duration::from_hours(30 * 24),

@@ -41,11 +41,12 @@ impl Preset {
     }
 
     /// For a relay with this public URL: a thread for reads on each core, large caches, and an index of each tag with its author.
-    /// Expired events are hidden, and requests to vanish may name the URL (NIP-62).
+    /// Expired events are hidden, a deleted id stays blocked whatever its date, and requests to vanish may name the URL (NIP-62).
     pub fn relay(url: impl Into<String>) -> Self {
         Self {
             options: Options {
                 hide_expired: true,
+                blocks_deleted_ids: true,
                 relay_urls: vec![url.into()],
                 ..Options::default()
             },

@@ -14,7 +14,12 @@ use esker_events_api::EventStore;
 use esker_nostr::{Event, EventFields as _, EventId};
 use esker_support::encoding::as_text;
 use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::Value;
 use tokio::{runtime::Handle, sync::oneshot};
+
+/// The member in which an export writes the limits on an event's readers.
+pub const LIMITS_MEMBER: &str = "limited";
 
 /// Without signature checks, one event in this many is looked up to learn whether a block has duplicates.
 const SAMPLE_INTERVAL: usize = 32;
@@ -40,8 +45,8 @@ pub(super) struct CheckedBlock {
 
 /// The verdict on a line.
 pub enum Verdict {
-    /// A valid event.
-    Valid(Arc<Event>),
+    /// A valid event, and the member [`LIMITS_MEMBER`] of its entry.
+    Valid(Arc<Event>, Option<Box<Value>>),
     /// An event that is already stored.
     Duplicate,
     /// The entry is not a valid event, for this reason.
@@ -84,22 +89,21 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
     for (line, end) in block.lines {
         // Each entry begins where the previous one ended.
         let parsed = end.and_then(|end| parse(&block.text[std::mem::replace(&mut start, end)..end]));
-        verdicts.push((
-            line,
-            parsed.map_or_else(Verdict::Invalid, |event| Verdict::Valid(Arc::new(event))),
-        ));
+        verdicts.push((line, parsed.unwrap_or_else(Verdict::Invalid)));
     }
 
     // Stored events need no signature check, so a second import of a file is fast.
     let ids = verdicts.iter().filter_map(|(_, verdict)| match verdict {
-        Verdict::Valid(event) => Some(event.id()),
+        Verdict::Valid(event, _) => Some(event.id()),
         _ => None,
     });
     let mut stored = runtime
         .block_on(are_stored(store, ids.collect(), verify))
         .into_iter();
     for (_, verdict) in &mut verdicts {
-        let Verdict::Valid(event) = verdict else { continue };
+        let Verdict::Valid(event, _) = verdict else {
+            continue;
+        };
         if stored.next().unwrap_or(false) {
             *verdict = Verdict::Duplicate;
         } else if verify && let Err(error) = event.verify() {
@@ -130,9 +134,24 @@ async fn are_stored(store: &dyn EventStore, ids: Vec<EventId>, verify: bool) -> 
 }
 
 /// Parses an event. A wrong encoding is reported in place of the errors that it causes.
-fn parse(text: &[u8]) -> Result<Event, String> {
-    Event::parse(text).map_err(|error| match as_text(text) {
+fn parse(text: &[u8]) -> Result<Verdict, String> {
+    #[derive(Deserialize)]
+    struct Members {
+        limited: Option<Box<Value>>,
+    }
+
+    let event = Event::parse(text).map_err(|error| match as_text(text) {
         Ok(_) => error.to_string(),
         Err(cause) => format!("invalid: {cause}"),
-    })
+    })?;
+    // The canonical JSON lacks the member, so most entries need no second look.
+    let limits = if text.len() > event.json().len()
+        && memchr::memmem::find(text, LIMITS_MEMBER.as_bytes()).is_some()
+    {
+        let members = serde_json::from_slice::<Members>(text);
+        members.map_err(|error| format!("invalid: {error}"))?.limited
+    } else {
+        None
+    };
+    Ok(Verdict::Valid(Arc::new(event), limits))
 }

@@ -23,12 +23,13 @@ use esker_events_api::{EventStore, Outcome};
 use esker_nostr::Event;
 use futures_util::future::LocalBoxFuture;
 use indicatif::ProgressBar;
+use serde_json::Value;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio_util::sync::CancellationToken;
 
 use crate::{batch::BatchWriter, deadline::BatchDeadline};
 pub use crate::{
-    check::Verdict,
+    check::{LIMITS_MEMBER, Verdict},
     error::{ImportError, SourceError},
     source::ImportSource,
 };
@@ -38,10 +39,15 @@ pub trait ImportObserver {
     /// An entry was read and verified.
     fn checked(&mut self, source: &Arc<str>, line: u64, verdict: &Verdict) -> io::Result<()>;
 
-    /// Returns the form in which a valid event goes to the store.
-    fn prepare(&self, event: Arc<Event>) -> Arc<Event> {
-        event
-    }
+    /// Returns the form in which a valid event goes to the store, or `None` to leave it out. `limits` is the member
+    /// [`LIMITS_MEMBER`] of its entry.
+    fn prepare(
+        &mut self,
+        source: &Arc<str>,
+        line: u64,
+        event: Arc<Event>,
+        limits: Option<Value>,
+    ) -> io::Result<Option<Arc<Event>>>;
 
     /// The store has decided about a valid event.
     fn inserted(&mut self, source: &str, line: u64, outcome: &Outcome) -> io::Result<()>;
@@ -94,8 +100,12 @@ pub fn import<'a>(
 
             for (line, verdict) in block.verdicts {
                 batch.observer.checked(&block.source, line, &verdict)?;
-                if let Verdict::Valid(event) = verdict {
-                    let event = batch.observer.prepare(event);
+                if let Verdict::Valid(event, limits) = verdict
+                    && let Some(event) =
+                        batch
+                            .observer
+                            .prepare(&block.source, line, event, limits.map(|limits| *limits))?
+                {
                     batch.push(&block.source, line, event);
                 }
             }

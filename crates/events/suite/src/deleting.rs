@@ -232,6 +232,23 @@ pub async fn store_d04_a_backdated_request_deletes_and_does_not_block(world: Wor
     assert_eq!(world.submit(&target).await, DELETED);
 }
 
+pub async fn store_d04_a_relay_blocks_an_id_at_any_date(world: World) {
+    let world = world.open_with(|options| options.blocks_deleted_ids = true).await;
+    let target = note(ALICE, 50, "");
+    world.put([&target, &deletion(ALICE, 10, &[&target])]).await;
+    assert_eq!(world.submit(&target).await, DELETED);
+
+    // An address still takes a newer version, and another author blocks nothing.
+    let other = note(BOB, 50, "");
+    let address = format!("30000:{}:d", key(ALICE));
+    let requests = [
+        deletion(ALICE, 10, &[&other]),
+        address_deletion(ALICE, 10, &[&address]),
+    ];
+    world.put(&requests).await;
+    world.put([&other, &version(ALICE, 30_000, "d", 11, "")]).await;
+}
+
 pub async fn store_d04_a_request_blocks_as_long_as_it_is_stored(world: World) {
     let target = note(ALICE, 5, "");
     let request = deletion(ALICE, 10, &[&target]);

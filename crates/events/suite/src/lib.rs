@@ -190,6 +190,7 @@ macro_rules! all_rules {
                 store_d04_a_stored_request_blocks_by_id,
                 store_d04_a_stored_request_blocks_by_address,
                 store_d04_a_backdated_request_deletes_and_does_not_block,
+                store_d04_a_relay_blocks_an_id_at_any_date,
                 store_d04_a_request_blocks_as_long_as_it_is_stored,
                 store_d05_a_deletion_reaches_neither_deletions_nor_vanish_requests,
                 store_d05_revocable_deletions_can_be_deleted,

@@ -32,7 +32,7 @@ const MAX_REFERENCES: usize = 50_000;
 pub(crate) const IDS_AT_ONCE: usize = 500;
 pub(crate) const ADDRESSES_AT_ONCE: usize = 50;
 
-/// Returns `true` if strangers can read an event once it is stored here.
+/// Returns `true` if some readers can read an event once it is stored here.
 pub type ExposureTest = Arc<dyn Fn(&Event) -> bool + Send + Sync>;
 
 /// A batch of received events, and their stored ancestors.

@@ -25,14 +25,19 @@ use std::{
 };
 
 use esker_events_api::{Backoff, Query, sums::PRIVATE};
-use esker_nostr::{Canonical, EventFields as _, EventId, Filter};
+use esker_nostr::{Canonical, EventFields as _, EventId, Filter, Keys, PublicKey, kind};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use self::{probe::Probe, reconciliation::Comparison, recovery::RelayLimits};
 use crate::{
-    Direction, Error, Failure, Progress, Seen, Synchronisation, client::deletions::expand_lookup,
-    outbox::RATE_LIMIT_BACKOFF, state::State, status, subscription::OVERLAP,
+    Direction, Error, Failure, Progress, Seen, Synchronisation,
+    options::Options,
+    outbox::RATE_LIMIT_BACKOFF,
+    state::State,
+    status,
+    subscription::OVERLAP,
+    withdrawals::{WITHDRAWALS, expand_lookup},
 };
 
 /// The events of one filter, in a range of time.
@@ -55,13 +60,15 @@ pub(crate) struct Task {
     page: Option<u64>,
 }
 
-/// The use that a task makes of its filter. Only a client's mirror has tasks for deletions.
+/// The use that a task makes of its filter. Only `Events` can upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Purpose {
     /// Transfers the events that match.
     Events,
-    /// Reads the deletion requests (NIP-09) that match, and keeps those whose targets are stored.
+    /// Downloads the private events of the key's user, which a relay does not list for a filter without kinds.
+    Messages,
+    /// Reads the withdrawals that match, and keeps those whose targets are stored.
     Deletions,
     /// Reads the stored events that match, and turns into `Deletions` tasks for the requests that may delete them.
     /// `since` is the earliest time for which the relay is asked by author.
@@ -294,6 +301,19 @@ impl CatchUp {
 }
 
 impl State {
+    /// Begins a pass through all events of the filters, and then through the downloads that go with them.
+    pub(crate) fn begin_pass(&mut self, options: &Options, direction: Direction) {
+        self.catch_up.begin_pass(&self.filters, direction);
+
+        let user = self.peer.keys.as_ref().filter(|_| options.has_users_key);
+        let mut later = Vec::new();
+        for filter in self.filters.iter().filter(|_| direction.downloads()) {
+            later.extend(options.withdrawal_task(filter));
+            later.extend(user.map_or_default(|user| message_tasks(filter, options, user.public())));
+        }
+        self.catch_up.tasks.splice(..0, later);
+    }
+
     /// Adds a task for each filter's events since the last contact, if there was one.
     pub(crate) fn plan_since_contact(&mut self, direction: Direction) {
         let Some(contact) = self.contact else { return };
@@ -363,6 +383,27 @@ impl State {
     }
 }
 
+/// The tasks for a user's private events that match a filter without kinds.
+fn message_tasks(filter: &Filter, options: &Options, user: PublicKey) -> Vec<Task> {
+    let kinds = options.excluded_kinds(filter);
+    let private = filter.clone().kinds(kinds.iter().copied());
+    // Some relays serve private events only to a filter that names the key.
+    let filters = match filter {
+        _ if kinds.is_empty() || filter.limit.is_some() || filter.search.is_some() => Vec::new(),
+        Filter {
+            authors: None, tags, ..
+        } if tags.is_empty() => {
+            vec![
+                private.clone().authors([user]),
+                private.tag('p', [user.to_string()]),
+            ]
+        }
+        _ => vec![private],
+    };
+    let task = |filter| Task::new(filter, Direction::Down).with_purpose(Purpose::Messages);
+    filters.into_iter().map(task).collect()
+}
+
 impl Synchronisation<'_> {
     /// Notes why events may be missing. A mirror also logs each new reason.
     pub(crate) fn note_possible_gap(&mut self, possible_gap: &str) {
@@ -371,6 +412,12 @@ impl Synchronisation<'_> {
         {
             tracing::warn!(reason = possible_gap, "events may be missing");
         }
+    }
+
+    /// True if the current task fetches withdrawals that the caller's filters do not ask for.
+    fn is_fetching_extra(&self) -> bool {
+        let current = self.state.catch_up.tasks.last();
+        !self.mode.is_client() && current.is_some_and(|task| task.purpose == Purpose::Deletions)
     }
 
     /// Takes one step: at most a few requests.
@@ -404,15 +451,30 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Notes a possible gap if the relay may hide the events of a task from a client without keys.
+    /// Notes a possible gap if a task asks for private events, and the relay has asked for a key that is not their user's.
     fn check_for_missing_key(&mut self, task: &Task) {
-        // `PRIVATE` has the kinds of encrypted messages. A filter without kinds finds them by their recipient's `p`
-        // tag.
-        let asks_for_private = match &task.filter.kinds {
+        let Filter {
+            kinds, authors, tags, ..
+        } = &task.filter;
+        let recipients = tags.iter().find(|condition| condition.name == 'p');
+        // A filter without kinds finds messages by their recipient.
+        let asks_for_private = match kinds {
             Some(kinds) => PRIVATE.iter().any(|kind| kinds.contains(kind)),
-            None => task.filter.tags.iter().any(|condition| condition.name == 'p'),
+            None => recipients.is_some(),
         };
-        if task.direction.downloads() && self.state.peer.lacks_keys() && asks_for_private {
+
+        let peer = &self.state.peer;
+        let serves = |key: PublicKey| match (recipients, authors.as_deref()) {
+            (_, Some([only])) if *only == key => true,
+            (Some(recipients), _) => matches!(&recipients.values[..], [only] if **only == key.to_string()),
+            (None, _) => self.options.has_users_key,
+        };
+        // An app asks for its user's conversations with others.
+        let has_other_key = peer.has_used_keys
+            && !self.mode.is_client()
+            && !peer.keys.as_ref().map(Keys::public).is_some_and(serves);
+
+        if task.direction.downloads() && asks_for_private && (peer.lacks_keys() || has_other_key) {
             self.state.status.needs_key = true;
             self.note_possible_gap("the relay asks for authentication, so private events may be missing; give their recipient's key");
         }
@@ -457,8 +519,15 @@ impl Synchronisation<'_> {
             self.state.catch_up.forget_handled();
             // The lookup must see the downloads that are still being written.
             self.store_arrived().await?;
-            let is_from_relay = |id| self.mode.is_from_relay(id);
-            let next = expand_lookup(&*self.store, &task.filter, since, is_from_relay).await?;
+            // A request to vanish can be found only by its author.
+            let is_client = self.mode.is_client();
+            let kinds: &[u16] = if is_client {
+                &[kind::DELETION]
+            } else {
+                &WITHDRAWALS
+            };
+            let is_from_relay = |id| is_client && self.mode.is_from_relay(id);
+            let next = expand_lookup(&*self.store, &task.filter, since, kinds, is_from_relay).await?;
             self.state.replace_task(next);
             Ok(())
         } else if task.filter.limit.is_some() && !task.direction.downloads() {

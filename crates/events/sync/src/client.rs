@@ -6,7 +6,7 @@
 //! subscription for new requests, and has tasks that look up older ones.
 
 mod checkpoint;
-pub(crate) mod deletions;
+mod deletions;
 pub(crate) mod delivery;
 pub(crate) mod handle;
 mod planning;
@@ -126,7 +126,7 @@ impl Client {
     /// Records `downloads` as subscribed, and returns the filters to subscribe to: `downloads`, and the filter for
     /// their deletion requests unless the relay has refused it.
     fn subscribe_to(&mut self, downloads: &[Filter]) -> Vec<Filter> {
-        let deletion_filter = deletions::requests_for(downloads);
+        let deletion_filter = crate::withdrawals::requests_for(downloads);
         if deletion_filter != self.deletion_filter {
             if self.deletion_refusal.take().is_some() {
                 // Deletions may have been missed during the refusal, so they are looked up for events of all dates.
@@ -374,7 +374,7 @@ impl Client {
             Purpose::Deletions => !wanted.is_empty(),
             // The task of a filter with a limit changes its own filter as it progresses. So a task is also wanted if
             // its origin, the app's filter that it serves, is covered.
-            Purpose::Events | Purpose::DeletionLookup { .. } => {
+            Purpose::Events | Purpose::Messages | Purpose::DeletionLookup { .. } => {
                 is_covered(&task.filter) || task.origin.as_deref().is_some_and(is_covered)
             }
         }

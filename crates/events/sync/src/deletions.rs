@@ -15,7 +15,7 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter};
 use crate::ancestry::{ADDRESSES_AT_ONCE, IDS_AT_ONCE, filter_for};
 
 /// Removes the events that a request deletes from the store, and from a batch that is about to be stored.
-pub(crate) async fn apply(
+pub async fn apply(
     store: &dyn EventStore,
     request: &Event,
     batch: &mut Vec<Arc<Event>>,

@@ -23,13 +23,15 @@
 //!
 //! - `following` finds the store's new events, and `subscription` the relay's.
 //! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
-//! - `holding` hides or declines the downloaded events that may belong to a private *room* (a NIP-29 group).
-//!   `ancestry` finds the replies that may belong to a room, and `source` exempts the events that cannot.
-//!   `holding` and `source` query the relay through a `side_reader`, which is a separate connection.
+//! - `holding` hides or declines the downloaded events that would gain readers. `availability` asks who can read them,
+//!   `ancestry` finds the replies that may belong to a *room* (a NIP-29 group), and `source` exempts those that cannot.
+//!   They query the relay through a `side_reader`, which is a separate connection.
+//! - `withdrawals` fetches the deletion requests and requests to vanish that the filters miss.
 //! - `peer`, `connection` and `answer`: the other relay.
 
 mod ancestry;
 mod answer;
+mod availability;
 mod catch_up;
 mod client;
 mod connection;
@@ -56,6 +58,7 @@ mod step_loop;
 mod subscription;
 mod sync_position;
 mod synchronisation;
+mod withdrawals;
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -71,8 +74,9 @@ pub use self::{
         handle::{ClientMirror, ClientMirrorBuilder, client_mirror},
     },
     connection::{Connection, dialer},
+    deletions::apply as apply_deletion,
     figures::Figures,
-    holding::{DECLINED_AS_PRIVATE, HoldCriteria, HoldRule, PRIVATE_REMEDY},
+    holding::{DECLINED_AS_PRIVATE, Exposure, HoldCriteria, HoldRule, PRIVATE_REMEDY},
     seen::Seen,
     source::document::{DocumentFetcher, document_fetcher},
     status::{Phase, Status, Tally},

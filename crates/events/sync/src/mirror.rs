@@ -9,11 +9,13 @@
 use std::{mem, time::Duration};
 
 use esker_events_api::Backoff;
+use esker_nostr::Filter;
 use tokio::time::Instant;
 
 use crate::{
     Direction, Seen,
     following::Following,
+    options::Options,
     state::State,
     subscription::{CONTACT_STEP, POLLED},
 };
@@ -28,6 +30,8 @@ const INTERRUPTED_PASS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), D
 
 pub(crate) struct Mirror {
     pub(crate) following: Following,
+    /// The filters of the subscriptions for withdrawals.
+    pub(crate) withdrawals: Vec<Filter>,
     /// The earliest time for the next pass, in unix seconds. 0 means at once.
     pub(crate) next_pass: i64,
     /// True if a whole pass is due, because the two sides may have changed unseen.
@@ -44,9 +48,10 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
-    pub(crate) fn new(following: Following) -> Self {
+    pub(crate) fn new(following: Following, withdrawals: Vec<Filter>) -> Self {
         Self {
             following,
+            withdrawals,
             next_pass: 0,
             is_stale: true,
             retry_at: None,
@@ -79,7 +84,7 @@ impl Mirror {
     }
 
     /// Begins a pass if one is due. Returns the time at which to call again, if only a pause delays the next pass.
-    pub(crate) fn plan_pass(&mut self, state: &mut State, direction: Direction, now: i64) -> Option<Instant> {
+    pub(crate) fn plan_pass(&mut self, state: &mut State, options: &Options, now: i64) -> Option<Instant> {
         if !state.is_listening() {
             return None;
         }
@@ -112,11 +117,11 @@ impl Mirror {
             return Some(due);
         }
 
-        self.begin_pass(state, direction, is_retry);
+        self.begin_pass(state, options, is_retry);
         None
     }
 
-    fn begin_pass(&mut self, state: &mut State, direction: Direction, is_retry: bool) {
+    fn begin_pass(&mut self, state: &mut State, options: &Options, is_retry: bool) {
         self.is_stale = false;
         self.following.delivered = Seen::default();
         if is_retry {
@@ -130,8 +135,12 @@ impl Mirror {
         // A poll stands in for the subscription, so it only downloads. A retry is not a poll. Nor is a pass while
         // `next_pass` is 0, as after a fail-over, because it must also find the uploads that the log cannot tell.
         let is_poll = state.subscription.refusal.is_some() && self.next_pass > 0 && !is_retry;
-        let direction = if is_poll { Direction::Down } else { direction };
-        state.catch_up.begin_pass(&state.filters, direction);
+        let direction = if is_poll {
+            Direction::Down
+        } else {
+            options.direction
+        };
+        state.begin_pass(options, direction);
     }
 
     /// Sets the earliest start of the next pass, once the catch-up has no task left.

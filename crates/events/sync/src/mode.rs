@@ -77,7 +77,7 @@ impl Mode {
     pub(crate) fn plan_pass(&mut self, state: &mut State, options: &Options) -> Option<Instant> {
         match self {
             Self::SingleRun => None,
-            Self::Mirror(mirror) => mirror.plan_pass(state, options.direction, options.clock.now()),
+            Self::Mirror(mirror) => mirror.plan_pass(state, options, options.clock.now()),
             Self::Client(client) => {
                 client.plan_pass(state, options.clock.now());
                 None

@@ -7,12 +7,17 @@ use esker_nostr::{Filter, SortedList};
 
 use crate::{Direction, Screen, Seen, holding::HoldRule, source::document::DocumentFetcher};
 
+#[expect(clippy::struct_excessive_bools, reason = "each is an option of its own")]
 pub(crate) struct Options {
     pub(crate) direction: Direction,
     /// A dry run reports the differences, and transfers nothing.
     pub(crate) is_dry_run: bool,
     /// Whether a single run saves its position. The other modes always do.
     pub(crate) is_resumable: bool,
+    /// Whether the requests that withdraw stored events are downloaded, whatever the filters.
+    pub(crate) fetches_withdrawals: bool,
+    /// True if the key is a user's, whose private events are then downloaded too.
+    pub(crate) has_users_key: bool,
     /// The kinds that are not transferred, unless a filter names kinds.
     pub(crate) without: SortedList<u16>,
     /// Returns the `created_at` below which events are not transferred.
@@ -34,6 +39,8 @@ impl Options {
             direction,
             is_dry_run: false,
             is_resumable: false,
+            fetches_withdrawals: false,
+            has_users_key: false,
             without: SortedList::default(),
             horizon: Arc::new(|| None),
             download_screen: None,

@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, future::pending, mem, sync::Arc};
 
-use esker_events_api::{Error as StoreError, EventStore, Outcome, ReasonPrefix, Targets};
+use esker_events_api::{Error as StoreError, EventStore, Outcome, ReasonPrefix};
 use esker_nostr::{Event, EventFields as _, kind};
 use futures_util::FutureExt as _;
 use tokio::{
@@ -17,10 +17,10 @@ use tokio::{
 
 use crate::{
     Error, Screen, Synchronisation,
-    deletions::stored_targets,
     holding::{DECLINED_AS_PRIVATE, PRIVATE_REMEDY, ReplyMarker},
     mode::Mode,
     status,
+    withdrawals::{WITHDRAWALS, concerns},
 };
 
 /// A batch is full at this many events, or this many bytes of JSON. It is verified on one thread and stored together.
@@ -31,6 +31,8 @@ const MAX_BATCHES_IN_FLIGHT: usize = 8;
 /// The key in `Figures::not_stored` of the deletion requests that the relay hides from unauthenticated clients. Such a
 /// request may name private events, so the marker deletes its targets and does not store the request itself.
 const PRIVATE_DELETIONS: &str = "private deletion requests, applied but not stored";
+/// The key in `Figures::not_stored` of the events that the relay had removed before their readers were checked.
+const REMOVED_MEANWHILE: &str = "removed at the relay meanwhile";
 
 /// The downloaded events that are not stored yet.
 #[derive(Default)]
@@ -53,6 +55,7 @@ pub(crate) struct BatchResult {
     pub(crate) declined: Vec<String>,
     /// The number of deletion requests that were applied without being stored.
     pub(crate) private_deletions: u64,
+    pub(crate) removed_meanwhile: u64,
     /// The store's answer for each event that it was given.
     outcomes: Vec<Outcome>,
 }
@@ -87,7 +90,7 @@ impl Synchronisation<'_> {
         if self.options.hold_rule.is_some() {
             self.state.holding.sighting.note(&event);
         }
-        if self.is_unrelated_deletion(&event).await? {
+        if self.is_unrelated_withdrawal(&event).await? {
             return Ok(());
         }
 
@@ -103,29 +106,33 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    /// Returns `true` for a deletion request that a client discards, because it matches none of the download filters
-    /// and deletes no stored event. A client may be subscribed to everybody's requests.
-    async fn is_unrelated_deletion(&mut self, event: &Event) -> Result<bool, Error> {
-        if !self.mode.is_client()
-            || event.kind() != kind::DELETION
+    /// Returns `true` for a withdrawal that matches none of the download filters, and removes no stored event. The
+    /// subscription may be for everybody's.
+    async fn is_unrelated_withdrawal(&mut self, event: &Event) -> Result<bool, Error> {
+        if !WITHDRAWALS.contains(&event.kind())
             || self.state.filters.iter().any(|filter| filter.matches(event))
         {
             return Ok(false);
         }
 
-        let targets = Targets::of(event);
-        let mut stored = stored_targets(&*self.store, event, &targets).await?;
-        if stored.is_empty() && !self.state.receiver.is_idle() {
+        let whole_store = self
+            .options
+            .hold_rule
+            .as_ref()
+            .and_then(|rule| rule().whole_store);
+        let store = whole_store.unwrap_or_else(|| Arc::clone(&self.store));
+        let mut is_related = concerns(&*store, event).await?;
+        if !is_related && !self.state.receiver.is_idle() {
             // The target may be among the events that have just arrived.
             self.store_arrived().await?;
-            stored = stored_targets(&*self.store, event, &targets).await?;
+            is_related = concerns(&*store, event).await?;
         }
         if let Mode::Client(client) = &self.mode
-            && stored.is_empty()
+            && !is_related
         {
             client.note_discarded(event);
         }
-        Ok(stored.is_empty())
+        Ok(!is_related)
     }
 
     /// Counts the batches that are done, and starts the task for the current batch. If too many batches are in flight,
@@ -178,12 +185,14 @@ impl Synchronisation<'_> {
         let figures = &mut self.state.status.figures;
         figures.invalid += stored.invalid;
         figures.received += stored.invalid + stored.declined.len() as u64;
-        if stored.private_deletions > 0 {
-            figures.received += stored.private_deletions;
-            *figures
-                .not_stored
-                .entry(PRIVATE_DELETIONS.to_owned())
-                .or_default() += stored.private_deletions;
+        for (reason, events) in [
+            (PRIVATE_DELETIONS, stored.private_deletions),
+            (REMOVED_MEANWHILE, stored.removed_meanwhile),
+        ] {
+            if events > 0 {
+                figures.received += events;
+                *figures.not_stored.entry(reason.to_owned()).or_default() += events;
+            }
         }
 
         for outcome in stored.outcomes {
@@ -202,13 +211,17 @@ impl Synchronisation<'_> {
             let key = status::count(&mut self.state.status.declined, &reason);
             // A mirror runs unattended, so it logs the first such event.
             if key == DECLINED_AS_PRIVATE && !has_warned && self.mode.is_continuous() {
-                tracing::warn!("events that may belong to a private room are left out; {PRIVATE_REMEDY}");
+                tracing::warn!("private events are left out; {PRIVATE_REMEDY}");
             }
             // The prefix `error:` means that the check itself failed, so the user is told that events may be missing.
-            if ReasonPrefix::of(&reason) == Some(ReasonPrefix::Error) {
-                self.note_possible_gap(&format!(
+            match ReasonPrefix::of(&reason) {
+                Some(ReasonPrefix::Error) => self.note_possible_gap(&format!(
                     "some events could not be checked here, and are fetched again later ({reason})"
-                ));
+                )),
+                Some(ReasonPrefix::RateLimited) => {
+                    self.note_possible_gap("some events exceeded a limit here, and are fetched again later");
+                }
+                _ => {}
             }
         }
 

@@ -4,15 +4,15 @@
 //! A *synchronisation* copies events between the local store and another relay, the `Peer`. A *room* is a NIP-29 group,
 //! and a reply to an event of a private room must stay private too. There are two kinds of reader:
 //!
-//! - An *anonymous* reader learns which events the relay serves to everybody. An event that it misses counts as
-//!   private, which is safe.
+//! - A *stranger* learns which events the relay serves to everybody. If the relay demands a key, it makes a new one. An
+//!   event that it misses counts as private, which is safe.
 //! - An *authenticated* reader looks up the events of rooms and the ancestors of replies. A missed event could make a
 //!   private reply look public, so this reader fails rather than miss one.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use esker_events_api::Clock;
-use esker_nostr::{Event, EventFields as _, Filter};
+use esker_nostr::{Event, EventFields as _, Filter, Keys};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -43,26 +43,28 @@ pub(crate) enum ReadError {
 /// Connects on demand, and retries after temporary failures.
 pub(crate) struct SideReader {
     peer: Peer,
-    /// Dates the `AUTH` events. An anonymous reader has none.
-    auth_clock: Option<Clock>,
+    /// Dates the `AUTH` events.
+    clock: Clock,
+    is_stranger: bool,
 }
 
 impl SideReader {
-    /// A reader that never authenticates. It connects in the same way as the main connection, `first`.
-    pub(crate) fn anonymous(first: &Peer) -> Self {
+    /// A reader without rights. It connects in the same way as the main connection, `first`.
+    pub(crate) fn stranger(first: &Peer, clock: Clock) -> Self {
         let mut peer = Peer::new(&first.url);
         peer.connect = Arc::clone(&first.connect);
         Self {
             peer,
-            auth_clock: None,
+            clock,
+            is_stranger: true,
         }
     }
 
     /// A reader with the keys of the main connection, `first`. It fails rather than miss an event.
     pub(crate) fn authenticated(first: &Peer, clock: Clock) -> Self {
-        let mut reader = Self::anonymous(first);
+        let mut reader = Self::stranger(first, clock);
         reader.peer.keys.clone_from(&first.keys);
-        reader.auth_clock = Some(clock);
+        reader.is_stranger = false;
         reader
     }
 
@@ -89,6 +91,12 @@ impl SideReader {
             let mut pause = RETRY_PAUSE * failures;
             let reason = match answer {
                 Ok(Ok(())) => return Ok(()),
+                Ok(Err(Failure::Refused(refusal)))
+                    if refusal.cause == RefusalCause::Auth && self.peer.keys.is_none() =>
+                {
+                    self.peer.keys = Some(Keys::generate());
+                    refusal.text
+                }
                 Ok(Err(Failure::Refused(refusal))) => {
                     pause = match refusal.cause {
                         RefusalCause::Rate => refusal.wait.unwrap_or(REQUEST_TIMEOUT),
@@ -134,18 +142,18 @@ impl SideReader {
             let connection = (self.peer.connect)().await?;
             self.peer.session = Some(Session::new(connection));
 
-            if let Some(clock) = self.auth_clock.clone() {
+            if self.peer.keys.is_some() {
                 // Some relays send their challenge only after a request. So make one, and ignore its events and any
                 // refusal.
                 if let Err(lost @ Failure::Lost(_)) = self.request(filter, &mut |_| {}).await {
                     return Err(lost);
                 }
-                self.peer.authenticate(&clock).await?;
+                self.peer.authenticate(&self.clock).await?;
             }
         }
 
         // The relay may hide events from an unauthenticated connection, so an empty answer would prove nothing.
-        if self.auth_clock.is_some() && !self.peer.is_authenticated() {
+        if !self.is_stranger && !self.peer.is_authenticated() {
             let refusal =
                 RelayRefusal::own(RefusalCause::Auth, "a further connection could not authenticate");
             return Err(Failure::Refused(refusal));
@@ -163,8 +171,7 @@ impl SideReader {
         while let ResponsePart::Event(json) = self.peer.next(&mut request).await? {
             match Event::parse(&json) {
                 Ok(event) => visit(&event),
-                // An event that an anonymous reader misses counts as private, which is safe.
-                Err(_) if self.auth_clock.is_none() => {}
+                Err(_) if self.is_stranger => {}
                 Err(_) => {
                     let refusal = RelayRefusal::own(RefusalCause::Permanent, "it sent a broken event");
                     return Err(Failure::Refused(refusal));

@@ -40,6 +40,9 @@ pub struct Status {
     /// True if the relay has refused or withheld events until the client authenticates.
     #[doc(hidden)]
     pub needs_key: bool,
+    /// True if the relay has refused every request of this pass.
+    #[doc(hidden)]
+    pub is_shut_out: bool,
 }
 
 /// The activity of a synchronisation.
@@ -83,8 +86,7 @@ impl Status {
 
     /// Returns `true` if events are missing that no rule of the operator excludes (RELAY-198).
     ///
-    /// That includes two kinds of declined events: those that may belong to a private room (NIP-29 group), and the
-    /// ephemeral events of rooms.
+    /// That includes two kinds of declined events: those that would gain readers, and the ephemeral events of rooms.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.has_left_out()
             || self.declined.contains_key(DECLINED_AS_PRIVATE)
@@ -180,7 +182,7 @@ impl fmt::Display for Status {
         }
 
         if self.declined.contains_key(DECLINED_AS_PRIVATE) {
-            write!(f, "; some events may belong to a private room: {PRIVATE_REMEDY}")?;
+            write!(f, "; some events are private: {PRIVATE_REMEDY}")?;
         }
         self.doubts
             .iter()

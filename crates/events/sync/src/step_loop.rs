@@ -411,6 +411,7 @@ impl Synchronisation<'_> {
 
         let status = &mut self.state.status;
         status.doubts = possible_gaps;
+        status.is_shut_out = matches!(self.state.catch_up.served_any, Err(Some(_)));
         status.waiting = (self.state.outbox.len() + self.state.catch_up.pending_uploads()) as u64;
         if status.waiting == 0 {
             status.waiting_reason = None;

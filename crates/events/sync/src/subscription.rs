@@ -333,6 +333,14 @@ impl Synchronisation<'_> {
                 subscription.parts.retain(|other| *other != part);
                 self.finish_subscribing();
             }
+            // A mirror's passes still ask for withdrawals, and its own filters stay live.
+            None if let Mode::Mirror(mirror) = &self.mode
+                && mirror.withdrawals.contains(&part.wanted)
+                && (refusal.cause != RefusalCause::Rate || refusal.is_about_subscriptions()) =>
+            {
+                subscription.parts.retain(|other| *other != part);
+                self.finish_subscribing();
+            }
             // A change of filters has hit a rate limit, and not a limit on the number of subscriptions. Only the
             // unopened parts wait, and the others stay open.
             None if !subscription.has_gap
@@ -400,8 +408,9 @@ impl Synchronisation<'_> {
     /// nothing.
     fn wants(&self, event: &Event) -> bool {
         let deletions = match &self.mode {
-            Mode::Client(client) => client.deletion_filter.as_ref(),
-            Mode::SingleRun | Mode::Mirror(_) => None,
+            Mode::Client(client) => client.deletion_filter.as_slice(),
+            Mode::Mirror(mirror) => &mirror.withdrawals,
+            Mode::SingleRun => &[],
         };
         (self.options.horizon)() <= Some(event.created_at())
             && self

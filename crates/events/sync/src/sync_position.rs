@@ -33,6 +33,9 @@ pub(crate) struct SavedPosition {
 struct SyncPosition {
     /// The filters that the catch-up has yet to go through, each with whether it only uploads.
     tasks: Vec<(String, bool)>,
+    /// The purpose of each entry of `tasks`, unless all transfer events. A client has its own list.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    purposes: Vec<Purpose>,
     /// True if uploads were skipped in favour of downloads, so that a pass for them must follow.
     owes_upload: bool,
     /// The possible gaps.
@@ -136,6 +139,11 @@ impl Synchronisation<'_> {
             return Ok(None);
         };
 
+        for (task, purpose) in tasks.iter_mut().zip(sync_position.purposes) {
+            if purpose != Purpose::Events {
+                *task = Task::new(task.filter.clone(), Direction::Down).with_purpose(purpose);
+            }
+        }
         if let Mode::Client(client) = &mut self.mode {
             let saved = sync_position.client.unwrap_or_default();
             client.checkpoint = saved.checkpoint;
@@ -238,21 +246,21 @@ impl Synchronisation<'_> {
             contact: self.state.contact,
             ..SyncPosition::default()
         };
-        match &self.mode {
-            Mode::SingleRun => {}
-            Mode::Mirror(mirror) => sync_position.next_pass = mirror.next_pass,
-            Mode::Client(client) => {
-                sync_position.client = Some(ClientPosition {
-                    checkpoint: client.checkpoint.clone(),
-                    purposes: self
-                        .state
-                        .catch_up
-                        .tasks
-                        .iter()
-                        .map(|task| task.purpose)
-                        .collect(),
-                });
-            }
+        let purposes: Vec<_> = self
+            .state
+            .catch_up
+            .tasks
+            .iter()
+            .map(|task| task.purpose)
+            .collect();
+        if let Mode::Mirror(mirror) = &self.mode {
+            sync_position.next_pass = mirror.next_pass;
+        }
+        if let Mode::Client(client) = &self.mode {
+            let checkpoint = client.checkpoint.clone();
+            sync_position.client = Some(ClientPosition { checkpoint, purposes });
+        } else if purposes.iter().any(|purpose| *purpose != Purpose::Events) {
+            sync_position.purposes = purposes;
         }
 
         // Every download advances the log position. That alone is no reason to write a client's long filters again.

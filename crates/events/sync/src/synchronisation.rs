@@ -94,6 +94,21 @@ impl<'a> Synchronisation<'a> {
         self
     }
 
+    /// Like [`authenticating`](Self::authenticating), with a user's keys. A filter without kinds then also downloads that
+    /// user's events of the kinds that are [left out](Self::without).
+    #[must_use]
+    pub fn authenticating_user(mut self, keys: Keys) -> Self {
+        self.options.has_users_key = true;
+        self.authenticating(keys)
+    }
+
+    /// Also downloads the deletion requests and requests to vanish that remove stored events, whatever the filters.
+    #[must_use]
+    pub fn fetching_withdrawals(mut self) -> Self {
+        self.options.fetches_withdrawals = true;
+        self
+    }
+
     /// Saves the progress through a relay without NIP-77 in the store, so that the next run continues there.
     /// A mirror always saves its progress.
     #[must_use]
@@ -202,9 +217,7 @@ impl<'a> Synchronisation<'a> {
         // adds the events since the last contact.
         if self.state.catch_up.is_done() {
             self.state.contact = None;
-            self.state
-                .catch_up
-                .begin_pass(&self.state.filters, self.options.direction);
+            self.state.begin_pass(&self.options, self.options.direction);
         }
         self.mode.plan_missed_events(&mut self.state, &self.options);
 
@@ -244,15 +257,19 @@ impl<'a> Synchronisation<'a> {
 
     /// Mirrors the events of some filters forever. After any failure, it reconnects and resumes.
     pub async fn follow(&mut self, filters: Vec<Filter>) -> Infallible {
+        let withdrawals = filters
+            .iter()
+            .filter_map(|filter| self.options.withdrawals_for(filter));
+        let withdrawals: Vec<_> = withdrawals.collect();
+        // The last filter is opened first, so a relay that allows few subscriptions refuses that for withdrawals.
         self.state.subscription = Subscription::new(if self.options.direction.downloads() {
-            filters.clone()
+            [&withdrawals[..], &filters].concat()
         } else {
             Vec::new()
         });
         self.state.filters = filters;
-        let following = self.observe_store();
-        self.run_forever(Mode::Mirror(Box::new(Mirror::new(following))))
-            .await
+        let mirror = Mirror::new(self.observe_store(), withdrawals);
+        self.run_forever(Mode::Mirror(Box::new(mirror))).await
     }
 
     pub(crate) fn observe_store(&self) -> Following {

@@ -60,6 +60,11 @@ pub enum CommandError {
          restore, wait 15 seconds"
     )]
     RelayRunning(SocketAddr),
+    /// A restore cannot be finished while a relay runs.
+    #[error(
+        "a relay serves this store, and would go on with the rooms and the key that it has read; stop all its nodes first"
+    )]
+    StoreInUse,
     /// There is no key to replace.
     #[error("the relay has no key yet; it makes one at its first start")]
     NoKey,

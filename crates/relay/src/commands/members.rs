@@ -59,11 +59,6 @@ impl Administration {
         self.node.settings().member_until(key)
     }
 
-    /// The kinds that were private when the store was last served, unless the configuration makes them public.
-    pub fn recorded_private_kinds(&self) -> Vec<u16> {
-        self.node.settings().read_limits().private_kinds
-    }
-
     /// True if only members may read.
     pub fn limits_readers(&self) -> bool {
         self.node.settings().limits_readers()

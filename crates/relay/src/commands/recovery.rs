@@ -21,7 +21,10 @@ use crate::{
     community::rooms::Rooms,
     identity::{RELAY_KEY, new_secret, stored_secret},
     node::{Carried, Node},
-    services::{leader::leader_address, retention::Timeline},
+    services::{
+        leader::{is_leader_alive, leader_address},
+        retention::Timeline,
+    },
     settings::Rules,
     state::{self, AccessRule, Merged},
 };
@@ -163,9 +166,6 @@ pub async fn merge(source: &Relay, relay: &Relay, takes_grants: bool) -> Result<
 /// The store records its *access rules*, the limits on who reads and writes, but the configuration sets them. This
 /// returns the rules that the backup has recorded and that the present configuration lacks. The relay warns until they
 /// are configured again, or until `accept_access` is called.
-///
-/// [`Rules`] do not say which kinds are private or which plugins run, so the result can list such a rule although it is
-/// configured. The caller must check each `PrivateKind` and `ReadPlugin` against the full configuration.
 pub async fn finish_restore(restored: &Relay) -> Result<Vec<AccessRule>, CommandError> {
     let node = restored.node().await?;
     // The timeline records when the relay ran. This marks the time since the backup as lost to a restore.
@@ -184,6 +184,14 @@ pub async fn finish_restore(restored: &Relay) -> Result<Vec<AccessRule>, Command
 /// Ends the warning that a relay is more open than its backup (RELAY-164).
 pub async fn accept_access(relay: &Relay) -> Result<(), CommandError> {
     Ok(state::accept_access(&*relay.node().await?).await?)
+}
+
+/// Fails if a relay leads on the store. A backup may have a leader's lock, so it waits until that ends or is renewed.
+pub async fn ensure_stopped(store: &Store) -> Result<(), CommandError> {
+    if is_leader_alive(store).await? {
+        return Err(CommandError::StoreInUse);
+    }
+    Ok(())
 }
 
 /// Gives a stopped relay a new key, and returns the former and the new one (RELAY-108).

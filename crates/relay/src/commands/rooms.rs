@@ -72,7 +72,7 @@ pub struct ListedRoom {
 
 impl ListedRoom {
     fn new(settings: &Settings, id: &str, room: &Room) -> Self {
-        let is_closed = settings.limits_writers() || settings.limits_readers();
+        let is_closed = settings.has_membership();
         Self {
             id: id.to_owned(),
             name: room.text("name").unwrap_or_default().to_owned(),

@@ -24,6 +24,7 @@ use esker_events::{Turn, TurnError};
 use esker_nostr::{Event, Filter, PublicKey};
 
 use self::invites::{Invite, InviteRecord, InviteState, Invites};
+use super::rooms::departures;
 use crate::{
     kinds::{INVITE, MEMBER_ADDED, MEMBER_REMOVED},
     node::{
@@ -39,6 +40,10 @@ use crate::{
 /// restores and requests to vanish (NIP-62).
 pub(crate) struct Members;
 
+fn publishes_lists(settings: &Settings) -> bool {
+    settings.rules.has_members || settings.rules.has_rooms
+}
+
 impl Membership for Members {
     /// Returns the initial state, which has no invites.
     fn annex(&self) -> Arc<dyn Annex> {
@@ -47,7 +52,8 @@ impl Membership for Members {
 
     /// True if the relay publishes lists, so that each change of the settings must call `sign_lists`.
     fn signs_lists(&self, settings: &Settings) -> bool {
-        settings.rules.has_members || settings.rules.has_rooms
+        // A command may lack the configuration, and must still end the rooms of a member that it removes.
+        publishes_lists(settings) || !settings.fixed.is_serving && settings.hides_unknown_rooms()
     }
 
     /// Signs and stores each list that differs from the settings, and returns their kinds and names.
@@ -57,7 +63,21 @@ impl Membership for Members {
         turn: &'t mut Turn<'_>,
         diff: SettingsDiff<'t>,
     ) -> BoxFuture<'t, Result<Vec<(u16, String)>, TurnError>> {
-        Box::pin(lists::sign(node, turn, diff))
+        Box::pin(async move {
+            departures::end(node, turn, &diff, lists::affected(&diff)).await?;
+            if !publishes_lists(diff.after) && self.signs_lists(diff.after) {
+                return Ok(Vec::new());
+            }
+            lists::sign(node, turn, diff).await
+        })
+    }
+
+    fn reinstate<'n>(
+        &'n self,
+        node: &'n Node,
+        ended: Vec<(PublicKey, i64)>,
+    ) -> BoxFuture<'n, Result<(), TurnError>> {
+        Box::pin(departures::reinstate(node, ended))
     }
 
     /// Returns the record that gives a role its colour and sort order, or nothing if memberships are off.

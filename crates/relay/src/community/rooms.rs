@@ -14,6 +14,7 @@
 
 pub(super) mod answers;
 pub(crate) mod deletion;
+pub(super) mod departures;
 mod draft;
 mod events;
 pub(super) mod forms;

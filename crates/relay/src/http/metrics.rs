@@ -104,8 +104,7 @@ fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overf
     }
 }
 
-/// Writes the level of each health check. Some checks also have a gauge, such as the number of dead jobs. Only clients
-/// on the relay's own network get those gauges.
+/// Writes the level of each health check. Some checks also have a gauge, such as the number of dead jobs.
 fn levels(text: &mut String, findings: &[Finding]) {
     let help = "The result of a check: 0 is fine, 1 a warning, 2 a problem.";
     let mut health = MetricFamily::new(text, "esker_health", help);

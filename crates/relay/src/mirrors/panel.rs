@@ -68,7 +68,7 @@ impl Panel for MirrorPanel {
                 (0, ..) if private > 0 => Level::Warning
                     .of(
                         "mirrors",
-                        format!("events that may belong to a private room are left out ({private} so far)"),
+                        format!("private events are left out ({private} so far)"),
                     )
                     .remedy(PRIVATE_REMEDY),
                 (0, working, all) if declined > 0 => Level::Ok.of(
@@ -80,7 +80,10 @@ impl Panel for MirrorPanel {
                 ),
                 (0, working, all) => Level::Ok.of("mirrors", format!("{working} of {all} are up to date")),
                 (failing, _, all) => Level::Warning
-                    .of("mirrors", format!("{failing} of {all} are interrupted"))
+                    .of(
+                        "mirrors",
+                        format!("{failing} of {all} are interrupted or refused"),
+                    )
                     .remedy("the console's Work page names the cause"),
             },
         )

@@ -25,7 +25,7 @@ use super::{
     Node, SETTINGS_STREAM,
     journal::{self, Condition, JournalCursor, JournalEntry},
 };
-use crate::settings::{Action, Change, Operator, Record, Stored, Subject, Target, Value};
+use crate::settings::{Action, Change, Operator, Record, Stored, Subject, Target, Value, key_of};
 
 /// The most changes of one action.
 pub(crate) const TOGETHER: usize = 500;
@@ -430,6 +430,7 @@ impl Node {
 
         let mut changes = Vec::new();
         let mut others = Vec::new();
+        let mut undone = Vec::new();
         for number in numbers {
             let made = settings
                 .stored
@@ -449,8 +450,13 @@ impl Node {
             changes.extend(undoing.next());
             others.extend(undoing.map(|change| Record::Change { change, by, at }));
             others.extend(settings.earlier_end(made));
+            undone.extend(key_of(made.change.subject, &made.change.entry).map(|key| (key, made.at)));
         }
-        self.change_all(by, changes, others).await
+        undone.retain(|(key, _)| !settings.is_member(key) && !settings.is_banned(key));
+
+        let number = self.change_all(by, changes, others).await?;
+        self.extensions.membership.reinstate(self, undone).await?;
+        Ok(number)
     }
 
     /// Waits until the leader has hidden, restored or deleted the events of a change, and of all changes before it.

@@ -169,7 +169,7 @@ pub(crate) trait Part: Any + Send + Sync {
     }
 
     /// True for an event of a merge that more people could read in this store than in its source.
-    fn exposes(&self, _source: &Node, _event: &Event) -> bool {
+    fn exposes(&self, _source: &Node, _node: &Node, _event: &Event) -> bool {
         false
     }
 
@@ -228,6 +228,13 @@ pub(crate) trait Membership: Send + Sync {
         turn: &'t mut Turn<'_>,
         diff: SettingsDiff<'t>,
     ) -> BoxFuture<'t, Result<Vec<(u16, String)>, TurnError>>;
+
+    /// Gives back the rooms that these keys lost with their memberships, each at the given time, after that was undone.
+    fn reinstate<'n>(
+        &'n self,
+        node: &'n Node,
+        ended: Vec<(PublicKey, i64)>,
+    ) -> BoxFuture<'n, Result<(), TurnError>>;
 
     /// Returns the records that set how clients display a role. `style` is its colour and its sort order.
     fn style_role(&self, settings: &Settings, role: &Change, style: [Option<String>; 2]) -> Vec<Record>;

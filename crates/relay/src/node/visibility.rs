@@ -21,7 +21,7 @@ use esker_events_api::{
     BoxFuture, Error, EventStore, Guard, Guarded,
     audience::{Reach, held},
 };
-use esker_events_sync::{ExposureTest, HoldCriteria, HoldRule};
+use esker_events_sync::{Exposure, HoldCriteria, HoldRule};
 use esker_live::Sink;
 use esker_nostr::{Canonical, Event, EventFields as _, Filter, PublicKey, SortedList};
 use tokio::sync::watch;
@@ -43,6 +43,8 @@ pub(crate) struct Viewer {
     pub(crate) guest_of: SortedList<Box<str>>,
     /// True if the relay hosts rooms. The events of a room that the relay does not know are then hidden from everybody.
     pub(crate) is_host: bool,
+    /// True for a reader that the operator has set up, such as a hook. Its keys need no membership of the relay.
+    pub(crate) is_configured: bool,
     /// True if the viewer moderates for the relay, and so sees the reports in the rooms that it reads.
     pub(crate) reads_reports: bool,
 }
@@ -150,7 +152,7 @@ impl Node {
     }
 
     /// Returns the rule that keeps a download from another relay from making private events public on this one
-    /// (RELAY-154, 155, 194, 223). The rule is a closure, so that it follows later changes of the settings.
+    /// (RELAY-154, 155, 194). The rule is a closure, so that it follows later changes of the settings.
     ///
     /// `includes_private` is the operator's explicit choice to download the other relay's private events anyway.
     pub(crate) fn hold_rule(self: &Arc<Self>, includes_private: bool) -> HoldRule {
@@ -160,21 +162,22 @@ impl Node {
             by_kind: node.extensions.visibility.has_private_rooms(),
             // Hold the replies that the other relay does not serve to strangers.
             by_source: node.extensions.visibility.is_active(&node.settings()),
-            // Decline the possibly private events that strangers could read on this relay. If only allowed authors may
-            // read this relay (`limits_readers`), there are no such events.
-            is_exposed: (!includes_private && !node.settings().limits_readers())
-                .then(|| node.exposure_test()),
-            // Check deletion requests too, because they may belong to a private room.
-            checks_deletions: !includes_private && node.extensions.visibility.is_active(&node.settings()),
+            exposure: (!includes_private).then(|| node.exposure()),
             // Look for parents in the unguarded store, because the download may have only a public view.
             whole_store: Some(Arc::clone(&node.store)),
         })
     }
 
-    /// Returns a test that is true for an event that a stranger could read on this relay.
-    fn exposure_test(self: &Arc<Self>) -> ExposureTest {
+    fn exposure(self: &Arc<Self>) -> Exposure {
         let stranger = self.visibility(SortedList::default()).for_new_events();
-        Arc::new(move |event: &Event| stranger.sees(Canonical::new(event.stored())))
+        let beyond_room = Arc::new(move |event: &Event| stranger.sees(Canonical::new(event.stored())));
+        let settings = self.snapshot();
+        Exposure {
+            beyond_room: Arc::clone(&beyond_room) as _,
+            to_strangers: Arc::new(move |event: &Event| {
+                settings.limits_on(event.kind()).next().is_none() && beyond_room(event)
+            }),
+        }
     }
 
     /// Returns the guard of a reader with these keys.
@@ -182,7 +185,8 @@ impl Node {
         let settings = self.settings();
         Visibility {
             viewer: Viewer {
-                is_host: settings.rules.has_rooms,
+                is_host: settings.hides_unknown_rooms(),
+                is_configured: false,
                 node: Arc::clone(self),
                 keys,
                 guest_of: SortedList::default(),
@@ -241,6 +245,7 @@ impl Visibility {
     /// operator's.
     pub(crate) fn with_rooms_of(mut self, filter: &Filter) -> Self {
         let named = filter.tags.iter().find(|tag| tag.name == 'h');
+        self.viewer.is_configured = true;
         self.viewer.guest_of = named.map_or_default(|tag| tag.values.clone());
         self.viewer.reads_reports = filter.kinds.as_ref().is_some_and(|kinds| kinds.contains(&REPORT));
         self

@@ -1,4 +1,4 @@
-//! The policy that applies the relay's settings to incoming events, and the exception for withdrawals (RELAY-36).
+//! The policy that applies the relay's settings to incoming events, and its exceptions (RELAY-36, 38).
 //!
 //! A *policy* accepts or refuses each event that is offered to the relay. If a policy refuses, the caller asks `waiver`
 //! whether the exception overrides that refusal.
@@ -20,6 +20,8 @@ use crate::{
     reason::PrefixedReason,
     settings::{Write, is_withdrawal},
 };
+
+const RELAY_LIST: u16 = 10_002;
 
 /// The most addresses of a deletion request that are looked up. Each is a filter of its own.
 const ADDRESSES: usize = 20;
@@ -59,9 +61,8 @@ impl Policy for Admission {
 
 /// Returns a lookup that may override a refusal, or `None` if the refusal is final.
 ///
-/// Only a validly signed request to withdraw gets a lookup, and only for the reasons in `is_waivable`. The lookup
-/// accepts the request if it withdraws at least one event. Without that condition, anybody could fill a closed relay
-/// with such requests, which are never removed.
+/// A request to withdraw is accepted if it withdraws at least one event. Without that condition, anybody could fill a
+/// closed relay with such requests, which are never removed. A stranger's event is accepted if it `follows_up`.
 pub(super) fn waiver(
     node: &Arc<Node>,
     event: &Event,
@@ -78,7 +79,15 @@ pub(super) fn waiver(
 
     // The signature may not have been checked yet. The answer to a forged request would reveal whether the author has
     // events on this relay.
-    if !is_waivable || !is_withdrawal(event.kind()) || event.verify().is_err() {
+    let is_request = is_waivable && is_withdrawal(event.kind());
+    let is_follow_up = matches!(
+        refused,
+        Verdict::Refuse {
+            reason: DeniedAuthor,
+            ..
+        }
+    ) && node.settings().may_follow_up(event, node.clock.now());
+    if !is_request && !is_follow_up || event.verify().is_err() {
         return None;
     }
 
@@ -86,12 +95,28 @@ pub(super) fn waiver(
     let event = event.clone();
     let refused = refused.clone();
     Some(Box::pin(async move {
-        match withdraws(&node, &event).await {
+        let is_accepted = if is_request {
+            withdraws(&node, &event).await
+        } else {
+            follows_up(&node, &event).await
+        };
+        match is_accepted {
             Ok(true) => Verdict::Accept,
             Ok(false) => refused,
             Err(error) => Verdict::refuse(Refusal::Other, PrefixedReason::failure(&error)),
         }
     }))
+}
+
+/// True if an event is a version of a stored one, or the relay list (NIP-65) of a stored event's author.
+async fn follows_up(node: &Node, event: &Event) -> Result<bool, Error> {
+    let own = Filter::default().authors([event.pubkey()]).limit(1);
+    let earlier = match event.kind() {
+        RELAY_LIST => own,
+        number if kind::is_addressable(number) => own.kinds([number]).tag('d', [event.identifier()]),
+        number => own.kinds([number]),
+    };
+    Ok(!node.store.query([earlier].into()).await?.is_empty())
 }
 
 /// True if a request withdraws an event of the store or of its quarantine, or is stored already.

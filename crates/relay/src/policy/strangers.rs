@@ -29,8 +29,18 @@ pub(super) struct StrangerLimits {
     node: Arc<Node>,
     /// The events that each address has sent recently.
     events: Mutex<Senders<IpAddr>>,
-    /// The bytes that each address has sent recently. `None` stands for all strangers together.
-    bytes: Mutex<Senders<Option<IpAddr>>>,
+    /// The bytes that were stored recently.
+    bytes: Mutex<Senders<Spender>>,
+}
+
+/// The holder of an allowance of bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Spender {
+    Address(IpAddr),
+    /// All clients together.
+    Clients,
+    /// All mirrors together. They have a budget of their own, so that a long history shuts out no message.
+    Mirrors,
 }
 
 impl StrangerLimits {
@@ -69,24 +79,24 @@ impl Policy for StrangerLimits {
         let settings = self.node.settings();
         let rate = settings.stranger_rate();
         let budget = settings.stranger_budget();
-        // An event without a client comes from another relay, and is not limited.
-        let Some(client) = client.filter(|_| rate > 0 || budget > 0) else {
+        // An event without a client comes from a mirror.
+        if rate == 0 && budget == 0 || client.is_none() && !settings.limits_writers() {
             return Answer::ACCEPT;
-        };
+        }
 
         // Members are not limited, and neither is a request to join or leave the relay.
         let joins_or_leaves = settings.rules.has_members && matches!(event.kind(), JOIN | LEAVE);
         if joins_or_leaves
             || settings.is_member(&event.pubkey())
-            || client.keys().iter().any(|key| settings.is_member(key))
+            || client.is_some_and(|client| client.keys().iter().any(|key| settings.is_member(key)))
         {
             return Answer::ACCEPT;
         }
 
         // An IPv6 client counts by its /64 network. `name` describes the sender in the text of a refusal.
-        let address = subscriber_network(client.address());
+        let address = client.map(|client| subscriber_network(client.address()));
         let name = "without authenticating as a member, your IP address";
-        if rate > 0
+        if let Some(address) = address.filter(|_| rate > 0)
             && let Err(reason) = self.events.lock().count(address, rate, now, name)
         {
             return Answer::refuse(Refusal::AddressRate, reason);
@@ -103,22 +113,34 @@ impl Policy for StrangerLimits {
             return Answer::refuse(Refusal::AddressRate, PrefixedReason::blocked(detail));
         }
 
-        // Both allowances are checked before either is spent, so a refusal costs no bytes.
+        if settings.has_no_room_for_strangers() {
+            let detail = "this relay has no space left for strangers' events; try again later";
+            return Answer::refuse(Refusal::AddressRate, PrefixedReason::rate_limited(detail));
+        }
+
+        let allowances = match address {
+            Some(address) => &[(Spender::Clients, budget), (Spender::Address(address), share)][..],
+            None => &[(Spender::Mirrors, budget)],
+        };
+        // All allowances are checked before any is spent, so a refusal costs no bytes.
         let mut bytes = self.bytes.lock();
-        let allowances = [(Some(address), share), (None, budget)];
-        // Each wait is the milliseconds until that allowance has room for the event, or `None` if it has room now.
-        let waits = allowances.map(|(sender, max)| bytes.wait(sender, size, (max, DAY), now));
-        if let Some(wait) = waits.into_iter().flatten().max() {
-            let who = match waits {
-                [_, Some(_)] => "strangers have used today's space here",
-                _ => "your IP address has used its share of today's space for strangers",
+        let waits = allowances
+            .iter()
+            .filter_map(|&(spender, max)| Some((spender, bytes.wait(spender, size, (max, DAY), now)?)));
+        if let Some((spender, wait)) = waits.reduce(|(first, one), (_, other)| (first, one.max(other))) {
+            let who = match spender {
+                Spender::Address(_) => "your IP address has used its share of today's space for strangers",
+                Spender::Clients => "strangers have used today's space here",
+                Spender::Mirrors => {
+                    "mirrors have used today's space for strangers (`policy.stranger_daily_bytes`)"
+                }
             };
             let detail = format!("limit exceeded: {who}; retry in {wait} ms");
             return Answer::refuse(Refusal::AddressRate, PrefixedReason::rate_limited(detail));
         }
 
-        for (sender, _) in allowances {
-            bytes.spend(sender, size, DAY, now);
+        for (spender, _) in allowances {
+            bytes.spend(*spender, size, DAY, now);
         }
         Answer::ACCEPT
     }

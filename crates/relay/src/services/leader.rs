@@ -110,6 +110,21 @@ pub async fn leader_address(store: &Store) -> Result<Option<SocketAddr>, Error> 
     Ok(leader(&inspection).and_then(|name| name.split(' ').next()?.parse().ok()))
 }
 
+/// Watches the leader's lock for as long as it can last, and returns `true` if somebody renews it.
+pub(crate) async fn is_leader_alive(store: &Store) -> Result<bool, Error> {
+    let mut left = i64::MAX;
+    for _second in 0..=TTL {
+        let inspection = inspect_without_streams(store).await?;
+        match inspection.locks.iter().find(|lock| lock.name == LOCK) {
+            None => break,
+            Some(lock) if lock.expires_in_s > left => return Ok(true),
+            Some(lock) => left = lock.expires_in_s,
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    Ok(false)
+}
+
 /// The name of the node that leads.
 pub(crate) fn leader(inspection: &Inspection) -> Option<&str> {
     let lock = inspection.locks.iter().find(|lock| lock.name == LOCK);

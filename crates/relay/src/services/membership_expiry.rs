@@ -29,13 +29,14 @@ async fn end_due_memberships(node: &Node) -> Result<(), ServiceError> {
     let now = node.clock.now();
     // This flag forces the first turn, even if no membership is due.
     let mut is_needed = node.signs_lists();
+    let early = node.settings().early_lapses(now);
     while std::mem::take(&mut is_needed) || node.settings().lapses_at(now).next().is_some() {
         // `lapses_at` yields, for each key, the records (changes of the settings) that end its membership, or that
         // restore one that has lapsed too early.
         let records = |settings: &Settings| Ok(settings.lapses_at(now).take(AT_ONCE).flatten().collect());
         node.change_in_turn(records).await?;
     }
-    Ok(())
+    Ok(node.extensions.membership.reinstate(node, early).await?)
 }
 
 /// Checks again when the configuration is reloaded, the next end of a membership changes or comes due, `PAUSE`

@@ -1,7 +1,8 @@
 //! The limits on reading that a store keeps when its configuration omits them (RELAY-231).
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
+use esker_events_api::sums::PRIVATE;
 use esker_nostr::{PublicKey, kind};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,8 @@ use super::{Group, Rules, Settings, has};
 const GROUP: &str = "recorded readers";
 
 /// A limit that a store keeps, unless [`Rules::lifted`] names it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum AccessLimit {
     /// [`Rules::only_allowed_read`].
@@ -26,6 +28,37 @@ pub enum AccessLimit {
     PrivateKinds,
     /// [`Builder::private_app_data`](crate::Builder::private_app_data).
     AppData,
+    /// [`Rules::has_rooms`], which hides the events of unknown rooms.
+    Rooms,
+}
+
+impl AccessLimit {
+    /// The limit that makes a kind private.
+    fn of_private(number: u16) -> Self {
+        if kind::APP_DATA.contains(&number) {
+            Self::AppData
+        } else {
+            Self::PrivateKinds
+        }
+    }
+
+    /// The line of a configuration that applies the limit.
+    pub fn setting(self) -> &'static str {
+        match self {
+            Self::Readers => "`policy.readers = \"allowed\"`",
+            Self::Writers => "`policy.writers = \"allowed\"`",
+            Self::ReadKinds => "`policy.read_kinds`",
+            Self::ReadPolicy => "`policy.read_plugin`",
+            Self::PrivateKinds => "`events.private_kinds`",
+            Self::AppData => "`events.private_app_data = true`",
+            Self::Rooms => "`rooms.enabled = true`",
+        }
+    }
+}
+
+/// False for the private kinds that every relay guards, or that no store keeps.
+fn needs_own_limit(number: u16) -> bool {
+    !PRIVATE.contains(&number) && !kind::is_ephemeral(number)
 }
 
 /// What a configuration keeps from strangers. The operators' changes are not part of it, because the store has those anyway.
@@ -38,25 +71,54 @@ pub(crate) struct ReadLimits {
     pub(crate) kinds: Option<Vec<u16>>,
     pub(crate) has_policy: bool,
     pub(crate) private_kinds: Vec<u16>,
+    #[serde(default)]
+    pub(crate) has_rooms: bool,
 }
 
 impl ReadLimits {
+    /// The limits of a store about which nothing is known.
+    pub(crate) fn closed() -> Self {
+        Self {
+            readers: Some(Vec::new()),
+            limits_writers: true,
+            ..Self::default()
+        }
+    }
+
+    /// True if a relay without a configuration would show more.
+    pub(crate) fn exceeds_defaults(&self) -> bool {
+        let has_own_kinds = self.private_kinds.iter().copied().any(needs_own_limit);
+        self.readers.is_some() || self.kinds.is_some() || self.has_policy || self.has_rooms || has_own_kinds
+    }
+
+    /// Adds the limits that only `other` has.
+    pub(crate) fn with(self, other: Self) -> Self {
+        let private_kinds: BTreeSet<_> = self
+            .private_kinds
+            .into_iter()
+            .chain(other.private_kinds)
+            .collect();
+        Self {
+            readers: self.readers.or(other.readers),
+            limits_writers: self.limits_writers || other.limits_writers,
+            kinds: self.kinds.or(other.kinds),
+            has_policy: self.has_policy || other.has_policy,
+            private_kinds: private_kinds.into_iter().collect(),
+            has_rooms: self.has_rooms || other.has_rooms,
+        }
+    }
+
     /// The limits that a configuration does not lift.
     fn kept_by(&self, rules: &Rules) -> Self {
         let keeps = |limit| !rules.lifted.contains(&limit);
-        let keeps_private = |number: &u16| {
-            if kind::APP_DATA.contains(number) {
-                keeps(AccessLimit::AppData)
-            } else {
-                keeps(AccessLimit::PrivateKinds)
-            }
-        };
+        let keeps_private = |number: &u16| keeps(AccessLimit::of_private(*number));
         Self {
             readers: self.readers.clone().filter(|_| keeps(AccessLimit::Readers)),
             limits_writers: self.limits_writers && keeps(AccessLimit::Writers),
             kinds: self.kinds.clone().filter(|_| keeps(AccessLimit::ReadKinds)),
             has_policy: self.has_policy && keeps(AccessLimit::ReadPolicy),
             private_kinds: self.private_kinds.iter().copied().filter(keeps_private).collect(),
+            has_rooms: self.has_rooms && keeps(AccessLimit::Rooms),
         }
     }
 
@@ -107,22 +169,75 @@ impl Settings {
         self.rules.only_allowed_read && !self.given.only_allowed_read && self.limits_readers()
     }
 
+    /// True if the store was served with this limit, and the configuration does not lift it.
+    fn keeps(&self, limit: AccessLimit, is_recorded: bool) -> bool {
+        is_recorded && !self.rules.lifted.contains(&limit)
+    }
+
+    /// True if nobody reads the events of a room that the relay does not know.
+    pub(crate) fn hides_unknown_rooms(&self) -> bool {
+        self.rules.has_rooms || self.keeps(AccessLimit::Rooms, self.recorded.has_rooms)
+    }
+
+    /// The limits that keep the events of a kind from a stranger, apart from those of rooms.
+    pub(crate) fn limits_on(&self, number: u16) -> impl Iterator<Item = AccessLimit> + use<> {
+        use AccessLimit::{ReadKinds, ReadPolicy, Readers};
+        let recorded = &self.recorded;
+        let is_closed = self.limits_readers() || !self.stored.unreadable.is_empty();
+        let has_policy = self.fixed.has_read_policies || self.keeps(ReadPolicy, recorded.has_policy);
+        let is_unlisted = match &self.rules.demands.read_kinds {
+            kinds if kinds.is_empty() => self.keeps(ReadKinds, recorded.kinds.is_some()),
+            kinds => !has(kinds, &number),
+        };
+        let private = AccessLimit::of_private(number);
+        let is_private = has(&self.fixed.private_kinds, &number)
+            || self.keeps(private, recorded.private_kinds.contains(&number));
+
+        let limits = [
+            is_closed.then_some(Readers),
+            has_policy.then_some(ReadPolicy),
+            is_unlisted.then_some(ReadKinds),
+            is_private.then_some(private),
+        ];
+        limits.into_iter().flatten()
+    }
+
+    /// Those of [`limits_on`](Self::limits_on) that another store must have too. Every relay guards the usual private kinds,
+    /// unless its operator says otherwise.
+    pub(crate) fn portable_limits_on(&self, number: u16) -> impl Iterator<Item = AccessLimit> + use<> {
+        let limits = self.limits_on(number);
+        limits.filter(move |limit| *limit != AccessLimit::PrivateKinds || needs_own_limit(number))
+    }
+
+    /// The first of these limits that does not apply to the events of a kind here.
+    pub(crate) fn first_lacking(
+        &self,
+        number: u16,
+        limits: impl IntoIterator<Item = AccessLimit>,
+    ) -> Option<AccessLimit> {
+        let mut limits = limits.into_iter();
+        limits.find(|limit| self.limits_on(number).all(|own| own != *limit))
+    }
+
     /// The limits to record: those in force, and the recorded ones that this node neither applies nor lifts.
     pub(crate) fn read_limits(&self) -> ReadLimits {
         let rules = &self.rules;
-        let kept = self.recorded.kept_by(rules);
-        let mut private_kinds = [&kept.private_kinds[..], &self.fixed.private_kinds].concat();
-        private_kinds.sort_unstable();
-        private_kinds.dedup();
-
         let kinds = &rules.demands.read_kinds;
-        ReadLimits {
+        let in_force = ReadLimits {
             readers: rules.only_allowed_read.then(|| self.named_readers()),
             limits_writers: rules.lists.only_allowed || !rules.lists.authors.allowed.is_empty(),
-            kinds: (!kinds.is_empty()).then(|| kinds.to_vec()).or(kept.kinds),
-            has_policy: kept.has_policy || self.fixed.has_read_policies,
-            private_kinds,
-        }
+            kinds: (!kinds.is_empty()).then(|| kinds.to_vec()),
+            has_policy: self.fixed.has_read_policies,
+            private_kinds: self.fixed.private_kinds.to_vec(),
+            has_rooms: rules.has_rooms,
+        };
+        // `rules` has the recorded limits on readers and writers already.
+        let unapplied = ReadLimits {
+            readers: None,
+            limits_writers: false,
+            ..self.recorded.kept_by(rules)
+        };
+        in_force.with(unapplied)
     }
 
     /// The allowed authors that the configuration names by their keys, and that no group forbids to write.

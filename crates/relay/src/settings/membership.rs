@@ -19,7 +19,7 @@ use esker_nostr::PublicKey;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 
 use super::{
-    Change, HistoryEntry, Operator, Record, Settings, Target,
+    Change, HistoryEntry, Operator, Record, Settings, Subject, Target,
     record::{Lapse, MemberRecord},
     standing::Standing,
 };
@@ -102,6 +102,27 @@ impl Settings {
     /// Returns `true` for an allowed author, including one whose group may only read.
     pub(crate) fn is_member(&self, key: &PublicKey) -> bool {
         matches!(self.standing(key), Standing::Member | Standing::Reader)
+    }
+
+    /// True if using the relay takes a membership.
+    pub(crate) fn has_membership(&self) -> bool {
+        self.limits_writers() || self.limits_readers()
+    }
+
+    /// True if a key's ranks in rooms count (RELAY-232).
+    pub(crate) fn may_stay_in_rooms(&self, key: &PublicKey) -> bool {
+        !self.has_membership() || !matches!(self.standing(key), Standing::Stranger | Standing::Excluded)
+    }
+
+    /// The keys that `lapses_at` makes members again, each with the time of its lapse.
+    pub(crate) fn early_lapses(&self, now: i64) -> Vec<(PublicKey, i64)> {
+        let lapses = self.stored.terms.past_ends.iter().rev();
+        let early = lapses.take_while(|(end, _)| *end > now.saturating_add(MAX_CLOCK_SKEW));
+        let lapsed_at =
+            |key: &PublicKey| Some(self.stored.history.latest(Subject::Author, &key.to_string())?.at);
+        early
+            .filter_map(|(_, key)| Some((*key, lapsed_at(key)?)))
+            .collect()
     }
 
     /// The end of a member's membership, if it has one.

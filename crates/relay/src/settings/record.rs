@@ -44,6 +44,8 @@ pub(crate) enum Record {
     Removal { cause: Cause, at: i64 },
     /// Events of a sudden removal are back in the store, because the settings keep them again.
     Returned { case: i64, events: u64, at: i64 },
+    /// The size limit has no room left for strangers' events, or has room again (RELAY-99).
+    NoRoom(bool),
     /// A record about members.
     Members(MemberRecord),
     /// A key has asked to vanish (to have its events deleted, NIP-62), so it is no longer a member.

@@ -262,6 +262,11 @@ impl Settings {
             .filter(|bytes| *bytes >= SMALLEST_LIMIT)
     }
 
+    /// True if strangers' new events are refused, because the size limit cannot remove enough (RELAY-99).
+    pub(crate) fn has_no_room_for_strangers(&self) -> bool {
+        self.stored.has_no_room && self.size_limit().is_some() && self.stranger_budget() > 0
+    }
+
     /// True if a rule says that an event is kept forever.
     pub(crate) fn keeps_forever(&self, kind: u16, owner: PublicKey) -> bool {
         let rule = self.rule_of(kind, owner);

@@ -125,6 +125,8 @@ pub(crate) struct Stored {
     pub(crate) sessions_rotated_at: i64,
     /// The relay's own former signing keys. After an interrupted rotation, this may include the present key.
     pub(crate) former_keys: Set<PublicKey>,
+    /// True if the last prune has left the store above its size limit.
+    pub(crate) has_no_room: bool,
     pub(crate) history: History,
     /// The state of the invites, or of another feature that keeps its records in this stream.
     pub(crate) annex: Option<Arc<dyn Annex>>,
@@ -193,6 +195,7 @@ impl Stored {
             Record::Vanished { key } => self.forget(&key),
             // An operator has given up an unreadable record.
             Record::Dropped { record } => drop(self.unreadable.remove_mut(&record)),
+            Record::NoRoom(has_no_room) => self.has_no_room = has_no_room,
             Record::SessionsRotated => self.sessions_rotated_at = number,
             Record::KeyRotated { former } => {
                 if let Some(key) = PublicKey::from_hex(&former) {

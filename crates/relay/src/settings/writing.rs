@@ -246,6 +246,9 @@ impl Settings {
             Standing::Stranger if self.rules.accept_group_messages && event.kind() == kind::GROUP_MESSAGE => {
                 return self.check_group_message_sender(*keys);
             }
+            _ if author != writer => {
+                return blocked("this relay does not accept messages for this recipient");
+            }
             _ => return blocked(AUTHOR_DENIED),
         }
 
@@ -266,6 +269,16 @@ impl Settings {
             ));
         }
         blocked("this relay accepts only events from allowed authors, and events that tag one")
+    }
+
+    /// True if the event is a stranger's list or article that passes if the store has an earlier event of its author
+    /// (RELAY-38).
+    pub(crate) fn may_follow_up(&self, event: &Event, now: i64) -> bool {
+        let is_versioned = kind::is_replaceable(event.kind()) || kind::is_addressable(event.kind());
+        self.rules.accept_replies
+            && is_versioned
+            && self.standing(&event.pubkey()) == Standing::Stranger
+            && self.check_retention(event, now).is_ok()
     }
 
     /// Checks that a client has authenticated as an allowed author. The one-time key of a group message

@@ -3,22 +3,20 @@
 //! The store keeps its limits on reading until a configuration lifts them (RELAY-231). Its other rules only cause a
 //! warning after a restore (RELAY-164). They are saved with the *epoch* of the change log, which a restore replaces, so
 //! rules from another epoch are those of a backup.
-//!
-//! A `Node` is one process's view of a relay: its store and its current settings. A *blob* is a small named value in
-//! the store. An *allowed author* is a key that the relay's operators have admitted.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use esker_db_api::BoxFuture;
 use esker_events_api::Error;
+use esker_nostr::{Event, EventFields as _};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::{
     finding::{Finding, Level},
-    node::{Copier, Item, Node, Part, Transfer, Work},
+    node::{Copier, Item, Node, Part, Restore, Transfer, Work},
     services::{Service, ServiceError},
-    settings::{ReadLimits, Settings},
+    settings::{AccessLimit, ReadLimits, Settings},
 };
 
 /// The name under which the store keeps the `RecordedAccess`.
@@ -30,6 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const INHERITED: &str = "only allowed authors may read, because the store was served so before";
 const INHERITED_REMEDY: &str =
     "bring back the former configuration, or open the relay with `policy.readers = \"all\"`";
+const ROOMS_OFF: &str = "the store was served with rooms, so it refuses their events, and hides those of unknown rooms; \
+    set `rooms.enabled` to true or false";
 
 /// A limit on who reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -92,8 +92,15 @@ struct RecordedAccess {
 }
 
 impl RecordedAccess {
+    /// A record that cannot be parsed may have had any limit, so it closes the store.
     async fn read(node: &Node) -> Result<Self, Error> {
-        Ok(node.blob(BLOB).await?.unwrap_or_default())
+        let Some(blob) = node.store.log().state_of(BLOB.into()).await? else {
+            return Ok(Self::default());
+        };
+        Ok(serde_json::from_slice(&blob).unwrap_or_else(|_| Self {
+            limits: Some(ReadLimits::closed()),
+            ..Self::default()
+        }))
     }
 
     /// The recorded limits, or else what the rules say of them.
@@ -109,6 +116,7 @@ impl RecordedAccess {
             kinds: has(AccessRule::ReadKinds).then(Vec::new),
             has_policy: has(AccessRule::ReadPlugin),
             private_kinds: private_kinds.collect(),
+            has_rooms: false,
         })
     }
 
@@ -155,17 +163,57 @@ fn rules_of(settings: &Settings) -> BTreeSet<AccessRule> {
 pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<AccessRule>, Error> {
     let expected = RecordedAccess::read(source).await?;
     let mut own = RecordedAccess::read(node).await?;
-    if expected.rules.is_subset(&own.rules) {
-        return Ok(Vec::new());
+    let is_new_store = own == RecordedAccess::default();
+    let is_known = expected.rules.is_subset(&own.rules);
+    if !is_known {
+        own.limits = Some(own.limits());
+        // Without an epoch, the rules count as those of a backup, so the relay does not overwrite them.
+        own.epoch = None;
+        own.rules.extend(&expected.rules);
+    }
+    if is_new_store {
+        own.limits = Some(expected.limits()).filter(ReadLimits::exceeds_defaults);
+    }
+    if own != RecordedAccess::default() {
+        node.save_blob(BLOB, &own).await?;
     }
 
-    // Without an epoch, the rules count as those of a backup, so the relay does not overwrite them.
-    own.epoch = None;
-    own.rules.extend(&expected.rules);
-    own.limits = own.limits.or_else(|| expected.limits.clone());
-    node.save_blob(BLOB, &own).await?;
     inherit_access(node).await?;
-    Ok(expected.missing_in(node))
+    keep_limits(node).await?;
+    Ok(if is_known {
+        Vec::new()
+    } else {
+        expected.missing_in(node)
+    })
+}
+
+/// Records the limits of a command's configuration, before the command adds events that depend on them. It lifts none.
+pub(crate) async fn keep_limits(node: &Node) -> Result<(), Error> {
+    let limits = node.settings().read_limits();
+    add_limits(node, limits).await
+}
+
+async fn add_limits(node: &Node, limits: ReadLimits) -> Result<(), Error> {
+    let mut recorded = RecordedAccess::read(node).await?;
+    let limits = recorded.limits().with(limits);
+    if limits.exceeds_defaults() && limits != recorded.limits() {
+        recorded.limits = Some(limits);
+        node.save_blob(BLOB, &recorded).await?;
+    }
+    Ok(())
+}
+
+/// Like [`inherit_access`], for a node that cannot read the operators' changes. If those limited the readers when the
+/// store was last served, they still do. An unreadable record closes the store.
+pub(crate) async fn inherit_last_access(node: &Node) {
+    let limits = match RecordedAccess::read(node).await {
+        Ok(recorded) if recorded.rules.contains(&AccessRule::AllowedReaders) => {
+            recorded.limits().with(ReadLimits::closed())
+        }
+        Ok(recorded) => recorded.limits(),
+        Err(_) => ReadLimits::closed(),
+    };
+    node.swap(|settings| settings.inherit(limits));
 }
 
 /// Applies the limits that the store has recorded.
@@ -176,8 +224,12 @@ pub(crate) async fn inherit_access(node: &Node) -> Result<(), Error> {
 }
 
 pub(crate) fn warn_of_inherited_access(node: &Node) {
-    if node.settings().inherits_readers() {
+    let settings = node.settings();
+    if settings.inherits_readers() {
         tracing::warn!("{INHERITED}; {INHERITED_REMEDY}");
+    }
+    if settings.hides_unknown_rooms() && !settings.rules.has_rooms {
+        tracing::warn!("{ROOMS_OFF}");
     }
 }
 
@@ -284,6 +336,16 @@ impl Part for AccessState {
         Box::pin(async { Ok(inherit_access(node).await?) })
     }
 
+    fn carry_over<'n>(&'n self, Restore { previous, node, .. }: &'n Restore) -> Work<'n> {
+        let limits = previous.settings().read_limits();
+        Box::pin(async move { Ok(add_limits(node, limits).await?) })
+    }
+
+    fn exposes(&self, source: &Node, node: &Node, event: &Event) -> bool {
+        let limits = source.settings().portable_limits_on(event.kind());
+        node.settings().first_lacking(event.kind(), limits).is_some()
+    }
+
     fn findings<'n>(&'n self, node: &'n Node) -> Work<'n, Vec<Finding>> {
         Box::pin(async move {
             if node.settings().inherits_readers() {
@@ -307,7 +369,83 @@ impl Part for AccessState {
 }
 
 impl Copier for AccessState {
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
-        Box::pin(transfer.copy_blob(BLOB))
+    /// The limits precede the events. A destination that has recorded its own keeps those, and must have the source's too.
+    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+        Box::pin(async move {
+            let Transfer { source, target, .. } = transfer;
+            let copied_blob = format!("{}access", Transfer::BLOBS);
+            let mut theirs = RecordedAccess::read(source).await?;
+            let limits = theirs.limits().with(source.settings().read_limits());
+            if limits.exceeds_defaults() {
+                theirs.limits = Some(limits);
+            }
+
+            let own = RecordedAccess::read(target).await?;
+            let copied: RecordedAccess = target.blob(&copied_blob).await?.unwrap_or_default();
+            // An interruption between the two writes leaves `own` equal to `theirs`.
+            if theirs != copied && (own == copied || own == theirs) {
+                target.save_blob(BLOB, &theirs).await?;
+                target.save_blob(&copied_blob, &theirs).await?;
+            }
+
+            for node in [source, target] {
+                node.read_changes().await?;
+                inherit_access(node).await?;
+            }
+            let [theirs, own] = [source, target].map(|node| node.snapshot());
+            // Any kind that neither list names behaves like the last.
+            let kinds = [
+                theirs.read_limits().private_kinds,
+                own.rules.demands.read_kinds.to_vec(),
+                vec![u16::MAX],
+            ];
+            let lacking = kinds
+                .concat()
+                .into_iter()
+                .find_map(|kind| own.first_lacking(kind, theirs.portable_limits_on(kind)));
+            let rooms = theirs.hides_unknown_rooms() && !own.hides_unknown_rooms();
+            match lacking.or(rooms.then_some(AccessLimit::Rooms)) {
+                Some(limit) => Err(format!(
+                    "the destination was served without {}, so more people could read the events there; copy to a new store",
+                    limit.setting()
+                )
+                .into()),
+                None => Ok(()),
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use esker_events_api::Options;
+    use esker_events_memory::MemoryStore;
+
+    use super::*;
+    use crate::settings::{Fixed, Rules};
+
+    async fn settings_under(record: &str) -> Arc<Settings> {
+        let store = Arc::new(MemoryStore::open(Options::default()));
+        let node = Node::in_memory(store, Settings::new(Fixed::default(), Rules::default()));
+        let log = node.store.log();
+        log.save_state(BLOB.into(), Some(record.into())).await.unwrap();
+        inherit_access(&node).await.unwrap();
+        node.snapshot()
+    }
+
+    #[tokio::test]
+    async fn relay_231_the_record_of_the_last_release_keeps_its_limits() {
+        let open = settings_under(r#"{"epoch":1,"rules":["allowed_writers"]}"#).await;
+        assert!(!open.limits_readers() && !open.limits_writers() && open.unmet_limits().is_empty());
+
+        let rules = r#"["allowed_readers","allowed_writers","read_kinds","read_plugin",{"private_kind":44}]"#;
+        let closed = settings_under(&format!(r#"{{"epoch":1,"rules":{rules}}}"#)).await;
+        assert!(closed.limits_readers() && closed.limits_writers());
+        assert_eq!(closed.unmet_limits().len(), 3);
+    }
+
+    #[tokio::test]
+    async fn relay_231_an_unreadable_record_closes_the_store() {
+        assert!(settings_under(r#"{"epoch":1,"rul"#).await.limits_readers());
     }
 }

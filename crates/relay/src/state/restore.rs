@@ -28,13 +28,14 @@ use std::{collections::HashSet, sync::Arc};
 use esker_events_api::{
     Change, LogTail, Outcome, PageLimits, Tailed, Targets, audience::held::settle, quarantine::Held,
 };
+use esker_events_sync::apply_deletion;
 use esker_nostr::{Event, EventFields as _, EventId};
 
 use super::{AccessRule, access::expect_access, settings, vanish_requests};
 use crate::{
     node::{Carried, Node, Restore},
     services::{ServiceError, moderation::Moderation},
-    settings::{Record, RetentionDecision, Target, is_withdrawal},
+    settings::{AccessLimit, Record, RetentionDecision, Target, is_withdrawal},
 };
 
 type Result<T = ()> = std::result::Result<T, ServiceError>;
@@ -314,6 +315,9 @@ pub struct Merged {
     pub left_out: u64,
     /// The missing events that were left out because more people could read them here than in the source.
     pub withheld: u64,
+    /// A limit of the source for whose lack events were withheld.
+    #[serde(skip)]
+    pub lacking_limit: Option<AccessLimit>,
     /// The events of the source that cannot be read.
     pub damaged: u64,
     /// The part of `left_out` that today's retention rules do not keep.
@@ -400,14 +404,24 @@ pub(crate) async fn merge(
 
         // Withhold the events that more people could read in the destination than in the source.
         let is_exposed = |event: &mut Arc<Event>| {
-            node.extensions
-                .parts
-                .iter()
-                .any(|part| part.exposes(source, event))
+            let mut parts = node.extensions.parts.iter();
+            event.kind() != esker_nostr::kind::VANISH && parts.any(|part| part.exposes(source, node, event))
         };
-        let withheld = events.extract_if(.., is_exposed).count();
+        let withheld: Vec<_> = events.extract_if(.., is_exposed).collect();
+        let limits = |event: &Arc<Event>| {
+            settings.first_lacking(event.kind(), theirs.portable_limits_on(event.kind()))
+        };
+        merged.lacking_limit = merged.lacking_limit.or(withheld.iter().find_map(limits));
 
         let stored = store_again(node, events).await?.len();
+        // A withheld deletion request still deletes its targets.
+        for request in withheld
+            .iter()
+            .filter(|event| event.kind() == esker_nostr::kind::DELETION)
+        {
+            apply_deletion(&*node.store, request, &mut Vec::new()).await?;
+        }
+        let withheld = withheld.len();
         merged.merged += stored as u64;
         merged.withheld += withheld as u64;
         merged.left_out += (found - withheld - stored) as u64;

@@ -1,116 +1,234 @@
-//! Warns of events that their old relay kept from strangers, and that this one may serve to them (RELAY-83).
+//! Keeps imported events from gaining readers (RELAY-83).
 //!
-//! haven and nostr-rs-relay are other relay programs. A *room* is a NIP-29 group that this relay hosts. A *stranger* is
-//! a client that is not an *allowed author*, a key that the operators have admitted. In a warning, "it" is the source
-//! of the events.
+//! An export states each event's limits. In other files, only a room's metadata shows that the room is private, and it
+//! may follow the room's events. So those events wait until all files are read.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
 
-use esker_nostr::{Event, EventFields as _, kind};
+use esker_events_api::{
+    Address, Error, EventStore, Targets,
+    audience::{self, held},
+};
+use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
+use esker_relay::{
+    AccessLimit,
+    internal::{Privacy, Readership},
+};
 
-use crate::config::{Config, sections::Audience};
+/// The files in a backup of haven, another relay, that only its owner's circle reads.
+const HAVEN_FILES: [&str; 2] = ["private.jsonl", "chat.jsonl"];
 
-/// The files in a backup of haven whose events were not public, each with its readers.
-const HAVEN: [(&str, &str); 2] = [
-    ("private.jsonl", "its owner and whitelist"),
-    ("chat.jsonl", "its owner's web of trust"),
-];
+/// A room's metadata, and the events that set it (NIP-29).
+const METADATA: u16 = 39_000;
+const EDITS: [u16; 2] = [9002, 9007];
 
-/// Private messages. nostr-rs-relay counts kind 44 among them.
-const MESSAGES: [u16; 3] = [kind::DIRECT_MESSAGE, 44, kind::GIFT_WRAP];
-
-/// The kinds that edit and publish the metadata of a group (NIP-29).
-const GROUP_METADATA: [u16; 2] = [9002, 39_000];
-
-/// The end of a warning if anyone may read this relay.
-const IF_OPEN: &str = "any reader of this relay can fetch them. To prevent that, set `policy.readers = \
-                       \"allowed\"`, or remove them with `esker delete`";
-/// The end of a warning if only allowed authors may read it.
-const IF_CLOSED: &str = "this relay keeps them from strangers, but all of its allowed authors can fetch them";
-/// The warning about the events of groups if this relay hosts rooms.
-const IF_ROOMS: &str = "it has events of rooms. Nobody sees those whose room does not exist here, until you run `esker room adopt` \
-                        with the id in their `h` tags. Without that tag, deletion requests and comments on deleted events can be \
-                        public here; `esker copy` and backups keep them private";
-
-/// Finds the warnings of one import or sync. Each is given only once.
-pub(crate) struct Privacy {
-    /// The kinds of `MESSAGES` that are not in `events.private_kinds`. A kind is removed once it has been warned of.
-    open_kinds: BTreeSet<u16>,
-    /// The end of each warning, which names the readers of the events on this relay.
-    exposure: &'static str,
-    /// The file that is being read.
-    source: Arc<str>,
-    hosts_rooms: bool,
-    /// True if the warning about groups has been given, or is not wanted.
-    is_group_warning_done: bool,
+/// What becomes of an event.
+pub(super) enum Fate {
+    Store(Arc<Event>),
+    /// More people could read it, because the store lacks this limit.
+    Skip(AccessLimit),
+    /// It may belong to a private room, which is known at the end.
+    Wait(Arc<Event>),
 }
 
-impl Privacy {
-    pub(crate) fn new(config: &Config) -> Self {
-        let guarded = &config.events.private_kinds;
+/// What the files have shown of a room.
+#[derive(Default)]
+struct Room {
+    /// Whether it is private according to its metadata, if there is any.
+    is_described_private: Option<bool>,
+    /// True if an edit has made it private, or an export says that it is.
+    was_private: bool,
+    has_events: bool,
+}
+
+impl Room {
+    fn is_private(&self) -> bool {
+        self.is_described_private.unwrap_or(self.was_private)
+    }
+}
+
+/// Decides about the events of one import.
+pub(super) struct Gate {
+    readership: Readership,
+    /// True if the operator has chosen to store everything.
+    includes_private: bool,
+    rooms: HashMap<Arc<str>, Room>,
+    /// The room of each waiting event that has one.
+    waiting_ids: HashMap<EventId, Arc<str>>,
+    waiting_addresses: HashMap<Address, Arc<str>>,
+    /// True if the files were not read to their end, so that any room may be private.
+    is_incomplete: bool,
+    /// True once all files are read, if they have events of a private room.
+    has_private_events: bool,
+}
+
+fn has_tag(event: &Event, names: &[&str]) -> bool {
+    event.tags().any(|tag| names.contains(&tag.name()))
+}
+
+impl Gate {
+    pub(super) fn new(readership: Readership, includes_private: bool) -> Self {
         Self {
-            open_kinds: MESSAGES
+            readership,
+            includes_private,
+            rooms: HashMap::new(),
+            waiting_ids: HashMap::new(),
+            waiting_addresses: HashMap::new(),
+            is_incomplete: false,
+            has_private_events: false,
+        }
+    }
+
+    /// Decides about an event of the file `source`, whose line states this `privacy`.
+    pub(super) fn admit(&mut self, source: &str, event: Arc<Event>, mut privacy: Privacy) -> Fate {
+        let name = source.rsplit(['/', '\\']).next().unwrap_or_default();
+        if HAVEN_FILES.iter().any(|known| name.starts_with(known)) && event.kind() != kind::VANISH {
+            privacy.by.push(AccessLimit::Readers);
+        }
+
+        let event = match self.readership.protect(Arc::clone(&event), &privacy) {
+            Ok(protected) => protected,
+            Err(_) if self.includes_private => event,
+            Err(limit) => return Fate::Skip(limit),
+        };
+        if let Some(id) = &privacy.room {
+            let room = self.rooms.entry(id.as_str().into()).or_default();
+            room.was_private = true;
+            room.has_events = true;
+        }
+        if self.includes_private || privacy != Privacy::default() && event.room().is_some() {
+            return self.store(event);
+        }
+
+        let id = audience::own(&event).map(Arc::from);
+        let Some(id) = id.or_else(|| self.room_of_parents(&event)) else {
+            let may_answer_room = held::names_room_kind(&event);
+            return if may_answer_room {
+                Fate::Wait(event)
+            } else {
+                self.store(event)
+            };
+        };
+
+        let room = self.rooms.entry(Arc::clone(&id)).or_default();
+        let is_private = || has_tag(&event, &["private", "hidden"]);
+        if event.kind() == METADATA {
+            *room.is_described_private.get_or_insert_default() |= is_private();
+        } else {
+            room.was_private |= EDITS.contains(&event.kind()) && is_private();
+            room.has_events = true;
+        }
+
+        // Even a private room shows its metadata, unless it is hidden.
+        let is_public = room.is_described_private == Some(false)
+            || event.kind() == METADATA && !has_tag(&event, &["hidden"]);
+        if is_public || self.readership.hides(&event) {
+            return self.store(event);
+        }
+        self.waiting_addresses
+            .extend(Address::of(&event).map(|address| (address, Arc::clone(&id))));
+        self.waiting_ids.insert(event.id(), id);
+        Fate::Wait(event)
+    }
+
+    /// With rooms, a reply is held if its parent is missing and has a kind that rooms use (RELAY-154).
+    fn store(&self, event: Arc<Event>) -> Fate {
+        Fate::Store(if self.holds_replies() {
+            held::mark_by_kind(event)
+        } else {
+            event
+        })
+    }
+
+    pub(super) fn holds_replies(&self) -> bool {
+        self.readership.has_rooms()
+    }
+
+    /// The room of a waiting event that this one answers or deletes.
+    fn room_of_parents(&self, event: &Event) -> Option<Arc<str>> {
+        if self.waiting_ids.is_empty() {
+            return None;
+        }
+        let Targets { ids, addresses } = audience::targets([event]);
+        let by_id = ids.iter().filter_map(|id| self.waiting_ids.get(id));
+        let by_address = addresses
+            .iter()
+            .filter_map(|address| self.waiting_addresses.get(address));
+        by_id
+            .chain(by_address)
+            .max_by_key(|id| self.is_private(id))
+            .cloned()
+    }
+
+    fn is_private(&self, id: &str) -> bool {
+        let room = self.rooms.get(id);
+        room.is_some_and(|room| {
+            room.is_private() || self.is_incomplete && room.is_described_private.is_none()
+        })
+    }
+
+    /// Ends the reading. The metadata of an earlier import counts too.
+    pub(super) async fn close(&mut self, store: &dyn EventStore, is_complete: bool) -> Result<(), Error> {
+        self.is_incomplete = !is_complete;
+        let waiting: HashSet<_> = self.waiting_ids.values().cloned().collect();
+        for ids in Vec::from_iter(waiting).chunks(200) {
+            let filter = Filter::default()
+                .kinds([METADATA])
+                .tag('d', ids.iter().map(|id| &**id));
+            for list in store
+                .query([filter].into())
+                .await?
                 .into_iter()
-                .filter(|kind| !guarded.contains(kind))
-                .collect(),
-            exposure: match config.policy.readers {
-                Audience::Allowed => IF_CLOSED,
-                Audience::All => IF_OPEN,
-            },
-            source: "".into(),
-            hosts_rooms: config.rooms.enabled,
-            is_group_warning_done: false,
+                .flat_map(Event::from_canonical)
+            {
+                let room = self.rooms.entry(list.identifier().into()).or_default();
+                *room.is_described_private.get_or_insert_default() |= has_tag(&list, &["private", "hidden"]);
+            }
+        }
+        self.has_private_events = self
+            .rooms
+            .values()
+            .any(|room| room.has_events && room.is_private());
+        Ok(())
+    }
+
+    /// Decides about an event that has waited. `None` if it must be left out.
+    pub(super) fn admit_waiting(&self, event: Arc<Event>) -> Option<Arc<Event>> {
+        let room = self.waiting_ids.get(&event.id()).cloned();
+        match room.or_else(|| self.room_of_parents(&event)) {
+            Some(id) if self.is_private(&id) => None,
+            // Its parent is not among the waiting events, and may be private.
+            None if self.has_private_events || self.is_incomplete => {
+                let is_request = event.kind() == kind::DELETION;
+                (!is_request).then(|| held::mark(event))
+            }
+            _ if self.holds_replies() => Some(held::mark_by_kind(event)),
+            _ => Some(event),
         }
     }
 
-    /// Gives no warning about groups, for a caller that leaves out their private events.
-    pub(crate) fn ignore_groups(&mut self) {
-        self.is_group_warning_done = true;
+    /// The waiting events that were left out.
+    pub(super) fn private_ids(&self) -> Vec<EventId> {
+        let waiting = self.waiting_ids.iter();
+        waiting
+            .filter(|(_, room)| self.is_private(room))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
-    /// The warning for a file, when its first entry is read.
-    pub(super) fn of_source(&mut self, source: &Arc<str>) -> Option<String> {
-        if self.source == *source {
-            return None;
-        }
-        self.source = Arc::clone(source);
-
-        let name = source.rsplit(['/', '\\']).next()?;
-        let (_, readers) = HAVEN.iter().find(|(known, _)| name.starts_with(known))?;
-        Some(format!(
-            "haven serves the events of such a file only to {readers}. Apart from \
-             `events.private_kinds`, {}",
-            self.exposure
-        ))
-    }
-
-    /// The warning for a new event.
-    pub(crate) fn of_event(&mut self, event: &Event) -> Option<String> {
-        let kind = event.kind();
-        if self.open_kinds.remove(&kind) {
-            return Some(format!(
-                "other relays keep events of kind {kind} private, but any reader of this one can fetch \
-                 them. To prevent that, add {kind} to `events.private_kinds`"
-            ));
-        }
-
-        if self.hosts_rooms {
-            // The `h` tag names a NIP-29 group. Encrypted group messages (Marmot) have that tag too, but belong to no
-            // room.
-            let is_in_room = kind != kind::GROUP_MESSAGE && event.tags().any(|tag| tag.name() == "h");
-            let is_first = is_in_room && !std::mem::replace(&mut self.is_group_warning_done, true);
-            return is_first.then(|| IF_ROOMS.to_owned());
-        }
-
-        let is_private = || event.tags().any(|tag| matches!(tag.name(), "private" | "hidden"));
-        if self.is_group_warning_done || !GROUP_METADATA.contains(&kind) || !is_private() {
-            return None;
-        }
-        self.is_group_warning_done = true;
-        Some(format!(
-            "it has events of a private group, whose access rules only `esker room move-in` and `adopt` carry over. \
-             Without that room, {}",
-            self.exposure
-        ))
+    /// The ids of the rooms whose events nobody can read, because those rooms do not exist here, each with whether the
+    /// files show it to be private.
+    pub(super) fn missing_rooms(&self) -> BTreeSet<(&str, bool)> {
+        let rooms = self
+            .rooms
+            .iter()
+            .filter(|_| self.readership.hides_unknown_rooms());
+        rooms
+            .filter(|(id, room)| room.has_events && !self.readership.has_room(id))
+            .map(|(id, room)| (&**id, room.is_private()))
+            .collect()
     }
 }

@@ -6,7 +6,6 @@
 use std::{
     collections::BTreeMap,
     io,
-    path::Path,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -15,15 +14,19 @@ use std::{
 };
 
 use anyhow::Context as _;
-use esker_events_api::{Change, Observer, Outcome, Reason, audience::held};
+use esker_events_api::{Change, Observer, Outcome, Reason};
 use esker_events_import::{ImportObserver, Verdict};
-use esker_nostr::Event;
+use esker_nostr::{Event, EventFields as _, kind};
+use esker_relay::{AccessLimit, internal::Privacy};
 use indicatif::ProgressBar;
 use serde::{Serialize, Serializer};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::Privacy;
-use crate::{lines::Output, output, table};
+use super::{
+    privacy::{Fate, Gate},
+    waiting::{Entry, Spool},
+};
+use crate::{administration::events, lines::Output, output, table};
 
 /// The figures of an import.
 #[derive(Default, Serialize)]
@@ -43,6 +46,8 @@ struct ImportCounts {
     ephemeral: u64,
     /// Events that the rules of the store refused, by reason.
     rejected: BTreeMap<String, u64>,
+    /// Events that were not stored, because more people could have read them.
+    private: u64,
     /// Lines without a valid event.
     invalid: u64,
     /// Events that were not stored because of an error.
@@ -54,11 +59,10 @@ pub(super) struct Report {
     counts: ImportCounts,
     /// The file of `--rejects`, which gets every refused line.
     rejects: Option<Output>,
-    /// Finds the warnings about imported events that were private on their old relay, but may be public on this one.
-    privacy: Privacy,
-    /// True if replies whose missing parent may be in a private room (a NIP-29 group) are *held*: only their author can
-    /// read them until the parent arrives (RELAY-154).
-    pub(super) holds_replies: bool,
+    pub(super) gate: Gate,
+    pub(super) spool: Spool,
+    /// The limits for whose lack events were left out.
+    lacking: Vec<AccessLimit>,
     /// The number of refused lines so far.
     refused_lines: u64,
     bar: ProgressBar,
@@ -74,22 +78,61 @@ fn load<S: Serializer>(count: &AtomicU64, serializer: S) -> Result<S::Ok, S::Err
 const MAX_REFUSALS_SHOWN: u64 = 10;
 
 impl Report {
-    /// Begins a report that also writes refused lines to the file `rejects`. It never overwrites an existing file.
-    pub(super) fn new(rejects: Option<&Path>, privacy: Privacy, bar: ProgressBar) -> anyhow::Result<Self> {
-        let rejects = rejects
-            .map(|path| {
-                Output::create(path, false).with_context(|| format!("cannot write {}", path.display()))
-            })
-            .transpose()?;
-        Ok(Self {
+    /// Begins a report that also writes refused lines to `rejects`.
+    pub(super) fn new(rejects: Option<Output>, gate: Gate, bar: ProgressBar) -> Self {
+        Self {
             counts: ImportCounts::default(),
             rejects,
-            privacy,
-            holds_replies: false,
+            gate,
+            spool: Spool::default(),
+            lacking: Vec::new(),
             refused_lines: 0,
             bar,
             started: Instant::now(),
-        })
+        }
+    }
+
+    /// Reports an event that is left out, because the store lacks a limit.
+    pub(super) fn skipped(&mut self, source: &str, line: u64, limit: AccessLimit) -> io::Result<()> {
+        self.counts.private += 1;
+        if !self.lacking.contains(&limit) {
+            self.lacking.push(limit);
+        }
+        self.refused(source, line, "private: more people could read this event here")
+    }
+
+    /// Counts events as left out that were stored at first.
+    pub(super) fn taken_back(&mut self, events: u64) {
+        let counts = &mut self.counts;
+        counts.stored = counts.stored.saturating_sub(events);
+        counts.private += events;
+    }
+
+    /// Says what to do about the private events, and returns whether any are left out or hidden from their readers.
+    pub(super) fn explain_private(&self) -> bool {
+        if self.counts.private > 0 {
+            let settings: Vec<_> = self.lacking.iter().map(|limit| limit.setting()).collect();
+            eprintln!(
+                "left out {} that more people could read here; to keep them private, import again with {}; \
+                 for an archive that no relay serves, add --include-private",
+                events(self.counts.private),
+                settings.join(" and ")
+            );
+        }
+
+        let missing = self.gate.missing_rooms();
+        if !missing.is_empty() {
+            let ids: Vec<_> = missing
+                .iter()
+                .take(5)
+                .map(|(id, _)| output::printable(id))
+                .collect();
+            eprintln!(
+                "nobody sees the events of rooms that do not exist here, such as `{}`, until you run `esker room adopt`",
+                ids.join("`, `")
+            );
+        }
+        self.counts.private > 0 || missing.iter().any(|(_, is_private)| *is_private)
     }
 
     /// An observer of the store that counts the removed events.
@@ -164,6 +207,7 @@ impl Report {
             ("ephemeral".to_owned(), self.counts.ephemeral),
         ];
         rows.extend(self.counts.rejected.clone());
+        rows.push(("private".to_owned(), self.counts.private));
         rows.push(("invalid".to_owned(), self.counts.invalid));
         rows.push(("failed".to_owned(), self.counts.failed));
         // Rows with a count of 0 are left out, except for these two.
@@ -178,12 +222,9 @@ impl Report {
 
 impl ImportObserver for Report {
     fn checked(&mut self, source: &Arc<str>, line: u64, verdict: &Verdict) -> io::Result<()> {
-        let warn = |warning: &String| self.bar.suspend(|| eprintln!("warning: {source}: {warning}"));
-        self.privacy.of_source(source).iter().for_each(warn);
-
         self.counts.read += 1;
         match verdict {
-            Verdict::Valid(event) => self.privacy.of_event(event).iter().for_each(warn),
+            Verdict::Valid(..) => {}
             Verdict::Duplicate => self.counts.duplicates += 1,
             Verdict::Invalid(reason) => {
                 self.counts.invalid += 1;
@@ -193,13 +234,40 @@ impl ImportObserver for Report {
         Ok(())
     }
 
-    fn prepare(&self, event: Arc<Event>) -> Arc<Event> {
-        if self.holds_replies {
-            // Mark a reply to a kind that rooms use, so that the store holds it if its parent is missing.
-            held::mark_by_kind(event)
-        } else {
-            event
+    fn prepare(
+        &mut self,
+        source: &Arc<str>,
+        line: u64,
+        event: Arc<Event>,
+        limits: Option<Value>,
+    ) -> io::Result<Option<Arc<Event>>> {
+        let privacy = match limits.map_or(Ok(Privacy::default()), serde_json::from_value) {
+            Ok(privacy) => privacy,
+            Err(error) => {
+                self.counts.invalid += 1;
+                let reason = format!("invalid: the limits on the event's readers are unknown: {error}");
+                return self
+                    .refused(source, line, &output::printable(&reason))
+                    .map(|()| None);
+            }
+        };
+
+        let entry = |is_skipped| Entry {
+            source: source.to_string(),
+            line,
+            is_skipped,
+        };
+        match self.gate.admit(source, Arc::clone(&event), privacy) {
+            Fate::Store(event) => return Ok(Some(event)),
+            Fate::Wait(event) => self.spool.push(&entry(false), &event)?,
+            Fate::Skip(limit) => {
+                self.skipped(source, line, limit)?;
+                if event.kind() == kind::DELETION {
+                    self.spool.push(&entry(true), &event)?;
+                }
+            }
         }
+        Ok(None)
     }
 
     fn inserted(&mut self, source: &str, line: u64, outcome: &Outcome) -> io::Result<()> {

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 
 use crate::backup::restore::{RestoreMode, RestoreReport};
 use esker_coord::engine::with_sources;
-use esker_nostr::kind;
 use esker_relay::internal::{AccessRule, Carried, LaterGrants, Merged, Subject};
 use serde_json::{Value, json};
 
@@ -79,22 +78,8 @@ fn counts_to_json(counts: &BTreeMap<&str, u64>) -> Value {
 }
 
 /// Warns of the limits on reading and writing that the backup records, and that the configuration lacks.
-fn warn_of_access(missing: &[AccessRule], config: &Config) {
-    // `missing` comes from the relay's library, which sees neither plugins nor private kinds, and so may report them
-    // wrongly. Keep only the rules that the configuration really lacks.
-    let mut missing = missing.to_vec();
-    missing.retain(|rule| match rule {
-        AccessRule::ReadPlugin => config.policy.read_plugin.is_none(),
-        AccessRule::PrivateKind(number)
-            if config.events.private_app_data && kind::APP_DATA.contains(number) =>
-        {
-            false
-        }
-        AccessRule::PrivateKind(number) => !config.events.private_kinds.contains(number),
-        _ => true,
-    });
-
-    if let Some([found, remedy]) = AccessRule::warning(&missing) {
+fn warn_of_access(missing: &[AccessRule]) {
+    if let Some([found, remedy]) = AccessRule::warning(missing) {
         eprintln!("warning: {found}; {remedy}");
     }
 }
@@ -184,7 +169,13 @@ pub(super) fn print_merge(
         eprintln!("{note}");
     }
     // Withheld events were left out because more people could read them in this store than in the source.
-    if merged.withheld > 0 {
+    if let Some(limit) = merged.lacking_limit {
+        eprintln!(
+            "left out {} that more people could read here; merge again with {}, or set that key to its open value to publish them",
+            events(merged.withheld),
+            limit.setting()
+        );
+    } else if merged.withheld > 0 {
         eprintln!(
             "left out {} of rooms that are missing here, or have more readers; if the source is a later state of this store, name it in \
              `esker restore --in-place --previous`, and merge again",
@@ -200,7 +191,7 @@ pub(super) fn print_merge(
     for problem in problems {
         eprintln!("{problem}");
     }
-    warn_of_access(&merged.missing_access, config);
+    warn_of_access(&merged.missing_access);
 
     let is_complete =
         merged.withheld + merged.damaged == 0 && !merged.state.has_damage && problems.is_empty();
@@ -248,7 +239,7 @@ pub(super) fn print_restore(
                  know of"
         );
     }
-    warn_of_access(&report.missing_access, config);
+    warn_of_access(&report.missing_access);
 
     let is_complete = report.problems.is_empty()
         && report.unreadable.is_none()

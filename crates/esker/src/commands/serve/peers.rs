@@ -88,7 +88,7 @@ impl ServingProcess {
                 "with a more open configuration"
             };
             return Some(format!(
-                "process {process} serves this store at {address} {how}, so the store is public until that process stops; \
+                "process {process} serves this store at {address} {how}, so the store may be public until that process stops; \
                  stop it with `kill {process}`"
             ));
         }
@@ -96,7 +96,7 @@ impl ServingProcess {
         (own == Openness::Unconfigured && openness.is_private()).then(|| {
             format!(
                 "process {process} serves this store at {address} as a private relay, and a relay without a configuration \
-                 makes the store public; pass that relay's file with --config"
+                 may make the store public; pass that relay's file with --config"
             )
         })
     }

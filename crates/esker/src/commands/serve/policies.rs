@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use esker_nostr::kind;
 use esker_relay::{
     AccessLimit, Builder, Creators, Direction, Group, Keep, Mirror, Retention, Rules,
     policy::{List, Lists, MaxAge, Plugin, Rate},
@@ -35,6 +36,15 @@ pub(crate) fn rules(config: &Config) -> Rules {
     rules.lists = lists(config);
     rules.only_allowed_read = config.policy.readers == Audience::Allowed;
     rules.lifted = lifted(config);
+    let app_data = kind::APP_DATA.iter().filter(|_| config.events.private_app_data);
+    rules.private_kinds = config
+        .events
+        .private_kinds
+        .iter()
+        .chain(app_data)
+        .copied()
+        .collect();
+    rules.has_read_plugin = config.policy.read_plugin.is_some();
     rules.demands.read_kinds = config.policy.read_kinds.iter().copied().collect();
     let words = config.policy.denied_words.iter();
     rules.denied_words = words.map(|word| word.to_lowercase()).collect();
@@ -61,6 +71,7 @@ fn lifted(config: &Config) -> Vec<AccessLimit> {
         "policy.read_plugin" => Some(AccessLimit::ReadPolicy),
         "events.private_kinds" => Some(AccessLimit::PrivateKinds),
         "events.private_app_data" => Some(AccessLimit::AppData),
+        "rooms.enabled" => Some(AccessLimit::Rooms),
         _ => None,
     };
     config.chosen().filter_map(limit).collect()
@@ -132,6 +143,9 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
         }
         if table.include_private {
             mirror = mirror.including_private();
+        }
+        if table.keep_withdrawn {
+            mirror = mirror.keeping_withdrawn();
         }
 
         Ok(match &table.key_file {

@@ -11,10 +11,20 @@ use std::{
 };
 
 use esker_events_sync::{Direction, Progress, Status};
+use esker_relay::internal::DECLINED_AS_PERSONAL;
 use indicatif::ProgressBar;
 use serde_json::json;
 
 use crate::{output, progress, table};
+
+/// True if nothing is missing that was asked for.
+pub(super) fn is_complete(status: &Status) -> bool {
+    status.is_up_to_date()
+        && status
+            .declined
+            .keys()
+            .all(|reason| reason == DECLINED_AS_PERSONAL)
+}
 
 /// Shows the progress on a terminal, and the list of a dry run.
 pub(super) struct Report {
@@ -103,7 +113,7 @@ impl Report {
                 "waiting_reason": status.waiting_reason,
                 "doubts": status.doubts,
                 "held_back": status.declined_events(),
-                "complete": has_ended && status.is_up_to_date() && status.declined.is_empty(),
+                "complete": has_ended && is_complete(status),
                 "interrupted": interrupted,
             });
             return output::line(format_args!("{figures:#}"));

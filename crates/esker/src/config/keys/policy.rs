@@ -18,8 +18,8 @@ use super::{U32, bool, checks, choice, fields, integer, list, section, text};
 section! {
     /// `[policy]`
     struct Policy(prefix = "policy.", rules: Rules) {
-        /// Authors whose events the relay accepts, as public keys (`npub1…` or hexadecimal). If empty, all
-        /// authors are accepted. A gift wrap is checked against its recipient.
+        /// Authors whose events the relay accepts, as public keys (`npub1…` or hexadecimal). If unset, all
+        /// authors are accepted. An empty list needs `policy.writers` too. A gift wrap is checked against its recipient.
         #[serde(deserialize_with = "fields::authors")]
         allowed_authors: Vec<PublicKey> = list("", checks::authors).reloaded();
 
@@ -37,7 +37,7 @@ section! {
 
         /// Where only allowed authors may write, also accept events that tag one of them, such as replies,
         /// reactions and zap receipts, and the gift wraps and group messages (kind 445) that an authenticated
-        /// allowed author sends under one-time keys.
+        /// allowed author sends under one-time keys. Whoever has an event here may send a relay list, and new versions.
         accept_replies: bool = bool(rules.accept_replies).reloaded() => rules.accept_replies;
 
         /// Where only allowed authors may write, also accept Marmot's encrypted group messages (kind 445)
@@ -124,8 +124,8 @@ section! {
             => rules.stranger_events_per_minute;
 
         /// Maximum size of the events that all strangers together may store per day, in bytes. One IP address
-        /// may use a tenth. With a limit, `events.kept_bytes` covers only the events that allowed authors
-        /// have signed. 0 means 20 MB where only allowed authors may write, and otherwise no limit.
+        /// may use a tenth, and mirrors have a budget of the same size. With a limit, strangers' events never push
+        /// those of allowed authors out of `events.kept_bytes`. 0 means 20 MB where only allowed authors may write, and otherwise no limit.
         stranger_daily_bytes: u64 = integer(rules.stranger_daily_bytes.cast_signed(), (0, 1 << 43)).reloaded()
             => rules.stranger_daily_bytes;
 

@@ -161,12 +161,15 @@ section! {
         /// lists those kinds.
         filter: String = table("{}", checks::filter);
 
-        /// Send events although only members may read this relay (`policy.readers`). Private rooms still stay
-        /// here.
+        /// Send events that `policy.readers`, `policy.read_kinds` or a read plugin keeps from strangers. Private
+        /// rooms still stay here.
         for_member: bool = bool(false);
 
-        /// Store the events of the other relay's private rooms, even if anybody can read them on this relay.
+        /// Store what the other relay hides from strangers, even if more people can read it on this relay.
         include_private: bool = bool(false);
+
+        /// Fetch deletion requests and requests to vanish only if they match the filter, as for an archive.
+        keep_withdrawn: bool = bool(false);
 
         /// Authenticate (NIP-42) when the other relay sends a challenge. The mirror uses this relay's own
         /// key, which its information document lists as `self`.

@@ -61,12 +61,12 @@ fn sync(folder: &Folder, source: &Relay, flags: &[&str], left_out: u64) {
     assert_eq!(done.code, Some(if left_out == 0 { 0 } else { 3 }), "{done:?}");
     let report: Value = serde_json::from_str(&done.stdout).unwrap();
     assert_eq!(report["held_back"], left_out, "{done:?}");
-    let note = format!("left out {left_out} events that may belong to a private room");
+    let note = format!("left out {left_out} events that more people could read here");
     assert_eq!(done.stderr.contains(&note), left_out > 0, "{done:?}");
 }
 
 #[tokio::test]
-async fn relay_194_a_sync_stores_private_events_only_in_a_closed_relay_or_on_request() {
+async fn relay_194_a_sync_stores_private_events_only_on_request() {
     let source_folder = community("");
     let source = start_source(&source_folder).await;
     let folder = Folder::new();
@@ -78,19 +78,22 @@ async fn relay_194_a_sync_stores_private_events_only_in_a_closed_relay_or_on_req
 
     let closed = Folder::new();
     configure(&closed, CLOSED);
-    sync(&closed, &source, &[], 0);
-    assert_eq!(stored(&closed), [2, 2]);
+    sync(&closed, &source, &[], 2);
+    assert_eq!(stored(&closed), [2, 0]);
 }
 
 #[tokio::test]
-async fn relay_194_a_mirror_stores_private_events_only_in_a_closed_relay_or_on_request() {
+async fn relay_194_a_mirror_stores_private_events_only_on_request() {
     let source_folder = community("");
     let source = start_source(&source_folder).await;
     let mirror = format!("[[mirror]]\nurl = '{}'\nfilter = '{MESSAGES}'\n", source.url);
     let with_key_file = format!("{mirror}key_file = 'member.key'");
     for (declining, storing) in [
         (&mirror, format!("{mirror}include_private = true")),
-        (&with_key_file, format!("{CLOSED}\n{with_key_file}")),
+        (
+            &format!("{CLOSED}\n{with_key_file}"),
+            format!("{CLOSED}\n{with_key_file}\ninclude_private = true"),
+        ),
     ] {
         let folder = Folder::new();
         configure(&folder, "");
@@ -278,10 +281,10 @@ async fn relay_222_a_copy_of_a_room_without_its_metadata_publishes_no_comment_on
         let source_folder = Folder::new();
         let others = [note.clone(), sign(1, kind, &["h pond"])];
         let source = start_copy(&source_folder, &[others, comments.clone()].concat());
-        let open = Folder::new();
-        configure(&open, "");
-        let done = open.run(&["sync", "--key-file", "member.key", &source.url, MESSAGES]);
-        assert_eq!(stored(&open), [1, 1 - left_out], "{kind}: {done:?}");
+        let plain = Folder::new();
+        configure(&plain, CLOSED);
+        let done = plain.run(&["sync", "--key-file", "member.key", &source.url, MESSAGES]);
+        assert_eq!(stored(&plain), [1, 1 - left_out], "{kind}: {done:?}");
         assert_eq!(done.code == Some(3), left_out == 1, "{kind}: {done:?}");
 
         let host = Folder::new();
@@ -327,12 +330,14 @@ async fn relay_223_a_community_shows_no_deletion_request_of_a_private_room_to_it
     let (url, filter) = (&source.url, r#"{"kinds":[5]}"#);
     synced.ok(&["sync", "--key-file", "member.key", url, filter]);
 
-    // The rule applies neither with `--include-private` nor on a closed relay without rooms.
     let without_rooms = Folder::new();
     configure(&without_rooms, CLOSED);
-    for (host, flags) in [(&complete, &["--include-private"][..]), (&without_rooms, &[])] {
+    for (host, flags, stored) in [
+        (&complete, &["--include-private"][..], "4\n"),
+        (&without_rooms, &[], "1\n"),
+    ] {
         host.ok(&[&["sync", "--key-file", "member.key", url, filter], flags].concat());
-        assert_eq!(host.ok(&["count", filter]), "4\n", "{flags:?}");
+        assert_eq!(host.ok(&["count", filter]), stored, "{flags:?}");
     }
 
     let mirror = format!("[[mirror]]\nurl = '{url}'\nfilter = '{filter}'\nkey_file = 'member.key'");

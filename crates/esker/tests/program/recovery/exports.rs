@@ -3,7 +3,6 @@
 use super::{COMMUNITY, folder, offer, root_page, sign, sql};
 use crate::support::{Folder, Relay};
 
-const WARNING: &str = "makes private ones public";
 const PAGE_BYTES: usize = 4096;
 
 fn lose_first_pages(folder: &Folder, tables: &[&str]) {
@@ -16,15 +15,9 @@ fn lose_first_pages(folder: &Folder, tables: &[&str]) {
 }
 
 #[tokio::test]
-async fn relay_209_an_export_warns_of_private_rooms_even_if_the_index_by_kind_is_damaged() {
+async fn relay_209_an_export_names_private_rooms_even_if_the_index_by_kind_is_damaged() {
     let source = folder(COMMUNITY);
     let relay = Relay::start(&source, &[]);
-    let without_rooms = source.run(&["export"]);
-    assert!(
-        without_rooms.code == Some(0) && !without_rooms.stderr.contains(WARNING),
-        "{without_rooms:?}"
-    );
-
     offer(
         &relay,
         &[
@@ -35,8 +28,9 @@ async fn relay_209_an_export_warns_of_private_rooms_even_if_the_index_by_kind_is
     .await;
     assert!(relay.stop().success());
 
-    let damages: [fn(&Folder); 5] = [
+    let damages: [fn(&Folder); 6] = [
         |_| {},
+        |copy| lose_first_pages(copy, &["esker_secrets"]),
         |copy| lose_first_pages(copy, &["esker_events_by_kind"]),
         |copy| lose_first_pages(copy, &["esker_events_by_kind", "esker_event_kinds"]),
         |copy| sql(&copy.path("esker.db"), "DELETE FROM esker_events_by_kind"),
@@ -48,8 +42,11 @@ async fn relay_209_an_export_warns_of_private_rooms_even_if_the_index_by_kind_is
         damage(&copy);
 
         let export = copy.run(&["export"]);
-        assert!(export.stderr.contains(WARNING), "{case}: {export:?}");
-        assert!(export.stdout.contains("whisper"), "{case}: {export:?}");
+        let whisper = export.stdout.lines().find(|line| line.contains("whisper"));
+        assert!(
+            whisper.is_some_and(|line| line.ends_with(r#""limited":{"room":"pond"}}"#)),
+            "{case}: {export:?}"
+        );
         assert!(!export.stdout.contains(r#""kind":9029"#), "{case}: {export:?}");
     }
 

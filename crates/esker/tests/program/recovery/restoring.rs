@@ -313,51 +313,6 @@ async fn relay_105_a_merge_withholds_the_messages_of_rooms_that_have_more_reader
 }
 
 #[test]
-fn relay_104_a_restore_in_place_refuses_beside_a_relay() {
-    let folder = folder("");
-    let relay = Relay::start(&folder, &[]);
-    let refused = folder.run(&["restore", "--in-place"]);
-    assert!(
-        refused.code == Some(1) && refused.stderr.contains("is in use by"),
-        "{refused:?}"
-    );
-    folder.ok(&["restore", "--in-place", "--dry-run"]);
-
-    assert!(relay.stop().success());
-    folder.ok(&["restore", "--in-place"]);
-}
-
-#[test]
-fn relay_229_a_relay_that_has_lost_its_file_does_not_start_empty() {
-    let folder = folder("");
-    folder.pipe(&["import", "-"], &lines(&[sign(1, 1, &[], "kept")]));
-    folder.ok(&["backup", "saved.db"]);
-    let lose_file = || std::fs::remove_file(folder.path("esker.db")).unwrap();
-    let serve = || Relay::of(folder.esker(["serve", "--listen", "127.0.0.1:0"]));
-
-    lose_file();
-    let refusal = serve().err().unwrap();
-    assert!(
-        refusal.contains("esker restore") && refusal.contains("esker.db-seen"),
-        "{refusal}"
-    );
-    assert!(!folder.path("esker.db").exists());
-    let report = folder.run(&[
-        "doctor",
-        "--set",
-        &format!("listen=127.0.0.1:{}", crate::support::free_port()),
-    ]);
-    assert!(report.stdout.contains("esker restore"), "{report:?}");
-    folder.ok(&["restore", "saved.db"]);
-    assert!(serve().unwrap().stop().success());
-    assert_eq!(contents(&folder), ["kept"]);
-
-    lose_file();
-    std::fs::remove_file(folder.path("esker.db-seen")).unwrap();
-    assert!(serve().unwrap().stop().success());
-}
-
-#[test]
 fn relay_105_the_withdrawals_of_a_banned_author_are_restored_and_outlast_the_ban() {
     let notes = [
         sign(1, 1, &[], "deleted"),

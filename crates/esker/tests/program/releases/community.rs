@@ -119,7 +119,7 @@ pub(super) async fn check_audiences(released: &Released) {
         "heron",
     );
     folder.pipe(&["import", "-"], &lines([&reply]));
-    let before = folder.ok(&["export"]);
+    let before = folder.ok(&["query", "{}"]);
 
     let relay = Relay::start(folder, &[]);
     for (person, expected) in [(MODERATOR, 1), (NEWCOMER, 0)] {
@@ -132,7 +132,7 @@ pub(super) async fn check_audiences(released: &Released) {
         }
     }
     assert!(relay.stop().success());
-    let after = folder.ok(&["export"]);
+    let after = folder.ok(&["query", "{}"]);
     assert!(before.lines().all(|line| after.contains(line)));
     folder.ok(&["check"]);
 }

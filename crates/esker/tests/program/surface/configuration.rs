@@ -20,6 +20,8 @@ pub(super) fn find() -> Lines {
             value.as_str().map_or_else(|| value.to_string(), str::to_owned),
         );
     }
+    // An empty variable does not set this key (RELAY-228).
+    command.env("ESKER_POLICY_READ_PLUGIN", "cat");
     let settings: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
     for (key, setting) in settings.as_object().unwrap() {
         lines.insert(format!("{key} is set by {}", setting["origin"].as_str().unwrap()));

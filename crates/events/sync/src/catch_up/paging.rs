@@ -265,7 +265,9 @@ impl Synchronisation<'_> {
         }
 
         // Remember that the relay has served a request, and the size of its largest page, which hints at its cap.
-        self.state.catch_up.served_any = Ok(());
+        if !self.is_fetching_extra() {
+            self.state.catch_up.served_any = Ok(());
+        }
         self.state
             .catch_up
             .limits

@@ -348,7 +348,8 @@ impl Synchronisation<'_> {
         let in_a_row = &mut self.state.catch_up.narrowed[usize::from(reconciles)];
         if let Some(narrowed) = narrowed.filter(|_| !is_fetching && *in_a_row < MAX_NARROWINGS) {
             *in_a_row += 1;
-            if let Some(possible_gap) = narrowed.possible_gap.filter(|_| task.direction.downloads()) {
+            let is_asked_for = task.direction.downloads() && !self.is_fetching_extra();
+            if let Some(possible_gap) = narrowed.possible_gap.filter(|_| is_asked_for) {
                 self.note_possible_gap(&possible_gap);
             }
             self.state.replace_task(
@@ -384,6 +385,9 @@ impl Synchronisation<'_> {
                 client.checkpoint.was_locked_out |= self.state.subscription.refusal.is_some();
                 tracing::debug!(filter = %task.filter, reason, "the relay did not serve a filter");
                 self.note_possible_gap(&format!("the relay did not serve some events: {reason}"));
+            } else if self.is_fetching_extra() && refusal.cause == RefusalCause::Permanent {
+                // A relay for a few kinds has no withdrawals.
+                tracing::debug!(reason, "the relay does not serve withdrawals");
             } else if task.direction.downloads() {
                 self.note_possible_gap(&format!(
                     "the relay did not serve `{}`: {reason}",

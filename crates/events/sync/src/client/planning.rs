@@ -10,13 +10,14 @@ use esker_nostr::{Filter, kind};
 use super::{
     Checkpoint, Client,
     checkpoint::{DownloadPlan, FilterAddition},
-    deletions, sets,
+    sets,
 };
 use crate::{
     Direction, Seen,
     catch_up::{CatchUp, Purpose, Task},
     state::State,
     subscription::{CONTACT_STEP, OVERLAP},
+    withdrawals,
 };
 
 const HOUR: i64 = 3_600;
@@ -96,7 +97,7 @@ impl Client {
 
         for filter in state.filters.clone() {
             let until = filter.until.unwrap_or(newest).min(newest);
-            let lookup = deletions::lookup_task(&not_before(filter.clone(), oldest).until(until), 0);
+            let lookup = withdrawals::lookup_task(&not_before(filter.clone(), oldest).until(until), 0);
             add_task(&mut state.catch_up, lookup.serving(&Arc::new(filter)));
         }
     }
@@ -156,7 +157,7 @@ impl Client {
     /// because their subscription has had no gap.
     pub(super) fn plan_added_downloads(&mut self, state: &mut State, now: i64) {
         for FilterAddition { part, origin } in self.cover_downloads(state, now).added {
-            let lookup = deletions::lookup_task(&part, 0);
+            let lookup = withdrawals::lookup_task(&part, 0);
             state.catch_up.forget_handled();
             state
                 .catch_up
@@ -195,7 +196,7 @@ impl Client {
         for FilterAddition { part, origin } in plan.added.into_iter().rev() {
             add_task(
                 &mut state.catch_up,
-                deletions::lookup_task(&part, 0).serving(&origin),
+                withdrawals::lookup_task(&part, 0).serving(&origin),
             );
             add_task(
                 &mut state.catch_up,
@@ -206,17 +207,17 @@ impl Client {
         for filter in plan.resumed.into_iter().rev() {
             let since = contact - OVERLAP;
             let origin = Arc::new(filter.clone());
-            if let Some(requests) = deletions::requests_for(slice::from_ref(&filter)) {
+            if let Some(requests) = withdrawals::requests_for(slice::from_ref(&filter)) {
                 // Reading all deletion requests of the gap is cheap if the filter names authors or the gap is short.
                 // Otherwise a lookup is used. It covers all time if the relay refuses the subscription for deletion
                 // requests.
                 let are_few = requests.authors.is_some() || now - contact <= SHORT_GAP;
                 let task = if !serves_all_deletions {
-                    deletions::lookup_task(&filter, 0)
+                    withdrawals::lookup_task(&filter, 0)
                 } else if are_few {
-                    deletions::request_task(not_before(requests, since))
+                    withdrawals::request_task(not_before(requests, since))
                 } else {
-                    deletions::lookup_task(&filter, since)
+                    withdrawals::lookup_task(&filter, since)
                 };
                 add_task(&mut state.catch_up, task.serving(&origin));
             }
@@ -261,7 +262,7 @@ fn add_task(catch_up: &mut CatchUp, task: Task) {
     });
     match task.purpose {
         _ if is_planned => {}
-        Purpose::Events => tasks.push(task),
+        Purpose::Events | Purpose::Messages => tasks.push(task),
         Purpose::Deletions | Purpose::DeletionLookup { .. } => tasks.insert(0, task),
     }
 }

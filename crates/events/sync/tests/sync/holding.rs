@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use esker_events_api::audience::{PendingMoves, held};
-use esker_events_sync::{Connection, Direction, HoldCriteria, Status};
+use esker_events_sync::{Connection, Direction, Exposure, HoldCriteria, Status};
 use esker_nostr::{Event, EventFields as _, Filter, Keys};
 use esker_testing::relay::{Auth, Fault, Rate, Script, ScriptedRelay};
 
@@ -34,6 +34,20 @@ async fn download(auth: Auth, anonymous: ScriptedRelay) -> (Status, u64) {
         ..HoldCriteria::default()
     };
     Box::pin(download_with(&pair, anonymous, criteria)).await
+}
+
+/// Makes a relay serve only the key of the downloads.
+pub(crate) fn close(script: &mut Script) {
+    script.auth = Auth::OnRefusal;
+    script.members = vec![Keys::from_seed(2).public().to_string()];
+}
+
+/// A store that only members read, and in which no room protects the events that pass a test.
+pub(crate) fn closed_store(is_exposed: impl Fn(&Event) -> bool + Send + Sync + 'static) -> Exposure {
+    Exposure {
+        beyond_room: Arc::new(is_exposed),
+        to_strangers: Arc::new(|_| false),
+    }
 }
 
 async fn download_with(pair: &Pair, anonymous: ScriptedRelay, criteria: HoldCriteria) -> (Status, u64) {
@@ -64,7 +78,8 @@ async fn relay_155_the_limits_of_the_other_relay_hold_no_public_reply() {
             script(|script| script.request_rate = Some(Rate::per_minute(1))),
             5,
         ),
-        (script(|script| script.auth = Auth::OnRefusal), 20),
+        (script(|script| script.auth = Auth::OnRefusal), 5),
+        (script(close), 20),
     ] {
         let anonymous = ScriptedRelay::new(limits.clone());
         for reply in &replies()[5..] {
@@ -73,7 +88,13 @@ async fn relay_155_the_limits_of_the_other_relay_hold_no_public_reply() {
         let (status, count) = Box::pin(download(Auth::OnRefusal, anonymous.clone())).await;
         assert_eq!((status.figures.stored, count), (21, expected), "{limits:?}");
         assert!(status.is_up_to_date(), "{status}");
-        assert!(anonymous.heard("AUTH").is_empty());
+        let own_key = Keys::from_seed(2).public().to_string();
+        assert!(
+            anonymous
+                .heard("AUTH")
+                .iter()
+                .all(|message| message[1]["pubkey"] != own_key)
+        );
     }
 }
 
@@ -113,7 +134,7 @@ async fn copy(here: &[Event], there: &[Event], anonymous: ScriptedRelay, has_roo
     pair.add_there(there);
     let criteria = HoldCriteria {
         by_source: has_rooms,
-        is_exposed: Some(Arc::new(|_: &Event| true)),
+        exposure: Some(closed_store(|_| true)),
         ..HoldCriteria::default()
     };
     let (status, held_replies) = Box::pin(download_with(&pair, anonymous, criteria)).await;
@@ -218,7 +239,7 @@ async fn relay_194_a_deletion_request_takes_effect_but_is_stored_only_if_public(
             anonymous.add(request.json());
         }
         let criteria = HoldCriteria {
-            is_exposed: Some(Arc::new(|_: &Event| true)),
+            exposure: Some(closed_store(|_| true)),
             ..HoldCriteria::default()
         };
         let (status, _) = Box::pin(download_with(&pair, anonymous, criteria)).await;
@@ -239,7 +260,7 @@ async fn stored_of_hidden(here: &[Event], there: &[Event]) -> Vec<bool> {
     pair.add_there(there);
     let is_exposed = |event: &Event| event.room().is_none_or(|room| room == "lake");
     let criteria = HoldCriteria {
-        is_exposed: Some(Arc::new(is_exposed)),
+        exposure: Some(closed_store(is_exposed)),
         ..HoldCriteria::default()
     };
     Box::pin(download_with(

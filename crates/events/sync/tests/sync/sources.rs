@@ -19,6 +19,7 @@ use esker_testing::{
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
+use crate::holding::{close, closed_store};
 use crate::support::{MINUTE, Mirror, NOW, Pair, script};
 
 const NO_ROOMS: Option<&str> = Some(r#"{"supported_nips":[1,28,30,42]}"#);
@@ -39,16 +40,16 @@ fn orphan(tag: &str) -> Event {
 }
 
 fn closed_source(mut script: Script) -> Pair {
-    script.auth = Auth::OnRefusal;
+    close(&mut script);
     let mut pair = Pair::new(script);
     pair.keys = Some(Keys::from_seed(2));
     pair
 }
 
-/// A download into a store that anybody may read. Without a document, the request for it fails.
+/// A download into a closed store without rooms. Without a document, the request for it fails.
 fn download(pair: &Pair, document: Option<&'static str>) -> Synchronisation<'static> {
     let criteria = HoldCriteria {
-        is_exposed: Some(Arc::new(|_: &Event| true)),
+        exposure: Some(closed_store(|_| true)),
         ..HoldCriteria::default()
     };
     pair.synchronisation(Direction::Down)
@@ -386,7 +387,8 @@ async fn relay_196_an_address_is_private_if_its_version_on_either_side_is() {
 
 #[tokio::test(start_paused = true)]
 async fn relay_196_an_ancestor_that_the_source_refuses_to_look_up_may_be_private() {
-    assert!(!stores_orphan_despite_refusal(|filter| filter["ids"].is_array()).await);
+    let is_parent = |filter: &Value| filter["ids"][0] == sign(1, &["t first"]).id().to_string();
+    assert!(!stores_orphan_despite_refusal(is_parent).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -452,7 +454,7 @@ async fn relay_194_a_hidden_answer_to_a_deleted_comment_is_published_only_from_a
 
         let rule = || HoldCriteria {
             by_source: true,
-            is_exposed: Some(Arc::new(|_: &Event| true)),
+            exposure: Some(closed_store(|_| true)),
             ..HoldCriteria::default()
         };
         let status = fetch_reactions(&mut download(&pair, document).holding_replies(Arc::new(rule))).await;
@@ -645,7 +647,7 @@ async fn relay_223_a_closed_store_keeps_a_deletion_request_only_if_it_fits_one_r
     pair.add_there(&requests);
 
     let rule = || HoldCriteria {
-        checks_deletions: true,
+        exposure: Some(closed_store(|_| false)),
         ..HoldCriteria::default()
     };
     let mut sync = download(&pair, Some(r#"{"supported_nips":[29]}"#)).holding_replies(Arc::new(rule));

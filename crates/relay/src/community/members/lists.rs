@@ -112,7 +112,7 @@ fn role_list(settings: &Settings, id: &str, text: &str) -> List {
 }
 
 /// Returns the keys whose membership the records may have changed, which are the candidates for a notice.
-fn affected(
+pub(super) fn affected(
     &SettingsDiff {
         before,
         after,

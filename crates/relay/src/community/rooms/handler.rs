@@ -45,9 +45,12 @@ impl Handler for RoomHandler {
         let kind = event.kind();
         // If rooms were switched off, take the events of the existing ones in order to refuse them. Otherwise
         // anybody could write to those rooms.
-        if !node.settings().rules.has_rooms {
+        let settings = node.settings();
+        if !settings.rules.has_rooms {
             let rooms = node.part::<Rooms>();
-            return rooms.has_records() && room_of(event).is_some_and(|id| rooms.get(id).is_some());
+            let hides_all = settings.hides_unknown_rooms();
+            return (hides_all || rooms.has_records())
+                && room_of(event).is_some_and(|id| hides_all || rooms.get(id).is_some());
         }
         ROOM_CONTROL.contains(&kind)
             || ROOM_LISTS.contains(&kind)

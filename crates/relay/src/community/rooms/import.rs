@@ -116,6 +116,7 @@ impl RoomImport<'_> {
 
         let mut people: BTreeMap<PublicKey, Participant> = BTreeMap::new();
         let person = |standing, dated| Participant {
+            ended: None,
             standing,
             roles: Vec::new(),
             dated,

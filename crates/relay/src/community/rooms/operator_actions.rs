@@ -177,6 +177,7 @@ pub(crate) async fn adopt(
         standing: Standing::Member,
         roles: vec![ADMIN.into()],
         dated: draft.now,
+        ended: None,
     };
 
     let edits = [Edit::About(about), Edit::Person(admin.to_string(), person)];

@@ -146,7 +146,7 @@ impl Part for Rooms {
 
     /// Returns `true` if more people could read an event in this store than in the source. For example, nothing
     /// would protect an event whose room this store lacks.
-    fn exposes(&self, source: &Node, event: &Event) -> bool {
+    fn exposes(&self, source: &Node, node: &Node, event: &Event) -> bool {
         let theirs = source.part::<Self>();
         let is_exposed = |id: &str| match (self.get(id), theirs.get(id)) {
             // The source has erased the event, deleted the room, or lets fewer people read it.
@@ -157,7 +157,11 @@ impl Part for Rooms {
             }
             (Some(_), None) => false,
             // If the source has lost records, it may have had the room without knowing it.
-            (None, their) => their.is_some() || theirs.health().unrepaired_records > 0,
+            (None, their) => {
+                let is_shown =
+                    source.settings().hides_unknown_rooms() && !node.settings().hides_unknown_rooms();
+                is_shown || their.is_some() || theirs.health().unrepaired_records > 0
+            }
         };
         rooms_of(event).any(is_exposed)
     }
@@ -216,6 +220,7 @@ fn leavers(room: &Room, vanished: &Vanished, now: i64) -> impl Iterator<Item = E
             standing: Standing::Left,
             roles: Vec::new(),
             dated: member.dated,
+            ended: None,
         };
         // `at` is the time of the request to vanish, and `dated` that of the newest notice about the key. A membership
         // that began well after the request stays.
@@ -322,6 +327,7 @@ fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
                 standing,
                 roles,
                 dated,
+                ended: None,
             },
         )
     };

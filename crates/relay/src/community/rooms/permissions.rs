@@ -333,6 +333,7 @@ impl Request<'_> {
                 standing,
                 roles,
                 dated,
+                ended: None,
             },
         )
     }

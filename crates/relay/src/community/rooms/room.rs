@@ -112,6 +112,17 @@ pub(crate) struct Participant {
     pub(crate) roles: Vec<String>,
     /// `created_at` of the newest 9000 or 9001 about the key. Clients decide by that event whether the key is a member.
     pub(crate) dated: i64,
+    /// Set if the key has left the room because its membership of the relay has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ended: Option<EndedMembership>,
+}
+
+/// What an undo needs to give a room back.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct EndedMembership {
+    /// The time of the change that has ended the membership.
+    pub(super) at: i64,
+    pub(super) roles: Vec<String>,
 }
 
 impl Participant {

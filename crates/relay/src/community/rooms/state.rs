@@ -191,7 +191,13 @@ impl Rooms {
 
     /// True if the store may have events of rooms that not everybody sees.
     pub(super) fn is_active(&self, settings: &Settings) -> bool {
-        self.has_records() || settings.rules.has_rooms || self.held_authors.has_any()
+        self.has_records() || settings.hides_unknown_rooms() || self.held_authors.has_any()
+    }
+
+    /// True if a record is lost or another relay's, so that a private room may be unknown.
+    pub(crate) fn is_doubtful(&self) -> bool {
+        let health = self.health();
+        health.is_foreign || health.unrepaired_records > 0
     }
 
     /// True if any room is private, deleted rooms included. Also true if a record is lost or not yet applied, because

@@ -50,8 +50,12 @@ pub(crate) struct RoomVisibility(pub(crate) Arc<Rooms>);
 /// Returns `true` if a viewer has at least a rank in a room. The relay's admins have every rank.
 fn has_rank(viewer: &Viewer, id: &str, room: &Room, needed: Rank) -> bool {
     let is_guest = || viewer.guest_of.iter().any(|own| **own == *id);
+    let counts = |key| viewer.is_configured || viewer.node.settings().may_stay_in_rooms(key);
     needed == Rank::Stranger
-        || viewer.keys.iter().any(|key| room.rank(key) >= needed)
+        || viewer
+            .keys
+            .iter()
+            .any(|key| room.rank(key) >= needed && counts(key))
         || needed == Rank::Member && is_guest()
         || is_any(viewer, Settings::is_admin)
 }

@@ -26,11 +26,12 @@ use sha2::{Digest as _, Sha256};
 use super::{
     removals::{self, SuddenRemoval},
     restoration,
+    size::{Share, Usage},
     timeline::{SLACK, Timeline},
 };
 use crate::{
     node::{Lists, Node},
-    settings::{Cause, Group, Hold, RetentionDecision, Rules, Settings},
+    settings::{Cause, Group, Hold, Record, RetentionDecision, Rules, Settings},
 };
 
 /// The result of a run.
@@ -60,6 +61,9 @@ pub(crate) struct AppliedSettings {
     pub(crate) cut: Option<SizeCut>,
     /// The latest drastic cut, as long as it may still turn out to be a mistake.
     drastic_cut: Option<DrasticCut>,
+    /// False after a run of 0.1.4, in which strangers' events may not have counted. Their first cut is then sudden.
+    #[serde(default)]
+    pub(super) counts_strangers: bool,
 }
 
 /// A sudden cut that has removed more bytes than it has left, so the size limit may be a mistake. `case` has
@@ -159,10 +163,16 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
         rules,
         changed_at,
         max_bytes: settings.size_limit(),
+        counts_strangers: true,
         cut: pruner.cut.or(earlier.as_ref().and_then(|earlier| earlier.cut)),
     };
     if !only_count && earlier.as_ref() != Some(&applied) {
         node.save_blob(AppliedSettings::BLOB, &applied).await?;
+    }
+    let has_no_room = pruner.has_no_room && settings.stranger_budget() > 0;
+    if !only_count && has_no_room != settings.stored.has_no_room {
+        let published = node.publish([Record::NoRoom(has_no_room)]).await;
+        published.map_err(removals::engine_error)?;
     }
     Ok(result)
 }
@@ -245,7 +255,9 @@ pub(super) struct Pruner<'r> {
     /// Without this, no removal is sudden, so every removed event is deleted.
     pub(super) caution: Option<Caution<'r>>,
     /// In a dry run, the bytes that the rules would have freed under the size limit.
-    pub(super) freed: u64,
+    pub(super) freed: Usage,
+    /// True if the store stays above the size limit.
+    pub(super) has_no_room: bool,
     /// The extent of this run's cut, if the size limit has removed anything.
     pub(super) cut: Option<SizeCut>,
     /// The bytes that the size limit has removed suddenly.
@@ -276,7 +288,8 @@ impl<'r> Pruner<'r> {
             now,
             only_count,
             caution: None,
-            freed: 0,
+            freed: Usage::default(),
+            has_no_room: false,
             cut: None,
             suddenly_cut: 0,
         })
@@ -372,8 +385,8 @@ impl<'r> Pruner<'r> {
                         || self.is_doubtful(event.owner()).await?;
                     ids.push((event.id(), is_sudden));
                     // A dry run leaves the event stored, so note its bytes if it counts towards the size limit.
-                    if self.only_count && super::size::counts(&self.settings, &event) {
-                        self.freed += json.len() as u64;
+                    if let Some(share) = Share::of(&self.settings, &event).filter(|_| self.only_count) {
+                        self.freed.add(share, json.len() as u64);
                     }
                 }
             }

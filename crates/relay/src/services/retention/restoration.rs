@@ -15,7 +15,7 @@ use esker_nostr::{Event, EventFields as _, EventId};
 
 use super::{
     removals::{self, SLICE, engine_error},
-    size,
+    size::{self, Share},
 };
 use crate::{
     node::{Lists, Node},
@@ -23,14 +23,15 @@ use crate::{
 };
 
 /// An event that comes back if it fits under the size limit. The order puts the events that need no space
-/// first, and then the newest.
+/// first, and strangers' last. Then the newest go first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ReturningEvent {
     /// False if the event comes back whatever the size limit.
     needs_space: bool,
+    /// `None` if the event does not count towards the size limit.
+    share: Option<Share>,
     created_at: Reverse<i64>,
     id: Reverse<EventId>,
-    /// The bytes that the event adds to the total under the size limit, or 0 if it does not count.
     bytes: u64,
     case: i64,
 }
@@ -84,11 +85,13 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
     // The newest events come back until the size limit is reached.
     if let Some(limit) = settings.size_limit().filter(|_| !returning.is_empty()) {
         // The last argument is the size up to which an estimate is enough, so 0 asks for the exact size.
-        let mut bytes = size::counted_bytes(&*node.store, &settings, 0).await?;
+        let mut usage = size::usage(&*node.store, &settings, 0).await?;
         returning.sort_unstable();
         returning.retain(|event| {
-            bytes += event.bytes;
-            !event.needs_space || bytes <= limit
+            event.share.is_none_or(|share| {
+                usage.add(share, event.bytes);
+                !event.needs_space || usage.against(share) <= limit
+            })
         });
     }
 
@@ -132,12 +135,14 @@ fn decide(settings: &Settings, event: &Event, case: i64, now: i64) -> Option<Ret
     );
     // Some events do not count towards the size limit. Those that are kept forever may count, but come back even if
     // they exceed the limit.
-    let counts = size::counts(settings, event);
+    let share = Share::of(settings, event);
     (!is_expired && !is_outdated).then(|| ReturningEvent {
-        needs_space: counts && !settings.keeps_forever(event.kind(), event.owner()),
+        needs_space: matches!(share, Some(Share::Own | Share::Stranger))
+            && !settings.keeps_forever(event.kind(), event.owner()),
+        share,
         created_at: Reverse(event.created_at()),
         id: Reverse(event.id()),
-        bytes: if counts { event.json().len() as u64 } else { 0 },
+        bytes: event.json().len() as u64,
         case,
     })
 }

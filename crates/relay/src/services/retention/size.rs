@@ -1,4 +1,4 @@
-//! The size limit (`events.kept_bytes`): removes the oldest events until the others fit (RELAY-28, 95).
+//! The size limit (`events.kept_bytes`): removes the oldest events until the others fit, strangers' first (RELAY-28, 95, 99).
 //!
 //! A `Pruner` is one *run* of the periodic clean-up. It first applies the *retention rules*, which remove events by
 //! age, and then calls `shrink` in this file. A *cut* is what one run removes for the size limit. In a *dry run*
@@ -16,10 +16,13 @@
 //! and sorts each window.
 
 use esker_events_api::{Error, EventStore, Pager, Query, Stats};
-use esker_nostr::{Canonical, EventFields, EventId, Filter};
+use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
 
 use super::pruner::{Pruner, SizeCut};
-use crate::settings::{Cause, Settings, is_lasting};
+use crate::{
+    kinds::{MEMBER_ADDED, MEMBER_REMOVED},
+    settings::{Cause, Settings, is_lasting},
+};
 
 /// The most events that are read and sorted at once, unless a single second has more.
 const WINDOW: u64 = 2000;
@@ -30,13 +33,65 @@ fn is_exempt(settings: &Settings, kind: u16) -> bool {
     is_lasting(kind) || settings.spares(kind)
 }
 
-/// Returns `true` if an event counts towards the limit.
-///
-/// A *stranger* is an author who is not a member of the relay. If strangers have a budget, all strangers
-/// together may store that much a day. Their events then do not count, so that they cannot push out those of members.
-pub(super) fn counts(settings: &Settings, event: &impl EventFields) -> bool {
-    !is_exempt(settings, event.kind())
-        && (settings.stranger_budget() == 0 || settings.is_member(&event.pubkey()))
+/// The part of the limit that an event uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Share {
+    /// An allowed author's event, or anybody's if strangers have no limits. Only more of these push it out.
+    Own,
+    /// An encrypted message under another key. It is never removed.
+    Message,
+    /// Any other event of a stranger. These go first.
+    Stranger,
+}
+
+impl Share {
+    /// `None` if the event does not count towards the limit.
+    pub(super) fn of(settings: &Settings, event: &impl EventFields) -> Option<Self> {
+        let number = event.kind();
+        let author = event.pubkey();
+        // A command may not know the relay's key, which signs the notices about members.
+        let is_relays = settings.own_key == Some(author) || matches!(number, MEMBER_ADDED | MEMBER_REMOVED);
+        let is_message = matches!(
+            number,
+            kind::DIRECT_MESSAGE | kind::GIFT_WRAP | kind::GROUP_MESSAGE
+        );
+        if is_exempt(settings, number) {
+            None
+        } else if settings.stranger_budget() == 0 || is_relays || settings.is_member(&author) {
+            Some(Self::Own)
+        } else if is_message {
+            Some(Self::Message)
+        } else {
+            Some(Self::Stranger)
+        }
+    }
+}
+
+/// The bytes that count towards the limit.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Usage {
+    pub(super) all: u64,
+    /// The part of `Share::Own`.
+    pub(super) own: u64,
+}
+
+impl Usage {
+    pub(super) fn add(&mut self, share: Share, bytes: u64) {
+        self.all += bytes;
+        self.own += if share == Share::Own { bytes } else { 0 };
+    }
+
+    fn less(self, other: Self) -> Self {
+        Self {
+            all: self.all.saturating_sub(other.all),
+            own: self.own.saturating_sub(other.own),
+        }
+    }
+
+    /// The bytes that must fit the limit for an event of this share to stay.
+    pub(super) fn against(self, share: Share) -> u64 {
+        if share == Share::Own { self.own } else { self.all }
+    }
 }
 
 /// Returns a filter for the stored kinds that count towards the limit.
@@ -45,13 +100,9 @@ fn counted_kinds(settings: &Settings, stats: &Stats) -> Filter {
     Filter::default().kinds(kinds.filter(|kind| !is_exempt(settings, *kind)))
 }
 
-/// Returns the bytes that count towards the limit. If the store's statistics show at most `enough` bytes, it
-/// returns that upper bound without reading any events.
-pub(super) async fn counted_bytes(
-    store: &dyn EventStore,
-    settings: &Settings,
-    enough: u64,
-) -> Result<u64, Error> {
+/// Returns the store's usage. If its statistics show at most `enough` bytes, it returns that upper bound without reading
+/// any events.
+pub(super) async fn usage(store: &dyn EventStore, settings: &Settings, enough: u64) -> Result<Usage, Error> {
     let stats = store.stats().await?;
     let kinds = stats
         .kinds
@@ -59,20 +110,20 @@ pub(super) async fn counted_bytes(
         .filter(|stats| !is_exempt(settings, stats.kind));
     let all = kinds.map(|stats| stats.json_bytes).sum();
     if all <= enough || settings.stranger_budget() == 0 {
-        return Ok(all);
+        return Ok(Usage { all, own: all });
     }
 
     // The statistics do not tell strangers from members, so the events have to be read.
     let mut pager = Pager::unbudgeted(Query::new([counted_kinds(settings, &stats)]));
-    let mut bytes = 0;
+    let mut usage = Usage::default();
     while let Some(page) = pager.page(store).await? {
-        let counted = page
-            .events
-            .iter()
-            .filter(|json| counts(settings, &Canonical::new(json)));
-        bytes += counted.map(|json| json.len() as u64).sum::<u64>();
+        for json in &page.events {
+            if let Some(share) = Share::of(settings, &Canonical::new(json)) {
+                usage.add(share, json.len() as u64);
+            }
+        }
     }
-    Ok(bytes)
+    Ok(usage)
 }
 
 /// An event that the limit may remove. The order is from the oldest to the newest.
@@ -86,18 +137,35 @@ struct RemovalCandidate {
 }
 
 impl Pruner<'_> {
-    /// Removes the oldest events until the rest fits the limit, and returns their number.
+    /// Removes events until the rest fits the limit, and returns their number.
     pub(super) async fn shrink(&mut self) -> Result<u64, Error> {
         let Some(limit) = self.settings.size_limit() else {
             return Ok(0);
         };
 
+        // In a dry run, the events that the rules would remove are still stored.
+        let mut usage = usage(self.store, &self.settings, limit).await?.less(self.freed);
+        let mut removed = 0;
+        if usage.all > usage.own {
+            removed += self.cut_share(Share::Stranger, limit, &mut usage).await?;
+        }
+        removed += self.cut_share(Share::Own, limit, &mut usage).await?;
+
+        self.has_no_room = usage.all > limit;
+        if usage.own > limit {
+            tracing::warn!(
+                bytes = usage.own,
+                limit,
+                "the store stays above events.kept_bytes, because a retention rule keeps the remaining events forever"
+            );
+        }
+        Ok(removed)
+    }
+
+    /// Removes the oldest events of a share until that fits the limit, and returns their number.
+    async fn cut_share(&mut self, share: Share, limit: u64, usage: &mut Usage) -> Result<u64, Error> {
         // The cut records the end of the change log, so that the next run knows which events were stored before it.
         let offset = self.store.log().end().await?.offset();
-        // In a dry run, the events that the rules would remove are still stored. `self.freed` is their size.
-        let mut bytes = counted_bytes(self.store, &self.settings, limit)
-            .await?
-            .saturating_sub(self.freed);
         let stats = self.store.stats().await?;
 
         // `self.caution` has what is known of earlier runs, and `earlier` the limit and the cut that the last one
@@ -109,11 +177,14 @@ impl Pruner<'_> {
             .is_some_and(|caution| caution.is_limit_doubtful);
         let earlier_limit = earlier
             .as_ref()
+            .filter(|earlier| share == Share::Own || earlier.counts_strangers)
             .and_then(|earlier| earlier.max_bytes)
             .unwrap_or(u64::MAX);
         // The last cut removed all that it could of the events dated before `cut.created_at` and stored up to
         // `cut.offset`. So if such an event is a candidate in this run, the settings that spared it have changed.
-        let last_cut = earlier.and_then(|earlier| earlier.cut);
+        let last_cut = earlier
+            .and_then(|earlier| earlier.cut)
+            .filter(|_| share == Share::Own);
         let was_spared = |event: &RemovalCandidate| {
             last_cut.is_some_and(|cut| event.created_at < cut.created_at && event.offset <= cut.offset)
         };
@@ -123,7 +194,7 @@ impl Pruner<'_> {
         let mut from = stats.oldest.unwrap_or(0);
         let mut seconds = 3600;
         let mut removed = 0;
-        while bytes > limit && Some(from) <= stats.newest {
+        while usage.against(share) > limit && Some(from) <= stats.newest {
             // The window halves while it has too many events, and doubles after it had few.
             let window = counted_kinds(&self.settings, &stats)
                 .since(from)
@@ -138,7 +209,8 @@ impl Pruner<'_> {
             }
 
             let mut ids = Vec::new();
-            for event in self.candidates(window).await? {
+            for event in self.candidates(window, share).await? {
+                let bytes = usage.against(share);
                 if bytes <= limit {
                     break;
                 }
@@ -148,9 +220,13 @@ impl Pruner<'_> {
                 // From `suddenly_cut` and `cut`, the pruner derives the doubt and the last cut of the next run.
                 self.suddenly_cut += if is_sudden { event.bytes } else { 0 };
                 ids.push((event.id, is_sudden));
-                bytes = bytes.saturating_sub(event.bytes);
-                let created_at = event.created_at;
-                self.cut = Some(SizeCut { created_at, offset });
+                let mut freed = Usage::default();
+                freed.add(share, event.bytes);
+                *usage = usage.less(freed);
+                if share == Share::Own {
+                    let created_at = event.created_at;
+                    self.cut = Some(SizeCut { created_at, offset });
+                }
             }
             // This quarantines the sudden removals, and deletes the other events.
             removed += self.remove(Cause::Size, &ids).await?;
@@ -161,26 +237,20 @@ impl Pruner<'_> {
             from = next;
             seconds = seconds.saturating_mul(if events < WINDOW / 2 { 2 } else { 1 });
         }
-
-        if bytes > limit {
-            tracing::warn!(
-                bytes,
-                limit,
-                "the store stays above events.kept_bytes, because a retention rule keeps the remaining events forever"
-            );
-        }
         Ok(removed)
     }
 
     /// Returns the events of a window that the limit may remove, the oldest first.
-    async fn candidates(&self, window: Filter) -> Result<Vec<RemovalCandidate>, Error> {
+    async fn candidates(&self, window: Filter, share: Share) -> Result<Vec<RemovalCandidate>, Error> {
         // A retention rule may keep the events of a group of authors forever, and a ban can take authors out of such a
         // group. `self.restorable` is the settings as they would be with those bans undone. An event is spared if
         // either version keeps it. A dry run also skips the events that it has already counted for a rule.
         let may_go = |event: Canonical<'_>| {
             let is_spared = |settings: &Settings| settings.keeps_forever(event.kind(), event.owner());
             let is_gone = self.only_count && self.outdating_rule(event).is_some();
-            counts(&self.settings, &event)
+            let is_of_share = |settings| Share::of(settings, &event) == Some(share);
+            is_of_share(&self.settings)
+                && (share == Share::Own || is_of_share(&self.restorable))
                 && !is_spared(&self.settings)
                 && !is_spared(&self.restorable)
                 && !is_gone

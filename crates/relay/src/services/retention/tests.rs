@@ -1,5 +1,7 @@
 //! The removal of old events, on a node without connections.
 
+mod strangers;
+
 use std::sync::Arc;
 
 use esker_coord_memory::MemoryEngine;
@@ -508,18 +510,6 @@ async fn relay_28_the_size_limit_spares_what_a_rule_keeps_forever() {
 }
 
 #[tokio::test]
-async fn relay_99_the_events_of_strangers_push_out_none_of_members() {
-    let hers: Vec<_> = (0..10).map(|n| sized(OWNER, DAY + n, 1000)).collect();
-    let flood: Vec<_> = (0..30).map(|n| sized(9, n, 1000)).collect();
-    let limit = 9 * hers[0].json().len() as u64;
-    let configure =
-        |rules: &mut Rules| (rules.retention.max_bytes, rules.stranger_daily_bytes) = (Some(limit), 1);
-    let node = node_with(settings(configure), &[&hers[..], &flood].concat()).await;
-    assert_eq!(node.prune_once(false).await.unwrap().by_size, 1);
-    assert_eq!(kept(&node, &hers[8..]).await, [true, false]);
-}
-
-#[tokio::test]
 async fn relay_28_the_size_limit_spares_wallets_even_if_a_rule_names_them() {
     let money = [7375, 9321].map(|kind| event(OWNER, kind, DAY, &[]));
     let notes = [0, 1].map(|age| sized(OWNER, age, 1000));
@@ -536,78 +526,12 @@ async fn relay_28_the_size_limit_spares_wallets_even_if_a_rule_names_them() {
     }
 }
 
-#[tokio::test]
-async fn relay_99_where_writers_are_limited_no_message_pushes_out_a_note_by_default() {
-    let notes: Vec<_> = (0..10).map(|n| sized(OWNER, DAY + n, 1000)).collect();
-    let wraps: Vec<_> = (0..60).map(|n| event(9, 1059, n, &[OWNER])).collect();
-    let configure = |rules: &mut Rules| {
-        limit_to(10, &notes[0], 0)(rules);
-        rules.lists.only_allowed = true;
-    };
-    let node = node_with(settings(configure), &[&notes[..], &wraps].concat()).await;
-    assert_eq!(node.prune_once(false).await.unwrap().by_size, 0);
-}
-
 /// A size limit of so many events like this one.
 fn limit_to(events: u64, like: &Event, stranger_daily_bytes: u64) -> impl Fn(&mut Rules) + use<> {
     let limit = events * like.json().len() as u64;
     move |rules| {
         rules.retention.max_bytes = Some(limit);
         rules.stranger_daily_bytes = stranger_daily_bytes;
-    }
-}
-
-#[tokio::test]
-async fn relay_99_the_size_limit_covers_strangers_only_if_they_have_no_budget() {
-    // From the newest to the oldest.
-    let authors = [9, OWNER, 9, OWNER, 9];
-    let events: Vec<_> = (0..)
-        .zip(authors)
-        .map(|(age, author)| sized(author, age, 1000))
-        .collect();
-    for (budget, limit, expected) in [
-        (1, 2, [true, true, true, true, true]),
-        (1, 1, [true, true, true, false, true]),
-        (0, 5, [true, true, true, true, true]),
-        (0, 2, [true, true, false, false, false]),
-    ] {
-        let node = node_with(settings(limit_to(limit, &events[0], budget)), &events).await;
-        let removed = expected.iter().filter(|is_kept| !**is_kept).count() as u64;
-        for only_count in [true, false] {
-            assert_eq!(prune(&node, only_count).await, [removed], "{budget} {limit}");
-        }
-        assert_eq!(kept(&node, &events).await, expected, "{budget} {limit}");
-    }
-}
-
-#[tokio::test]
-async fn relay_99_strangers_take_no_space_from_events_that_come_back() {
-    let authors = [9, 9, OWNER, OWNER, OWNER, 9];
-    let events: Vec<_> = (0..)
-        .zip(authors)
-        .map(|(age, author)| sized(author, age, 1000))
-        .collect();
-    let node = node_with(settings(limit_to(1, &events[0], 0)), &events).await;
-    assert_eq!(prune(&node, false).await, [5]);
-    node.reconfigure(limit_to(2, &events[0], 1)).await.unwrap();
-    assert_eq!(prune(&node, false).await, [0]);
-    assert_eq!(kept(&node, &events).await, [true, true, true, true, false, true]);
-}
-
-#[tokio::test]
-async fn relay_99_outdated_events_of_strangers_free_no_space() {
-    let events = [
-        sized(OWNER, 0, 1000),
-        sized(OWNER, 1, 1000),
-        sized(9, 2 * DAY, 1000),
-    ];
-    let configure = |rules: &mut Rules| {
-        keep_days(1)(rules);
-        limit_to(1, &events[0], 1)(rules);
-    };
-    let node = node_with(settings(configure), &events).await;
-    for only_count in [true, false] {
-        assert_eq!(prune(&node, only_count).await, [1, 1]);
     }
 }
 

@@ -18,7 +18,8 @@ use crate::{
 };
 
 on_every_engine! {
-    relay_55_a_former_member_of_the_relay_can_still_leave_a_room,
+    relay_232_leaving_the_relay_ends_the_rooms_and_a_stranger_can_leave_one,
+    relay_232_a_lapse_ends_the_rooms_unless_the_clock_was_wrong,
     relay_53_of_200_who_race_on_two_nodes_for_10_uses_exactly_10_join,
     relay_53_a_key_joins_with_a_code_and_leaves,
     relay_53_guessing_codes_is_limited,
@@ -395,7 +396,7 @@ async fn relay_54_neither_a_ban_nor_an_undo_prolongs_a_membership_or_its_role(en
     );
 }
 
-async fn relay_55_a_former_member_of_the_relay_can_still_leave_a_room(engine: Engine) {
+async fn relay_232_leaving_the_relay_ends_the_rooms_and_a_stranger_can_leave_one(engine: Engine) {
     let nodes = Nodes::start(engine, |builder| {
         community(builder).rules(|rules| rules.lists.only_allowed = true)
     })
@@ -407,11 +408,32 @@ async fn relay_55_a_former_member_of_the_relay_can_still_leave_a_room(engine: En
     ada.does(28934, &["claim code"]).await;
     ada.does(9021, &["h a"]).await;
     ada.does(28936, &[]).await;
+    assert_eq!(tags(&operator.list(39002, "a").await, "p"), [key(OPERATOR)]);
+
+    operator.does(9000, &["h a", &format!("p {}", key(1))]).await;
     ada.cannot(9, &["h a"], "blocked").await;
     ada.does(9022, &["h a"]).await;
     assert_eq!(tags(&operator.list(39002, "a").await, "p"), [key(OPERATOR)]);
     ada.cannot(9022, &["h a"], "not a member").await;
     ada.cannot(9022, &[], "`h` tag").await;
+}
+
+async fn relay_232_a_lapse_ends_the_rooms_unless_the_clock_was_wrong(engine: Engine) {
+    let nodes = Nodes::start(engine, |builder| {
+        community(builder).rules(|rules| rules.lists.only_allowed = true)
+    })
+    .await;
+    invite(&nodes, "hour", |invite| invite.member_secs = Some(3600)).await;
+    let mut operator = nodes.person(0, OPERATOR).await;
+    let mut ada = nodes.person(0, 1).await;
+    operator.does(9007, &["h a", "private"]).await;
+    ada.does(28934, &["claim hour"]).await;
+    ada.does(9021, &["h a"]).await;
+
+    for (now, is_listed) in [(NOW + 3600, false), (NOW + 60, true), (NOW + 3600, false)] {
+        nodes.clock.set(now);
+        until(async || tags(&operator.list(39002, "a").await, "p").contains(&key(1)) == is_listed).await;
+    }
 }
 
 async fn relay_53_a_key_uses_an_invite_once(engine: Engine) {

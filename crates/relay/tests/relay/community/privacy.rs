@@ -265,6 +265,11 @@ async fn relay_58_rooms_stay_private_when_they_are_switched_off(engine: Engine) 
     let mut ada = nodes.person(1, 1).await;
     assert_eq!(ada.find(json!({ "kinds": [9] })).await.unwrap(), [chat]);
     ada.cannot(9, &["h a"], "no longer hosts groups").await;
+    ada.cannot(9, &["h elsewhere"], "no longer hosts groups").await;
+
+    let lift = |rules: &mut esker_relay::Rules| rules.lifted.push(esker_relay::AccessLimit::Rooms);
+    nodes.all[1].reloader.update(lift).await.unwrap();
+    ada.cannot(9, &["h a"], "no longer hosts groups").await;
     ada.does(9, &["h elsewhere"]).await;
 }
 

@@ -179,7 +179,14 @@ impl Cluster {
 
         let stores = [self.location.open().await, target.open().await];
         let [from, to] = stores.clone();
-        let mut copy = copy_store(from, to, CopySource::Relay, false).await.unwrap();
+        let mut copy = copy_store(
+            esker_relay::internal::Relay(from.0, from.1, esker_relay::Rules::default()),
+            to,
+            CopySource::Relay,
+            false,
+        )
+        .await
+        .unwrap();
         while !copy.copy_events().await.unwrap() {}
         copy.copy_state().await.unwrap();
         for (events, coordination) in stores {

@@ -1,0 +1,135 @@
+//! The events that an import can deal with only after it has read all files. They wait in a temporary file.
+
+use std::{
+    fs::File,
+    io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _},
+    sync::Arc,
+};
+
+use anyhow::bail;
+use esker_events_api::{EventStore, Outcome, Pager, Query, audience};
+use esker_events_import::ImportObserver as _;
+use esker_events_sync::apply_deletion;
+use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
+use esker_relay::AccessLimit;
+use serde::{Deserialize, Serialize};
+
+use super::report::Report;
+
+/// The most events of one commit, and the most ids of one query.
+const AT_ONCE: usize = 500;
+
+/// The place of a waiting event in its file.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) source: String,
+    pub(super) line: u64,
+    /// True for a deletion request that is left out. It waits only to delete its targets.
+    pub(super) is_skipped: bool,
+}
+
+/// Has two lines for each event: its `Entry`, and its JSON.
+#[derive(Default)]
+pub(super) struct Spool(Option<BufWriter<File>>);
+
+impl Spool {
+    pub(super) fn push(&mut self, entry: &Entry, event: &Event) -> io::Result<()> {
+        let file = match &mut self.0 {
+            Some(file) => file,
+            none => none.insert(BufWriter::new(tempfile::tempfile()?)),
+        };
+        serde_json::to_writer(&mut *file, entry)?;
+        file.write_all(&[b"\n", &event.json()[..], b"\n"].concat())
+    }
+}
+
+/// Stores the waiting events that are not private. `start` is the offset at which the store's log ended before the import.
+pub(super) async fn finish(store: &dyn EventStore, report: &mut Report, start: i64) -> anyhow::Result<()> {
+    let Some(file) = report.spool.0.take() else {
+        return Ok(());
+    };
+    let mut file = file.into_inner()?;
+    file.rewind()?;
+
+    let mut lines = BufReader::new(file).split(b'\n');
+    let mut entries = Vec::new();
+    let mut events = Vec::new();
+    while let Some((entry, json)) = lines.next().zip(lines.next()) {
+        let entry: Entry = serde_json::from_slice(&entry?)?;
+        let event = Arc::new(Event::from_canonical(json?.into())?);
+        if let Some(admitted) = report
+            .gate
+            .admit_waiting(Arc::clone(&event))
+            .filter(|_| !entry.is_skipped)
+        {
+            entries.push(entry);
+            events.push(admitted);
+        } else {
+            if !entry.is_skipped {
+                report.skipped(&entry.source, entry.line, AccessLimit::Rooms)?;
+            }
+            if event.kind() == kind::DELETION {
+                insert(store, report, &mut entries, &mut events).await?;
+                apply_deletion(store, &event, &mut Vec::new()).await?;
+            }
+        }
+        if events.len() >= AT_ONCE {
+            insert(store, report, &mut entries, &mut events).await?;
+        }
+    }
+    insert(store, report, &mut entries, &mut events).await?;
+
+    let removed = remove_answers(store, report.gate.private_ids(), start).await?;
+    report.taken_back(removed);
+    Ok(())
+}
+
+/// Stores and reports the events, and empties both lists.
+async fn insert(
+    store: &dyn EventStore,
+    report: &mut Report,
+    entries: &mut Vec<Entry>,
+    events: &mut Vec<Arc<Event>>,
+) -> anyhow::Result<()> {
+    let outcomes = store.insert_batch(std::mem::take(events)).await;
+    for (Entry { source, line, .. }, outcome) in entries.drain(..).zip(outcomes) {
+        report.inserted(&source, line, &outcome)?;
+        if let Outcome::Failed(reason) = outcome {
+            bail!("{source}:{line}: cannot store the event: {reason}");
+        }
+    }
+    Ok(())
+}
+
+/// Removes the answers to private events that this import stored before it met those events, and returns their number.
+async fn remove_answers(
+    store: &dyn EventStore,
+    mut parents: Vec<EventId>,
+    start: i64,
+) -> anyhow::Result<u64> {
+    let mut removed = 0;
+    while !parents.is_empty() {
+        let ids = parents.split_off(parents.len().saturating_sub(AT_ONCE));
+        let filters = ['e', 'E'].map(|name| Filter::default().tag(name, ids.iter().map(ToString::to_string)));
+        let mut pager = Pager::unbudgeted(Query::new(filters));
+        let mut answers = Vec::new();
+        while let Some(page) = pager.page(store).await? {
+            let new = page
+                .events
+                .into_iter()
+                .zip(page.offsets)
+                .filter(|(_, offset)| *offset > start);
+            let events = new.flat_map(|(json, _)| Event::from_canonical(json));
+            let is_answer = |event: &Event| audience::targets([event]).ids.iter().any(|id| ids.contains(id));
+            answers.extend(events.filter(is_answer).map(|event| event.id()));
+        }
+
+        if !answers.is_empty() {
+            removed += store
+                .delete([Filter::default().ids(answers.iter().copied())].into())
+                .await?;
+            parents.extend(answers);
+        }
+    }
+    Ok(removed)
+}

@@ -1,0 +1,216 @@
+//! Syncs and mirrors that use a key, and the reports of what they lack (RELAY-47, 115, 194).
+
+use super::{
+    MEMBER, OWNER, READER, STRANGER, folder, is_mirror_complete, key, keys, offer, only_members, sign,
+    stored, wait_for_shortfall, words,
+};
+use crate::support::{Client, Relay, lines, until};
+
+#[tokio::test]
+async fn relay_194_a_members_key_fetches_other_peoples_events_only_into_a_closed_store() {
+    let family = folder(&only_members("readers"));
+    let source = Relay::start(&family, &[]);
+    offer(
+        &source,
+        OWNER,
+        &[sign(OWNER, 1, &[], "hers"), sign(READER, 1, &[], "mine")],
+    )
+    .await;
+    let sync = ["sync", "--key-file", "reader.key", &source.url];
+
+    let open = folder("");
+    let done = open.run(&sync);
+    assert!(
+        done.code == Some(3) && done.stderr.contains("left out 1 event "),
+        "{done:?}"
+    );
+    assert_eq!(stored(&open), words(["mine"]));
+    open.ok(&[&sync[..], &["--include-private"]].concat());
+    assert_eq!(stored(&open), words(["hers", "mine"]));
+
+    let closed = folder(&only_members("readers"));
+    closed.ok(&sync);
+    assert_eq!(stored(&closed), words(["hers", "mine"]));
+}
+
+#[tokio::test]
+async fn relay_194_an_event_that_any_key_may_read_is_public() {
+    let guarded = folder("policy.auth_to_read = true");
+    let source = Relay::start(&guarded, &[]);
+    offer(&source, OWNER, &[sign(OWNER, 1, &[], "note")]).await;
+    let open = folder("");
+    open.ok(&["sync", "--auth", &source.url]);
+    assert_eq!(stored(&open), words(["note"]));
+}
+
+#[tokio::test]
+async fn relay_194_ephemeral_events_pass_only_from_an_open_relay() {
+    for (configuration, expected) in [(String::new(), "typing"), (only_members("readers"), "mine")] {
+        let theirs = folder(&configuration);
+        let source = Relay::start(&theirs, &[]);
+        let ours = folder(&format!(
+            "[[mirror]]\nurl = '{}'\nkey_file = 'reader.key'",
+            source.url
+        ));
+        let relay = Relay::start(&ours, &[]);
+        assert!(is_mirror_complete(&relay).await);
+
+        let mut reader = Client::connect(&relay).await;
+        reader
+            .send(&serde_json::json!(["REQ", "live", { "kinds": [1, 20_001] }]))
+            .await;
+        reader.skip_to("EOSE").await;
+        offer(
+            &source,
+            OWNER,
+            &[sign(OWNER, 20_001, &[], "typing"), sign(READER, 1, &[], "mine")],
+        )
+        .await;
+        assert_eq!(reader.skip_to("EVENT").await[2]["content"], expected);
+    }
+}
+
+#[tokio::test]
+async fn relay_47_messages_arrive_with_their_recipients_key_and_are_missing_with_another() {
+    let theirs = folder("");
+    let source = Relay::start(&theirs, &[]);
+    let recipient = format!("p {}", key(READER));
+    let events = [
+        sign(9, 1059, &[&recipient], "wrap"),
+        sign(READER, 4, &[&format!("p {}", key(MEMBER))], "letter"),
+    ];
+    offer(&source, READER, &events).await;
+
+    let ours = folder("");
+    let inbox = format!(r##"{{"kinds":[1059],"#p":["{}"]}}"##, key(READER));
+    for filter in [&inbox, r#"{"kinds":[1059]}"#] {
+        let done = ours.run(&["sync", "--auth", &source.url, filter]);
+        assert!(
+            done.code == Some(3) && done.stderr.contains("recipient's key"),
+            "{done:?}"
+        );
+    }
+    ours.write(
+        "mirror.toml",
+        format!("[[mirror]]\nurl = '{}'\nfilter = '{inbox}'", source.url),
+    );
+    let relay = Relay::start(&ours, &["--config", "mirror.toml"]);
+    wait_for_shortfall(&relay, &ours, "private events may be missing").await;
+
+    ours.ok(&["sync", "--key-file", "reader.key", &source.url]);
+    assert_eq!(stored(&ours), words(["letter", "wrap"]));
+    ours.ok(&["sync", "--key-file", "reader.key", &source.url, &inbox]);
+}
+
+#[tokio::test]
+async fn relay_47_a_mirror_that_is_refused_entirely_is_failing() {
+    let family = folder(&only_members("readers"));
+    let source = Relay::start(&family, &[]);
+    for direction in ["down", "up"] {
+        let ours = folder(&format!(
+            "[[mirror]]\nurl = '{}'\ndirection = '{direction}'",
+            source.url
+        ));
+        ours.pipe(&["import", "-"], &lines(&[sign(STRANGER, 1, &[], "note")]));
+        let relay = Relay::start(&ours, &[]);
+        until(async || relay.has_metric("esker_health{check=\"mirrors\"} 1")).await;
+    }
+}
+
+#[tokio::test]
+async fn relay_115_an_upload_keeps_to_the_readable_kinds_and_leaves_drafts() {
+    let events = [
+        sign(OWNER, 1, &[], "note"),
+        sign(OWNER, 7, &[], "like"),
+        sign(OWNER, 30_024, &["d a"], "draft"),
+    ];
+    for (configuration, code, expected) in [
+        ("", 0, words(["like", "note"])),
+        ("policy.read_kinds = [1]", 3, words(["note"])),
+        ("policy.read_plugin = 'cat'", 3, words([])),
+    ] {
+        let ours = folder(configuration);
+        ours.pipe(&["import", "-"], &lines(&events));
+        ours.write("esker.toml", "");
+        let theirs = folder("");
+        let target = Relay::start(&theirs, &[]);
+        let upload = ["sync", "--direction", "up", &target.url];
+        assert_eq!((ours.run(&upload).code, stored(&theirs)), (Some(code), expected));
+
+        ours.ok(&[&upload[..], &["--for-member", r#"{"kinds":[1,7,30024]}"#]].concat());
+        assert_eq!(stored(&theirs), words(["draft", "like", "note"]));
+    }
+}
+
+#[tokio::test]
+async fn relay_29_a_mirror_fetches_the_events_of_a_key_that_is_allowed_or_followed_later() {
+    let theirs = folder("");
+    let source = Relay::start(&theirs, &[]);
+    offer(
+        &source,
+        OWNER,
+        &[sign(MEMBER, 1, &[], "allowed"), sign(READER, 1, &[], "followed")],
+    )
+    .await;
+
+    let group = format!(
+        "[[group]]\nname = 'friends'\nfollows_of = '{}'\nwrite = 'allow'",
+        key(OWNER)
+    );
+    let mirror = format!("[[mirror]]\nurl = '{}'\nauth = false", source.url);
+    let ours = folder(&format!("policy.writers = 'allowed'\n{group}\n{mirror}"));
+    let relay = Relay::start(&ours, &[]);
+    assert!(is_mirror_complete(&relay).await);
+    assert_eq!(stored(&ours), words([]));
+
+    offer(
+        &relay,
+        OWNER,
+        &[sign(OWNER, 3, &[&format!("p {}", key(READER))], "")],
+    )
+    .await;
+    until(async || stored(&ours) == words(["followed"])).await;
+    ours.ok(&["allow", &key(MEMBER)]);
+    until(async || stored(&ours) == words(["allowed", "followed"])).await;
+}
+
+#[tokio::test]
+async fn relay_99_a_mirror_keeps_to_the_strangers_budget_and_says_so() {
+    let owner = format!("p {}", key(OWNER));
+    let reply = |number: u32| sign(STRANGER, 1, &[&owner], &format!("reply {number}"));
+    let replies: Vec<_> = (10..30).map(reply).collect();
+    let theirs = folder("");
+    theirs.pipe(&["import", "-"], &lines(&replies));
+    let source = Relay::start(&theirs, &[]);
+
+    let budget = 10 * replies[0].json().len();
+    let policy = format!("policy.accept_replies = true\npolicy.stranger_daily_bytes = {budget}");
+    let ours = folder(&format!(
+        "{}{policy}\n[[mirror]]\nurl = '{}'",
+        only_members("writers"),
+        source.url
+    ));
+    let relay = Relay::start(&ours, &[]);
+    wait_for_shortfall(&relay, &ours, "mirrors have used today").await;
+    assert_eq!(stored(&ours).len(), 10);
+    // Clients have a budget of their own.
+    offer(&relay, STRANGER, &[reply(99)]).await;
+}
+
+#[tokio::test]
+async fn relay_29_a_mirror_of_profiles_fetches_those_that_are_older_than_the_retention() {
+    let theirs = folder("");
+    let old = [(0, "profile"), (1, "note")]
+        .map(|(kind, content)| keys(OWNER).sign(kind, 1000, &[vec!["t", "a"]], content));
+    theirs.pipe(&["import", "-"], &lines(&old));
+    let source = Relay::start(&theirs, &[]);
+    for filter in [
+        "kinds = [0, 1]".to_owned(),
+        format!("authors = ['{}']", key(OWNER)),
+    ] {
+        let mirror = format!("[[mirror]]\nurl = '{}'\nfilter = {{ {filter} }}", source.url);
+        let ours = folder(&format!("[[retention]]\ndays = 30\n{mirror}"));
+        assert!(is_mirror_complete(&Relay::start(&ours, &[])).await);
+        assert_eq!(stored(&ours), words(["profile"]));
+    }
+}
