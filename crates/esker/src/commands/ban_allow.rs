@@ -11,7 +11,7 @@
 //! effect, for example by hiding events, and prints what it did.
 
 use anyhow::bail;
-use esker_relay::internal::{Change, Effect, Subject, Value, author, event};
+use esker_relay::internal::{Change, Effect, ListedRoom, Subject, Value, author, event};
 use serde_json::json;
 
 use crate::{
@@ -281,6 +281,7 @@ fn print_preview(change: &Change, hidden: u64, files: u64, json: bool) -> std::i
 
 /// `--lift`: removes the decision to allow each entry if `allowed` is true, and otherwise its ban.
 async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyhow::Result<()> {
+    let mut rooms = settings.relay.rooms().await?;
     for change in changes {
         let entry = shown(change.subject, &change.entry);
         // The entry's history before this command, the newest change first. `relay.lift` returns the number of its
@@ -301,6 +302,8 @@ async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyho
             ),
         };
         settings.report(number).await?;
+        let rooms_before = std::mem::replace(&mut rooms, settings.relay.rooms().await?);
+        note_departures(&entry, number, &rooms_before, &rooms);
 
         // Find the newest change that was not a ban. If it has a value, the entry was allowed before it was banned.
         // Lifting the ban does not bring that back.
@@ -314,6 +317,23 @@ async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyho
         }
     }
     Ok(())
+}
+
+/// Names the rooms that a change has taken from a key (RELAY-232).
+fn note_departures(entry: &str, number: i64, before: &[ListedRoom], after: &[ListedRoom]) {
+    for (before, after) in before.iter().zip(after) {
+        if before.id == after.id && after.members < before.members {
+            let rest = if after.admins.is_empty() {
+                ", which has no admin now"
+            } else {
+                ""
+            };
+            eprintln!(
+                "note: {entry} has left the room {}{rest}; `esker undo {number}` gives it back, but `esker allow` does not",
+                output::printable(&after.id)
+            );
+        }
+    }
 }
 
 /// Lists the entries that operators have allowed, or those that they have banned.

@@ -346,6 +346,7 @@ impl Administration {
         takes_all: bool,
     ) -> Result<Moved, CommandError> {
         let node = &*self.node;
+        crate::state::keep_limits(node).await?;
         let (room, moderators) = self.make_room(source, id, origin).await?;
         self.index_rooms().await?;
 

@@ -28,8 +28,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const INHERITED: &str = "only allowed authors may read, because the store was served so before";
 const INHERITED_REMEDY: &str =
     "bring back the former configuration, or open the relay with `policy.readers = \"all\"`";
-const ROOMS_OFF: &str = "the store was served with rooms, so it refuses their events, and hides those of unknown rooms; \
-    set `rooms.enabled` to true or false";
+const ROOMS_OFF: &str =
+    "the store was served with rooms, so it refuses their events, and hides those of unknown rooms";
+const ROOMS_REMEDY: &str = "set `rooms.enabled` to true or false";
 
 /// A limit on who reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -228,9 +229,13 @@ pub(crate) fn warn_of_inherited_access(node: &Node) {
     if settings.inherits_readers() {
         tracing::warn!("{INHERITED}; {INHERITED_REMEDY}");
     }
-    if settings.hides_unknown_rooms() && !settings.rules.has_rooms {
-        tracing::warn!("{ROOMS_OFF}");
+    if has_rooms_off(&settings) {
+        tracing::warn!("{ROOMS_OFF}; {ROOMS_REMEDY}");
     }
+}
+
+fn has_rooms_off(settings: &Settings) -> bool {
+    settings.hides_unknown_rooms() && !settings.rules.has_rooms
 }
 
 /// Fails if a relay cannot apply a limit that it has inherited.
@@ -348,10 +353,18 @@ impl Part for AccessState {
 
     fn findings<'n>(&'n self, node: &'n Node) -> Work<'n, Vec<Finding>> {
         Box::pin(async move {
-            if node.settings().inherits_readers() {
-                return Ok(vec![
-                    Level::Warning.of("access", INHERITED).remedy(INHERITED_REMEDY),
-                ]);
+            let settings = node.snapshot();
+            let inherited = match (settings.inherits_readers(), has_rooms_off(&settings)) {
+                (true, true) => Some([
+                    format!("{INHERITED}; {ROOMS_OFF}"),
+                    format!("{INHERITED_REMEDY}; {ROOMS_REMEDY}"),
+                ]),
+                (true, false) => Some([INHERITED, INHERITED_REMEDY].map(String::from)),
+                (false, true) => Some([ROOMS_OFF, ROOMS_REMEDY].map(String::from)),
+                (false, false) => None,
+            };
+            if let Some([found, remedy]) = inherited {
+                return Ok(vec![Level::Warning.of("access", found).remedy(remedy)]);
             }
 
             let recorded = RecordedAccess::read(node).await?;

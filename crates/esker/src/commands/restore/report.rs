@@ -178,7 +178,7 @@ pub(super) fn print_merge(
     } else if merged.withheld > 0 {
         eprintln!(
             "left out {} of rooms that are missing here, or have more readers; if the source is a later state of this store, name it in \
-             `esker restore --in-place --previous`, and merge again",
+             `esker restore --in-place --previous`, and merge again; bring another relay's rooms with `esker room move-in`",
             events(merged.withheld)
         );
     }

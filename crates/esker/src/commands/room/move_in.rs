@@ -28,6 +28,9 @@ use crate::{
     output::{self, printable},
 };
 
+const WOULD_PUBLISH: &str = "nothing was moved, because the other relay hides this group from strangers, and this relay would \
+    show it to them; set `policy.readers = \"allowed\"`, or add --include-private";
+
 #[derive(Debug, clap::Args)]
 pub(super) struct MoveIn {
     /// The other relay, as ws://… or wss://…
@@ -43,6 +46,9 @@ pub(super) struct MoveIn {
     /// Also copy the events whose authors had no right to send them to the group
     #[arg(long = "all")]
     takes_all: bool,
+    /// Move the group although the other relay is closed to strangers, and this one is not
+    #[arg(long)]
+    include_private: bool,
 }
 
 /// Runs the command.
@@ -66,16 +72,28 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
     )?);
 
     let moved = async {
-        let Some(has_all_answers) = context.unless_interrupted(download(&source, args, keys)).await? else {
+        let Some(has_all_answers) = context
+            .unless_interrupted(download(&source, args, keys.clone()))
+            .await?
+        else {
             return Ok(Exit::Interrupted);
+        };
+        let needs_limit = keys.is_some() && !args.include_private && is_closed(&*source, args).await?;
+        let check_readers = |relay: &Administration| {
+            anyhow::ensure!(!needs_limit || relay.limits_readers(), WOULD_PUBLISH);
+            Ok(())
         };
 
         // If the relay has no store yet, `access_after` first tries the move in memory, so that a refused move
         // creates no store.
-        let trial = async |empty: &Administration| try_move(empty, &*source, args).await;
+        let trial = async |empty: &Administration| {
+            check_readers(empty)?;
+            try_move(empty, &*source, args).await
+        };
         let access = administration::access_after(&context.config, trial).await?;
         let mut held_back = 0;
         let exit = administration::run(context, access, async |settings| {
+            check_readers(&settings.relay)?;
             held_back = copy(settings, &*source, args).await?;
             Ok(())
         })
@@ -95,6 +113,20 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
     let moved = Box::pin(moved).await;
     source.close().await;
     moved
+}
+
+/// True if the other relay keeps the group's lists from a stranger, although no flag of the group does (RELAY-194).
+async fn is_closed(downloaded: &dyn EventStore, args: &MoveIn) -> anyhow::Result<bool> {
+    let lists = Administration::filters_of_room(&args.id)[..1].to_vec();
+    let found = downloaded.query(lists.clone().into()).await?;
+    let mut events = found.into_iter().flat_map(Event::from_canonical);
+    if events.any(|list| list.tags().any(|tag| tag.name() == "hidden")) {
+        return Ok(false);
+    }
+
+    let served: Arc<dyn EventStore> = Arc::new(MemoryStore::open(esker_events_api::Options::default()));
+    let _may_be_refused = fetch(&served, args, Some(Keys::generate()), lists.clone()).await?;
+    Ok(served.count(lists.into()).await? == 0)
 }
 
 /// Tries the move on an empty relay in memory. It copies only the group's lists, because the group's messages might

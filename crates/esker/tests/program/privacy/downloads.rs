@@ -34,6 +34,47 @@ async fn relay_194_a_members_key_fetches_other_peoples_events_only_into_a_closed
 }
 
 #[tokio::test]
+async fn relay_194_a_room_of_a_closed_relay_moves_only_into_a_closed_one() {
+    let rooms = "rooms.enabled = true\n";
+    let family = folder(&format!("{rooms}{}", only_members("readers")));
+    let source = Relay::start(&family, &[]);
+    let events = [
+        sign(OWNER, 9007, &["h kitchen"], ""),
+        sign(OWNER, 9, &["h kitchen"], "chat"),
+    ];
+    offer(&source, OWNER, &events).await;
+    let move_in = [
+        "room",
+        "move-in",
+        &source.url,
+        "kitchen",
+        "--key-file",
+        "reader.key",
+    ];
+
+    let open = folder(rooms);
+    let refused = open.run(&move_in);
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("policy.readers"),
+        "{refused:?}"
+    );
+    assert!(!open.path("esker.db").exists());
+    open.pipe(&["import", "-"], b"");
+    assert_eq!((open.run(&move_in).code, stored(&open)), (Some(1), words([])));
+    open.ok(&[&move_in[..], &["--include-private"]].concat());
+    assert_eq!(stored(&open), words(["chat"]));
+
+    let closed = folder(&format!("{rooms}{}", only_members("readers")));
+    closed.ok(&move_in);
+    closed.write("esker.toml", rooms);
+    assert_eq!(stored(&closed), words(["chat"]));
+    assert_eq!(
+        super::read(&Relay::start(&closed, &[]), STRANGER).await,
+        words([])
+    );
+}
+
+#[tokio::test]
 async fn relay_194_an_event_that_any_key_may_read_is_public() {
     let guarded = folder("policy.auth_to_read = true");
     let source = Relay::start(&guarded, &[]);

@@ -54,7 +54,8 @@ fn undo_last(folder: &Folder) {
 async fn a_removal_ends_the_rooms_and_only_its_undo_gives_them_back(configuration: &str) {
     let (folder, relay) = start(configuration).await;
     reads(&relay, true).await;
-    folder.ok(&["allow", "--lift", &key(MEMBER)]);
+    let done = folder.run(&["allow", "--lift", &key(MEMBER)]);
+    assert!(done.stderr.contains("has left the room pond;"), "{done:?}");
     assert_eq!(is_listed(&folder), [false; 2]);
     reads(&relay, false).await;
 
