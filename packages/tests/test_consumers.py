@@ -266,3 +266,43 @@ def test_work_62_an_asynchronous_save_commits_with_its_connection(on_sqlite):
         app.publish_many("events", [1, 2])
         jobs.run_ready()
     assert offsets == [0, 2]
+
+
+def test_cs_28_a_deploy_rebuilds_a_projection_and_a_command_rolls_it_back(world, language):
+    world.app.publish_many("events", ["a", "waits"])
+    work(world, language, NAME="old")
+    assert entries(world, "batches", 1) == [["old", [1, 2]]]
+
+    world.touch("new-goes-on")
+    work(world, language, NAME="new", VERSION="2")
+    until(lambda: "version 2" in world.esker("stream", "offsets", "events"))
+    world.touch("old-goes-on")
+    wait_for_offset(world, 2)
+    assert (entries(world, "batches", 2)[1], projected(world)) == (["new", [1, 2]], [1, 2])
+    until(lambda: any("shut out" in line for line in world.read("stderr")))
+
+    world.esker("stream", "pause", "events", "blocking")
+    world.esker("stream", "set-version", "events", "blocking", "1")
+    assert world.esker("stream", "offsets", "events").split()[3:] == ["blocking", "0", "2", "paused"]
+    world.esker("stream", "resume", "events", "blocking")
+    assert entries(world, "batches", 3)[2] == ["old", [1, 2]]
+
+
+def test_cs_30_a_consumer_starts_at_the_newest_event_and_can_be_paused(world):
+    app, seen = world.app, []
+
+    @app.consumer("events", "mails", start="newest")
+    def mails(batch):
+        seen.extend(event.payload for event in batch)
+        batch.save()
+
+    with Jobs(app, world.url) as jobs:
+        with pytest.raises(esker.Error, match="has no consumer"):
+            app.pause_consumer("events", "mails")
+        app.publish("events", "old")
+        jobs.run_ready()
+        app.pause_consumer("events", "mails")
+        app.publish("events", "new")
+        assert jobs.run_ready() == 0
+        app.resume_consumer("events", "mails")
+        assert (jobs.run_ready(), seen) == (1, ["new"])

@@ -24,7 +24,7 @@ import { type BatchOptions, type Listener, advancing, batchOf, keyOf, listen, of
 import { type SubscribeOptions, type Subscription, subscribe } from './subscription.js';
 import { type Store, Task } from './task.js';
 import { forever } from './timers.js';
-import { locate } from './url.js';
+import { locate, withNewSchema } from './url.js';
 import { type Worker, startInProcess, workInProcesses } from './worker.js';
 import type { WorkflowJob } from './workflow.js';
 
@@ -207,9 +207,16 @@ export class App {
     await Promise.all(helpers.map((helper) => helper.close()));
   }
 
-  /** For a test: the app uses a new SQLite file, or the store at `url`, and a clock that stands still, and its tasks run in this process. */
-  async test(url?: string): Promise<TestJobs> {
+  /**
+   * For a test: the app uses a new SQLite file and a clock that stands still, and its tasks run in this process.
+   * With `{ postgres }`, it uses a new schema in that database instead, which is dropped at the end. A URL names a store that is used as it is.
+   */
+  async test(store?: string | { postgres: string }): Promise<TestJobs> {
     await this.close();
+    const url = typeof store === 'object' ? withNewSchema(only(store, ['postgres'], '`test`').postgres) : store;
+    // A process of its own drops the schema, also if this one is killed.
+    const holder = typeof store === 'object' && url ? new Helper(locate(url).url, ['connect', '--temporary', '--manual-clock'], this.#testRunner) : undefined;
+    await holder?.ask('advance', { seconds: 0 });
     const before = { ...this.#store };
     const folder = mkdtempSync(join(tmpdir(), 'esker-test-'));
     Object.assign(this.#store, url === undefined ? { ...locate(join(folder, 'esker.db')), schema: sql.UNREACHABLE } : locate(url));
@@ -219,6 +226,7 @@ export class App {
       Object.assign(this.#store, before);
       this.#flags = [];
       rmSync(folder, { recursive: true, force: true });
+      await holder?.close();
     });
     await jobs.advance(0).catch(async (error: unknown) => {
       await jobs.close();
@@ -301,6 +309,15 @@ export class App {
   /** Moves a consumer past the event at this offset, if that is its next one, and returns whether it was. */
   async skip(stream: string, consumer: string, offset: number): Promise<boolean> {
     return this.#store.channel().ask('skip', { stream, consumer, offset: checkedOffset(offset) });
+  }
+
+  /** Keeps workers from beginning another batch of the consumer. */
+  async pauseConsumer(stream: string, consumer: string): Promise<void> {
+    await this.#store.channel().ask('pause_consumer', { stream, consumer, paused: true });
+  }
+
+  async resumeConsumer(stream: string, consumer: string): Promise<void> {
+    await this.#store.channel().ask('pause_consumer', { stream, consumer, paused: false });
   }
 
   /** Deletes the events up to and including an offset, and returns their number. */

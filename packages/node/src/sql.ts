@@ -88,7 +88,7 @@ function withEvents(name: string, { stream, payloads, keys }: Batch): Operation 
 
 /** `row` has the stream, the consumer, and the old and new offset, in that order. */
 export function advanceOffset(row: Fields): Operation {
-  return { view: 'advance_offset', row, call: 'advance_offset($1::text, $2::text, $3::bigint, $4::bigint)', parameters: Object.values(row), needsTransaction: true };
+  return { view: 'advance_offset', row, call: 'advance_offset($1::text, $2::text, $3::bigint, $4::bigint, $5::bigint)', parameters: Object.values(row), needsTransaction: true };
 }
 
 export function notify(channel: string): Operation {

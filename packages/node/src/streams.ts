@@ -21,7 +21,7 @@ export function keyOf(options: { key?: string }): string | null {
 
 /** The fields of `advance_offset`, for a save that does not know the old offset. */
 export function advancing(stream: string, consumer: string, offset: number): Fields {
-  return { stream, consumer, old_offset: null, new_offset: checkedOffset(offset) };
+  return { stream, consumer, old_offset: null, new_offset: checkedOffset(offset), version: null };
 }
 
 export function batchOf(stream: string, payloads: Iterable<unknown>, options: BatchOptions): Batch {

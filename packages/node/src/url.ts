@@ -1,4 +1,5 @@
 // Translates the database URLs of apps and ORMs into the program's (WORK-19).
+import { randomBytes } from 'node:crypto';
 import { fileURLToPath } from 'node:url';
 import { absolutePath, exists } from './files.js';
 
@@ -33,6 +34,13 @@ const CLIENT_PARAMETERS = new Set([
   'timeout',
   'uselibpqcompat',
 ]);
+
+/** The URL of a test's own schema in a database. */
+export function withNewSchema(url: string): string {
+  if (typeof url !== 'string') throw new TypeError(`the database URL must be a string, not ${typeof url}`);
+  const separator = url.slice(url.lastIndexOf('@') + 1).includes('?') ? '&' : '?';
+  return `${url}${separator}schema=esker_test_${randomBytes(8).toString('hex')}`;
+}
 
 /** Finds the store that a URL or a path names. */
 export function locate(url: string): Location {

@@ -43,7 +43,7 @@ app.consumer('events', 'blocking', async (batch) => {
   } finally {
     log('ends', name);
   }
-}, { blocking: true, batchSize: 3, ttl: 2, timeout: Number(timeout) });
+}, { blocking: true, version: Number(process.env.VERSION ?? 1), batchSize: 3, ttl: 2, timeout: Number(timeout) });
 
 app.consumer('events', 'shared', async (batch) => {
   await act(batch);

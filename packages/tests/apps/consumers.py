@@ -12,6 +12,7 @@ import esker
 
 URL = os.environ["DATABASE_URL"]
 NAME = os.environ.get("NAME", "worker")
+VERSION = int(os.environ.get("VERSION", "1"))
 app = esker.App(URL)
 
 
@@ -49,7 +50,9 @@ def project(batch):
         batch.save(connection)
 
 
-@app.consumer("events", "blocking", batch_size=3, ttl=2, timeout=float(os.environ.get("TIMEOUT", "600")))
+@app.consumer(
+    "events", "blocking", version=VERSION, batch_size=3, ttl=2, timeout=float(os.environ.get("TIMEOUT", "600"))
+)
 def blocking(batch):
     try:
         if act(batch):

@@ -83,6 +83,22 @@ pub enum Error {
         /// The offset that is saved.
         found: i64,
     },
+    /// Another version has taken the consumer over since its batch was read (CS-28). Roll the transaction back.
+    #[error(
+        "the consumer {consumer:?} of the stream {stream:?} has changed from version {expected} to {found}; \
+         roll the transaction back"
+    )]
+    #[non_exhaustive]
+    VersionChanged {
+        /// The name of the stream.
+        stream: String,
+        /// The name of the consumer.
+        consumer: String,
+        /// The version of the worker that has read the batch.
+        expected: i64,
+        /// The stored version.
+        found: i64,
+    },
     /// A rewind could not replay the whole stream, so the consumer has not moved (CS-26).
     #[error("the consumer {consumer:?} of the stream {stream:?} was not rewound: {reason}")]
     #[non_exhaustive]

@@ -86,7 +86,10 @@ pub use schedules::{
     spec::{CatchUp, MAX_REPLAYED, Spec},
 };
 pub use streams::{
-    engine::{ConsumerDeletion, SavedOffset, StoredConsumer, StoredFailure, StreamEngine},
+    engine::{
+        ConsumerChange, ConsumerDeletion, FIRST_CONSUMER_VERSION, SavedOffset, StoredConsumer, StoredFailure,
+        StreamEngine,
+    },
     event::{NewEvent, ReadFrom, StreamEvent},
     offset_advance::OffsetAdvance,
     status::{ConsumerFailure, ConsumerQuery, ConsumerStatus, MAX_LISTED_CONSUMERS},

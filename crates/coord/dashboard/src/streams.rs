@@ -7,8 +7,8 @@
 
 use axum::http::StatusCode;
 use esker_coord_runtime::{
-    ConsumerFailure, ConsumerQuery, ConsumerStatus, Name, ReadFrom, Store, StreamEvent, StreamInspection,
-    engine,
+    ConsumerFailure, ConsumerQuery, ConsumerStatus, FIRST_CONSUMER_VERSION, Name, ReadFrom, Store,
+    StreamEvent, StreamInspection, engine,
 };
 use maud::{Markup, html};
 
@@ -118,7 +118,11 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
     let rows = html! {
         @for consumer in &consumers {
             tr {
-                td { (excerpt(consumer.name.as_bytes(), SHORT)) }
+                td {
+                    (excerpt(consumer.name.as_bytes(), SHORT))
+                    @if consumer.version != FIRST_CONSUMER_VERSION { ", version " (consumer.version) }
+                    @if consumer.is_paused { span.alarm { " (paused)" } }
+                }
                 td.number { (consumer.offset) }
                 td.number { (consumer.unread) (trimmed(consumer.missed)) }
                 td.number { @if consumer.unread > 0 { (duration(consumer.lag_s)) } }

@@ -476,7 +476,7 @@ pub use esker_coord_runtime::{
     WakeReceiver, WorkOptions, WorkReport, last_error,
 };
 #[doc(inline)]
-pub use esker_coord_runtime::{BatchContext, ConsumerFailure, ConsumerOptions, EventBatch};
+pub use esker_coord_runtime::{BatchContext, ConsumerFailure, ConsumerOptions, EventBatch, VersionStart};
 #[doc(inline)]
 pub use esker_coord_runtime::{
     BulkOperation, Child, Controls, Enqueued, FailureCause, JobContext, JobFailure, JobPage, Joined, Next,

@@ -5,9 +5,15 @@
 
 mod engine;
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
-use esker_coord_api::{Budget, LocalName, Name, NewEvent, ReadFrom, SavedOffset, StoredFailure, StreamEvent};
+use esker_coord_api::{
+    Budget, ConsumerChange, FIRST_CONSUMER_VERSION, LocalName, Name, NewEvent, ReadFrom, SavedOffset,
+    StoredFailure, StreamEvent,
+};
 
 /// The streams by name.
 #[derive(Clone, Default)]
@@ -20,6 +26,9 @@ pub(crate) struct Stream {
     pub(crate) events: BTreeMap<i64, StreamEvent>,
     /// The saved offset of each consumer.
     pub(crate) consumers: BTreeMap<LocalName, i64>,
+    /// The version of each consumer that has been given one.
+    versions: BTreeMap<LocalName, i64>,
+    paused: BTreeSet<LocalName>,
     /// The latest failure of each consumer's handler.
     failures: BTreeMap<LocalName, StoredFailure>,
     /// A deleted stream keeps its entry, so that its offsets are never reused.
@@ -27,6 +36,33 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
+    fn version(&self, consumer: &LocalName) -> i64 {
+        self.versions
+            .get(consumer)
+            .copied()
+            .unwrap_or(FIRST_CONSUMER_VERSION)
+    }
+
+    fn change(&mut self, consumer: LocalName, change: ConsumerChange) -> bool {
+        match (change, self.consumers.contains_key(&consumer)) {
+            (ConsumerChange::Create { offset, version }, false) => {
+                self.consumers.insert(consumer.clone(), offset);
+                self.versions.insert(consumer, version);
+            }
+            (ConsumerChange::Version { from, to, rewinds }, true) if self.version(&consumer) == from => {
+                if rewinds {
+                    self.consumers.insert(consumer.clone(), 0);
+                }
+                self.failures.remove(&consumer);
+                self.versions.insert(consumer, to);
+            }
+            (ConsumerChange::Paused(true), true) => _ = self.paused.insert(consumer),
+            (ConsumerChange::Paused(false), true) => _ = self.paused.remove(&consumer),
+            _ => return false,
+        }
+        true
+    }
+
     /// True if an inspection lists it (CS-19).
     pub(crate) fn is_listed(&self) -> bool {
         let is_gone = self.was_deleted && self.events.is_empty() && self.consumers.is_empty();
@@ -94,6 +130,14 @@ impl Streams {
     pub(crate) fn offset(&self, name: &Name, consumer: &LocalName) -> i64 {
         let saved = self.0.get(name).and_then(|stream| stream.consumers.get(consumer));
         saved.copied().unwrap_or(0)
+    }
+
+    pub(crate) fn version(&self, name: &Name, consumer: &LocalName) -> Option<i64> {
+        let stream = self.0.get(name)?;
+        stream
+            .consumers
+            .contains_key(consumer)
+            .then(|| stream.version(consumer))
     }
 
     /// The offset of the newest event ever published, or 0.

@@ -12,7 +12,7 @@
 //! `database.now()` is the time of a test's clock, or `None`, for which the SQL function `clock` reads the server's
 //! time.
 
-mod consumers;
+pub(crate) mod consumers;
 mod engine;
 
 use std::{

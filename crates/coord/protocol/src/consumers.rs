@@ -18,7 +18,7 @@ use std::{cell::Cell, future::pending, sync::Arc, time::Duration};
 use anyhow::Context as _;
 use esker_coord_runtime::{
     BatchHandler, Consumer, ConsumerFailure, ConsumerOptions, DEFAULT_BATCH_TIMEOUT, EventBatch, JobError,
-    LocalName, Name, Store, advance_offset, engine, last_error::TIMED_OUT,
+    LocalName, Name, OffsetAdvance, Store, advance_offset, engine, last_error::TIMED_OUT,
 };
 use esker_support::text::printable;
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,16 @@ pub(super) struct ConsumerSpec {
     batch_size: Option<usize>,
     /// The seconds after which the consumer's lock expires unless it is renewed.
     ttl: Option<f64>,
+    version: Option<i64>,
+    start: Option<Start>,
+}
+
+/// Where a consumer begins that does not exist yet.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Start {
+    Oldest,
+    Newest,
 }
 
 /// Returns the consumers among a program's queues.
@@ -68,6 +78,12 @@ pub(super) fn consumers_of<'s>(
             .batch_size
             .map_or(options, |size| options.batch_size(size));
         options = consumer.ttl.map_or(options, |ttl| options.ttl(duration(ttl)));
+        options = consumer
+            .version
+            .map_or(options, |version| options.version(version));
+        if consumer.start == Some(Start::Newest) {
+            options = options.start_at_newest();
+        }
         options = spec
             .timeout
             .map_or(options, |seconds| options.timeout(duration(seconds)));
@@ -89,6 +105,8 @@ pub(super) struct AdvanceOffset {
     /// `None` stands for any offset below the new one.
     old_offset: Option<i64>,
     new_offset: i64,
+    /// `None` stands for any version.
+    version: Option<i64>,
 }
 
 impl AdvanceOffset {
@@ -98,7 +116,8 @@ impl AdvanceOffset {
             Some(offset) => offset,
             None => stream.get_offset(&self.consumer).await?,
         };
-        advance_offset(&stream, &self.consumer, old_offset, self.new_offset).await
+        let advance = OffsetAdvance::new(&self.stream, &self.consumer, old_offset, self.new_offset)?;
+        advance_offset(&stream, &advance.of_version(self.version)).await
     }
 }
 
@@ -131,11 +150,40 @@ impl Seek {
     }
 }
 
+/// The request that pauses or resumes a consumer.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PauseConsumer {
+    stream: String,
+    consumer: String,
+    paused: bool,
+}
+
+impl PauseConsumer {
+    pub(super) async fn run(&self, store: &Store) -> anyhow::Result<()> {
+        let stream = store.stream(&self.stream)?;
+        let exists = if self.paused {
+            stream.pause_consumer(&self.consumer).await?
+        } else {
+            stream.resume_consumer(&self.consumer).await?
+        };
+        anyhow::ensure!(
+            exists,
+            "the stream {:?} has no consumer {:?}",
+            self.stream,
+            self.consumer
+        );
+        Ok(())
+    }
+}
+
 /// The payload of a batch's job.
 #[derive(Serialize)]
 struct BatchPayload<'a> {
     /// The consumer's offset before this batch. The program sends it back as `old_offset`.
     saved_offset: i64,
+    /// The program sends it back too.
+    version: i64,
     events: Vec<Event<'a>>,
 }
 
@@ -205,6 +253,7 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
             trace_context: None,
             payload: to_json(&BatchPayload {
                 saved_offset: batch.saved_offset(),
+                version: batch.version(),
                 events: Event::list(batch.events(), 0),
             }),
         });

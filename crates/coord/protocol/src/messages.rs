@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
-    consumers::{AdvanceOffset, Seek},
+    consumers::{AdvanceOffset, PauseConsumer, Seek},
     enqueue::{Batch, SingleJob},
     failures::FailedMessage,
     managing::{Find, Listing, NewSchedule},
@@ -284,6 +284,7 @@ pub(super) enum Request {
     },
     /// Moves a consumer to an offset.
     Seek(Seek),
+    PauseConsumer(PauseConsumer),
     /// Moves a consumer back to the start of its stream.
     Rewind {
         stream: String,

@@ -280,6 +280,7 @@ impl Session<'_> {
             Request::SavedOffset { stream, consumer } => {
                 to_json(&store.stream(&stream)?.get_offset(&consumer).await?)
             }
+            Request::PauseConsumer(pause) => to_json(&pause.run(store).await?),
             Request::Seek(seek) => to_json(&seek.run(store).await?),
             Request::Rewind { stream, consumer } => to_json(&store.stream(&stream)?.rewind(&consumer).await?),
             Request::Skip {

@@ -47,6 +47,7 @@ pub use streams::{
     receiver::{EventReceiver, count_missed, failed_reads, next_buffered},
     stream::Stream,
     stream::follow_after,
+    versions::VersionStart,
 };
 pub use tokio_util::sync::CancellationToken;
 #[cfg(feature = "tower")]

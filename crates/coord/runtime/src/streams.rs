@@ -5,3 +5,4 @@ pub(crate) mod feed;
 pub(crate) mod managing;
 pub(crate) mod receiver;
 pub(crate) mod stream;
+pub(crate) mod versions;

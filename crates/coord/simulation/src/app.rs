@@ -34,6 +34,15 @@ pub(crate) enum Release {
     New,
 }
 
+impl Release {
+    pub(crate) fn consumer_version(self) -> i64 {
+        match self {
+            Self::Old => 1,
+            Self::New => 2,
+        }
+    }
+}
+
 /// A job that the client enqueues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Work {
@@ -113,7 +122,7 @@ impl App {
         }
 
         if self.has_consumer {
-            worker = Self::add_consumer(worker);
+            worker = self.add_consumer(worker);
             tokio::spawn(Arc::clone(self).operate());
         }
 

@@ -10,8 +10,8 @@ mod transaction;
 use std::{future::poll_fn, sync::Arc, task::Waker, time::Duration};
 
 use esker_coord_runtime::{
-    BoxFuture, CancellationToken, Channel, Claim, ClaimEnd, Claimed, Error, Job, NewEvent, Outcome, Result,
-    StepCall, Store, WakeReceiver, sleep,
+    BoxFuture, CancellationToken, Channel, Claim, ClaimEnd, Claimed, ConsumerChange, Error, Job, NewEvent,
+    Outcome, Result, StepCall, Store, WakeReceiver, sleep,
 };
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -59,6 +59,7 @@ pub(crate) enum Effect<'a> {
     Step(&'a StepCall),
     /// A transaction has saved this offset of a consumer, and has published these events at its commit.
     OffsetSaved(i64, &'a [NewEvent]),
+    ConsumerChanged(ConsumerChange),
     /// The job as a failure has left it. Unlike the others, this is observed when the caller gets its answer.
     FailureHeard(&'a Job),
 }

@@ -230,6 +230,7 @@ impl Faults for Connection {
                 let handled = effects.iter().map(|effect| effect.payload().decode().unwrap());
                 Event::Projection(ProjectionEvent::Committed(offset, handled.collect()))
             }
+            Effect::ConsumerChanged(change) => Event::Projection(ProjectionEvent::Changed(change)),
             Effect::Step(call) => match &call.action {
                 StepAction::Sleep(claim) => Event::ClaimEnded(claim.into(), ClaimOutcome::GivenBack),
                 StepAction::Save(_, value) => describe_save(call, value),

@@ -162,6 +162,7 @@ impl EngineEffects for Joined {
         notify(channel: Name, payload: Payload) -> ();
         save_offset(stream: Name, consumer: LocalName, offset: i64, from: RangeInclusive<i64>) -> SavedOffset;
         get_offset(stream: Name, consumer: LocalName) -> i64;
+        consumer_version(stream: Name, consumer: LocalName) -> Option<i64>;
         get_job(queue: Name, id: i64) -> Option<Job>;
         read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
         step(call: StepCall) -> StepReply;

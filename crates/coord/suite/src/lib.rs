@@ -49,6 +49,7 @@ pub mod basics;
 pub mod claims;
 pub mod clocks;
 pub mod combining;
+pub mod consumer_versions;
 pub mod consumers;
 pub mod crowd;
 pub mod declaring;
@@ -201,6 +202,15 @@ macro_rules! all_rules {
                 cs_08_trimming_keeps_offsets,
                 cs_09_a_consumer_moves_back_and_forward,
                 cs_09_a_move_waits_for_transactions_of_the_consumer,
+            ],
+            consumer_versions: [
+                cs_28_a_higher_version_starts_over_and_shuts_out_the_lower,
+                cs_28_a_batch_of_the_former_version_cannot_be_saved_at_the_same_offset,
+                cs_28_a_version_takes_over_only_where_a_rewind_could,
+                cs_29_an_operator_sets_the_version_with_or_without_a_rewind,
+                cs_29_a_new_version_forgets_the_failure_of_the_former,
+                cs_30_a_pause_lasts_through_starts_and_versions_but_not_a_deletion,
+                cs_31_only_a_new_consumer_starts_at_the_newest_event,
             ],
             consumers: [
                 cs_07_a_subscription_cannot_begin_beyond_the_newest_event,

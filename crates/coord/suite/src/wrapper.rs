@@ -4,14 +4,15 @@ use std::{any::Any, ops::RangeInclusive, time::Duration};
 
 use esker_coord_runtime::{
     AbsenceReason, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel,
-    CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
-    Controls, Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange,
-    ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job, JobCount,
-    JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName, LockAttempt, LockEngine,
-    LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine, QueuePoll, QueueSettings,
-    ReadFrom, Result, SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts, SliceEngine, Step, StepCall,
-    StepReply, StepReset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection, Tables,
-    TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine,
+    CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerChange, ConsumerDeletion, ConsumerQuery,
+    ConsumerStatus, Controls, Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction,
+    Enqueued, Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection,
+    ItemSize, Job, JobCount, JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName,
+    LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine,
+    QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts,
+    SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer, StoredFailure, StreamEngine,
+    StreamEvent, StreamInspection, Tables, TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine,
+    WorkflowEngine,
 };
 
 type Reply<'e, T> = BoxFuture<'e, Result<T>>;
@@ -68,6 +69,7 @@ calls! {
         trim_to(stream: Name, horizon: i64) -> Reply<'_, u64>;
         newest_offset(stream: Name) -> Reply<'_, i64>;
         consumer(stream: Name, consumer: LocalName) -> Reply<'_, Option<StoredConsumer>>;
+        change_consumer(stream: Name, consumer: LocalName, change: ConsumerChange) -> Reply<'_, bool>;
         set_consumer_failure(stream: Name, consumer: LocalName, failure: Option<StoredFailure>) -> Reply<'_, ()>;
         delete_consumer(stream: Name, consumer: LocalName, lock: Name) -> Reply<'_, ConsumerDeletion>;
         delete_stream(stream: Name) -> Reply<'_, u64>;

@@ -20,6 +20,10 @@ class ConsumerOptions(TypedDict, total=False):
     """The time after which a batch fails. The default is five minutes."""
     ttl: Duration
     """The time after which another worker takes over from one that has crashed. The default is 15 seconds."""
+    version: int
+    """A worker with a higher version takes over at the first event, and shuts out the others. The default is 1."""
+    start: Literal["oldest", "newest"]
+    """With "newest", a consumer that does not exist yet gets only the events after its first start."""
     pool: Literal["processes", "threads"]
     """A synchronous consumer has a process of its own, or else runs in a thread beside others."""
 
@@ -37,6 +41,7 @@ class Batch(Sequence[Event]):
             "consumer": consumer._consumer["name"],
             "old_offset": self.saved_offset,
             "new_offset": self._events[-1].offset,
+            "version": payload["version"],
         }
 
     @overload
@@ -58,7 +63,7 @@ class Batch(Sequence[Event]):
     def save(self, connection: Any = None) -> None:
         """Moves the consumer past this batch. With a connection, that commits with your writes, so they happen once.
 
-        It raises if another worker or a seek has moved the consumer meanwhile. Let that roll your transaction back.
+        It raises if the consumer has moved or has another version meanwhile. Let that roll your transaction back.
         """
         self._app._do(connection, "advance_offset", self._advance, _sql.advance_offset(self._advance))
 
@@ -73,7 +78,9 @@ class Consumer(Task[[Batch], Any]):
         self, app: "App", function: Callable[[Batch], Any], stream: str, name: str, options: ConsumerOptions
     ) -> None:
         given = checked(options, ConsumerOptions)
-        own: Body = {option: given.pop(option) for option in ("batch_size", "ttl") if option in given}
+        own: Body = {
+            option: given.pop(option) for option in ("batch_size", "ttl", "version", "start") if option in given
+        }
         super().__init__(app, function, {**given, "name": f"{name}@{stream}", "convert": False})
         self._consumer: Body = {"stream": stream, "name": name, **own}
 

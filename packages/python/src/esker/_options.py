@@ -67,6 +67,7 @@ class StepOptions(TypedDict, total=False):
 
 
 TEXTS = {
+    "start",
     "unique_key",
     "on_repeat",
     "idempotency_key",
@@ -78,7 +79,16 @@ TEXTS = {
     "pool",
 }
 FLAGS = {"attempts_per_step", "convert", "fail_on_crash", "fair", "latest_only", "strict_replay", "workflow"}
-COUNTS = {"batch_size", "concurrency", "max_attempts", "prefetch", "priority", "serial_limit", "tenant_limit"}
+COUNTS = {
+    "batch_size",
+    "concurrency",
+    "max_attempts",
+    "prefetch",
+    "priority",
+    "serial_limit",
+    "tenant_limit",
+    "version",
+}
 KEY_OF_OPTION = {"on_repeat": "unique_key", "serial_limit": "serial_key", "idempotency_ttl_s": "idempotency_key"}
 
 # As seconds, this is in the year 5138. As milliseconds, it is in 1973.

@@ -135,8 +135,8 @@ def _with_events(function: str, stream: str, payloads: list[Any], keys: list[str
 
 
 def advance_offset(row: dict[str, Any]) -> Operation:
-    """`row` has the stream, the consumer, and the old and new offset, in that order."""
-    call = f"advance_offset({TEXT}, {TEXT}, {NUMBER}, {NUMBER})"
+    """`row` has the stream, the consumer, the old and new offset, and the version, in that order."""
+    call = f"advance_offset({TEXT}, {TEXT}, {NUMBER}, {NUMBER}, {NUMBER})"
     return Operation("advance_offset", row, call, (*row.values(),), needs_transaction=True)
 
 

@@ -191,6 +191,19 @@ class _StreamCalls:
     async def askip(self, stream: str, consumer: str, offset: int) -> bool:
         return await asyncio.to_thread(self.skip, stream, consumer, offset)
 
+    def pause_consumer(self, stream: str, consumer: str) -> None:
+        """Keeps workers from beginning another batch of the consumer."""
+        self._write("pause_consumer", {"stream": stream, "consumer": consumer, "paused": True})
+
+    async def apause_consumer(self, stream: str, consumer: str) -> None:
+        await asyncio.to_thread(self.pause_consumer, stream, consumer)
+
+    def resume_consumer(self, stream: str, consumer: str) -> None:
+        self._write("pause_consumer", {"stream": stream, "consumer": consumer, "paused": False})
+
+    async def aresume_consumer(self, stream: str, consumer: str) -> None:
+        await asyncio.to_thread(self.resume_consumer, stream, consumer)
+
     def trim(self, stream: str, offset: int) -> int:
         """Deletes the events up to and including an offset, and returns their number."""
         return int(self._write("trim", {"stream": stream, "offset": _offset(offset)}))
@@ -271,7 +284,7 @@ def _offset(value: int) -> int:
 
 
 def _advancing(stream: str, consumer: str, offset: int) -> Body:
-    return {"stream": stream, "consumer": consumer, "old_offset": None, "new_offset": _offset(offset)}
+    return {"stream": stream, "consumer": consumer, "old_offset": None, "new_offset": _offset(offset), "version": None}
 
 
 def _reading(stream: str, consumer: str | None, after: int, limit: int, wait: Duration) -> Body:

@@ -135,7 +135,7 @@ impl Table {
             Self::Children => "child_id job_id name ended result",
             Self::Stream => "last_offset",
             Self::Events => "event_offset created_at key payload job_id",
-            Self::Consumers => "consumer saved_offset",
+            Self::Consumers => "consumer saved_offset version paused",
             Self::Schedule => {
                 "next_at spec queue priority expires_s max_attempts visibility_timeout_s backoff_base_s \
                  dead_letter_retention_s payload keys paused options"

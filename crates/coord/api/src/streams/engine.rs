@@ -37,6 +37,15 @@ pub trait StreamEngine: Send + Sync {
     /// Reads a consumer, or returns `None` if it has no saved offset.
     fn consumer(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<StoredConsumer>>>;
 
+    /// Changes a consumer, wakes its stream, and returns whether the change has applied. It waits for a transaction that
+    /// has saved a batch.
+    fn change_consumer(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        change: ConsumerChange,
+    ) -> BoxFuture<'_, Result<bool>>;
+
     /// Stores or removes a consumer's failure (CS-15). It does not wait for a transaction that has locked the
     /// consumer's offset.
     fn set_consumer_failure(
@@ -71,12 +80,42 @@ pub trait StreamEngine: Send + Sync {
 }
 
 /// The stored state of a consumer.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredConsumer {
     /// Its saved offset.
     pub offset: i64,
+    /// The version of the workers that may run it (CS-28).
+    pub version: i64,
+    /// True if no worker may begin a batch (CS-30).
+    pub is_paused: bool,
     /// Its last failure, which may belong to another offset.
     pub failure: Option<StoredFailure>,
+}
+
+/// The version of a consumer that has never been given one.
+pub const FIRST_CONSUMER_VERSION: i64 = 1;
+
+/// A change of a consumer other than a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConsumerChange {
+    /// Stores a consumer that does not exist.
+    Create {
+        /// Its saved offset, which is at most the newest.
+        offset: i64,
+        /// Its version.
+        version: i64,
+    },
+    /// Replaces its version, and removes its failure.
+    Version {
+        /// The version that it must have.
+        from: i64,
+        /// The new version.
+        to: i64,
+        /// True to move it to offset 0 in the same commit.
+        rewinds: bool,
+    },
+    /// Pauses or resumes a consumer that exists.
+    Paused(bool),
 }
 
 /// A failure of a consumer's handler. It counts only while the consumer stays at its offset, so neither a save

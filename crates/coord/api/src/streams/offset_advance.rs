@@ -10,6 +10,9 @@ pub struct OffsetAdvance {
     pub consumer: LocalName,
     /// The offset that the consumer must have before the move. Errors report it as the expected one.
     from: i64,
+    to: i64,
+    /// The version that the consumer must have. `None` accepts any.
+    version: Option<i64>,
 }
 
 impl OffsetAdvance {
@@ -24,7 +27,45 @@ impl OffsetAdvance {
             stream: Name::new(stream)?,
             consumer: LocalName::new(consumer)?,
             from,
+            to,
+            version: None,
         })
+    }
+
+    /// Also demands a version of the consumer (CS-28).
+    #[must_use]
+    pub fn of_version(self, version: Option<i64>) -> Self {
+        Self { version, ..self }
+    }
+
+    /// Moves the consumer in a transaction.
+    pub async fn apply(&self, effects: &mut Effects<'_>) -> Result<()> {
+        let Self { stream, consumer, .. } = self;
+
+        // Reading the offset also locks the consumer until the transaction ends.
+        let engine = effects.engine();
+        self.expect(
+            self.from,
+            engine.get_offset(stream.clone(), consumer.clone()).await?,
+        )?;
+
+        if let Some(expected) = self.version
+            && let Some(found) = engine.consumer_version(stream.clone(), consumer.clone()).await?
+            && found != expected
+        {
+            return Err(Error::VersionChanged {
+                stream: stream.to_string(),
+                consumer: consumer.to_string(),
+                expected,
+                found,
+            });
+        }
+
+        // A plain `save_offset` does not wait for that lock, so the save checks the old offset again.
+        let saved = engine
+            .save_offset(stream.clone(), consumer.clone(), self.to, self.from..=self.from)
+            .await?;
+        self.expect(self.to, saved.check(stream, self.to)?)
     }
 
     /// Fails with `OffsetMoved` unless `found` is `expected`. That is the old offset before the save, and the new one
@@ -47,18 +88,6 @@ impl Effects<'_> {
     /// it is at `from` (CS-12). Of two transactions that have handled the same events, only one can therefore
     /// commit, and none undoes a seek.
     pub async fn advance_offset(&mut self, stream: &str, consumer: &str, from: i64, to: i64) -> Result<()> {
-        let advance = OffsetAdvance::new(stream, consumer, from, to)?;
-        let OffsetAdvance { stream, consumer, .. } = &advance;
-
-        // Reading the offset also locks the consumer until the transaction ends.
-        let engine = self.engine();
-        advance.expect(from, engine.get_offset(stream.clone(), consumer.clone()).await?)?;
-
-        // A plain `save_offset` does not wait for that lock, so the save checks the old offset again.
-        let saved = engine
-            .save_offset(stream.clone(), consumer.clone(), to, from..=from)
-            .await?;
-        // `check` returns the consumer's offset after the save, and fails if `to` is beyond the end of the stream.
-        advance.expect(to, saved.check(stream, to)?)
+        OffsetAdvance::new(stream, consumer, from, to)?.apply(self).await
     }
 }

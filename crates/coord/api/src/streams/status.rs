@@ -83,6 +83,10 @@ pub struct ConsumerStatus {
     pub missed: i64,
     /// The seconds since its next event was published, or 0 if it has none.
     pub lag_s: i64,
+    /// The version of the workers that may run it.
+    pub version: i64,
+    /// True while it is paused.
+    pub is_paused: bool,
     /// Its failure at that offset.
     pub failure: Option<ConsumerFailure>,
 }

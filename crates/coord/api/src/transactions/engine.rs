@@ -53,6 +53,10 @@ pub trait EngineEffects: Send {
     /// Like [`get_offset`](crate::StreamEngine::get_offset), but sees the transaction's own writes.
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>>;
 
+    /// Returns a consumer's version, which then stays until the transaction ends, or `None` if it does not exist. Call it
+    /// after `get_offset`.
+    fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>>;
+
     /// Like [`get_job`](crate::QueueEngine::get_job), but sees the transaction's own writes.
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>>;
 

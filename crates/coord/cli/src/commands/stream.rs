@@ -3,6 +3,7 @@
 //! A *stream* is a log of events, each with an increasing *offset*. A *consumer* is a named reader that saves the
 //! offset of the last event that it has handled. To *trim* a stream is to delete its oldest events.
 
+mod consumers;
 mod delete;
 mod seek;
 
@@ -73,6 +74,14 @@ enum Command {
     Rewind(ConsumerArgs),
     /// Move a consumer past the event at which it fails
     Skip(Skip),
+    /// Keep workers from beginning another batch of a consumer
+    Pause(ConsumerArgs),
+    /// Let a paused consumer go on
+    Resume(ConsumerArgs),
+    /// Give a consumer to the workers of another version, as after a rollback
+    ///
+    /// A worker that starts with a higher version takes over again, so deploy the older code first.
+    SetVersion(consumers::SetVersion),
     /// Delete a stream with its events and consumers
     ///
     /// The store remembers the stream's name and newest offset, so that no offset is used twice.
@@ -168,6 +177,9 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
         | Command::Seek(_)
         | Command::Rewind(_)
         | Command::Skip(_)
+        | Command::Pause(_)
+        | Command::Resume(_)
+        | Command::SetVersion(_)
         | Command::Delete(_)
         | Command::DeleteConsumer(_) => Access::Change,
     };
@@ -202,14 +214,13 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
             () = output::closed() => {}
         },
         Command::Trim(_) | Command::Delete(_) => unreachable!("work in slices handles interrupts itself"),
-        Command::Offsets(args) => {
-            // This only validates the name.
-            store.stream(&args.stream)?;
-            list_consumers(&find(store, &args.stream).await?, json)?;
-        }
+        Command::Offsets(args) => consumers::list(store, &args.stream, json).await?,
         Command::Seek(args) => seek::run(store, args, json).await?,
         Command::Rewind(args) => seek::rewind(store, &args, json).await?,
         Command::Skip(args) => seek::skip(store, &args, json).await?,
+        Command::Pause(args) => consumers::pause(store, &args, true, json).await?,
+        Command::Resume(args) => consumers::pause(store, &args, false, json).await?,
+        Command::SetVersion(args) => consumers::set_version(store, &args, json).await?,
         Command::DeleteConsumer(args) => delete::consumer(store, &args, json).await?,
     }
     Ok(Exit::Done)
@@ -386,25 +397,6 @@ fn list(streams: &[StreamInspection], json: bool) -> anyhow::Result<()> {
             stream.last.to_string(),
             stream.consumers.len().to_string(),
             lag.map_or_else(String::new, |lag| lag.to_string()),
-        ]);
-    }
-    output::line(rows.trim_fmt())?;
-    Ok(())
-}
-
-fn list_consumers(stream: &StreamInspection, json: bool) -> anyhow::Result<()> {
-    let consumers = &stream.consumers;
-    if json {
-        output::line(format_args!("{:#}", serde_json::to_value(consumers)?))?;
-        return Ok(());
-    }
-
-    let mut rows = table::new(["consumer", "offset", "lag"]);
-    for consumer in consumers {
-        rows.add_row([
-            printable(&consumer.name),
-            consumer.offset.to_string(),
-            consumer.lag.to_string(),
         ]);
     }
     output::line(rows.trim_fmt())?;

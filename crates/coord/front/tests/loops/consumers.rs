@@ -643,3 +643,63 @@ fn cs_15_a_consumer_that_fails_on_one_worker_moves_to_another() {
         assert_eq!(healthy.after(10).await, ["[1]"]);
     });
 }
+
+#[test]
+fn cs_28_a_deploy_and_a_rollback_hand_the_consumer_over_at_once() {
+    run(async {
+        let (world, stream) = with_events(&["a", "slow"]).await;
+        let old = Replica::start(&world.store).await;
+        assert_eq!(old.after(1).await, ["[1, 2]"]);
+
+        // The old batch began at offset 0, where the new version begins too.
+        let new = Replica::start_with(&world.store, ConsumerOptions::default().version(2)).await;
+        assert_eq!(new.after(1).await, ["[1, 2]"]);
+        stream.publish("a").await.unwrap();
+        assert_eq!(new.after(3).await, ["[3]"]);
+        assert!(old.after(0).await.is_empty());
+
+        // A running worker does not take the consumer back.
+        stream
+            .set_consumer_version("c", 1, esker_coord::VersionStart::Rewound)
+            .await
+            .unwrap();
+        assert_eq!(old.after(1).await, ["[1, 2, 3]"]);
+        assert!(new.after(5).await.is_empty());
+        assert_eq!((old.stop().await, new.stop().await), (0, 0));
+    });
+}
+
+#[test]
+fn cs_28_a_new_version_does_not_wait_for_the_back_off_of_the_old() {
+    run(async {
+        let (world, _) = with_events(&["later"]).await;
+        let _old = Replica::start(&world.store).await;
+        let new = Replica::start_with(&world.store, ConsumerOptions::default().version(2)).await;
+        assert_eq!(new.after(1).await, ["[1]", "1-1 attempt 1: on purpose"]);
+    });
+}
+
+#[test]
+fn cs_28_a_deleted_stream_keeps_its_running_consumers_version() {
+    run(async {
+        let (world, stream) = with_events(&["a"]).await;
+        let replica = Replica::start_with(&world.store, ConsumerOptions::default().version(2)).await;
+        stream.delete().await.unwrap();
+        stream.publish("a").await.unwrap();
+        assert_eq!(replica.after(0).await, ["[1]", "[2]"]);
+    });
+}
+
+#[test]
+fn cs_30_a_pause_lets_the_running_batch_finish_and_a_resume_wakes_the_consumer() {
+    run(async {
+        let (world, stream) = with_events(&["slow"]).await;
+        let replica = Replica::start(&world.store).await;
+        stream.pause_consumer("c").await.unwrap();
+        stream.publish("a").await.unwrap();
+        assert_eq!(replica.after(5).await, ["[1]"]);
+
+        stream.resume_consumer("c").await.unwrap();
+        assert_eq!(replica.after(0).await, ["[2]"]);
+    });
+}

@@ -3,8 +3,8 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, LocalName, Name, NewEvent,
-    ReadFrom, Result, SavedOffset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent,
+    BoxFuture, ConsumerChange, ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, LocalName,
+    Name, NewEvent, ReadFrom, Result, SavedOffset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent,
     StreamInspection, channels,
 };
 
@@ -55,9 +55,25 @@ impl StreamEngine for MemoryEngine {
             let stream = state.streams.0.get(&stream)?;
             Some(StoredConsumer {
                 offset: *stream.consumers.get(&consumer)?,
+                version: stream.version(&consumer),
+                is_paused: stream.paused.contains(&consumer),
                 failure: stream.failures.get(&consumer).cloned(),
             })
         })
+    }
+
+    fn change_consumer(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        change: ConsumerChange,
+    ) -> BoxFuture<'_, Result<bool>> {
+        let resource = Resource::Consumer(stream.clone(), consumer.clone());
+        self.write_holding(
+            vec![resource],
+            Some(channels::stream(&stream)),
+            move |state, _| state.streams.stream(&stream).change(consumer, change),
+        )
     }
 
     fn set_consumer_failure(
@@ -89,6 +105,8 @@ impl StreamEngine for MemoryEngine {
 
             let stream = state.streams.stream(&stream);
             stream.failures.remove(&consumer);
+            stream.versions.remove(&consumer);
+            stream.paused.remove(&consumer);
             match stream.consumers.remove(&consumer) {
                 Some(_) => ConsumerDeletion::Deleted,
                 None => ConsumerDeletion::Missing,
@@ -163,6 +181,8 @@ fn statuses(streams: &Streams, now: i64) -> Vec<ConsumerStatus> {
                 // The events that were trimmed before the consumer read them.
                 missed: stream.last - offset - unread,
                 lag_s: next.map_or(0, |event| now.saturating_sub(event.created_at).max(0)),
+                version: stream.version(consumer),
+                is_paused: stream.paused.contains(consumer),
                 // A failure no longer counts once the consumer has moved on.
                 failure: failure
                     .filter(|failure| failure.saved_offset == offset)

@@ -317,6 +317,12 @@ impl EngineEffects for MemoryTransaction {
         })
     }
 
+    fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
+        Box::pin(ready(
+            self.view(|state| state.streams.version(&stream, &consumer)),
+        ))
+    }
+
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
         Box::pin(ready(self.view(|state| state.jobs.get(&queue, id).cloned())))
     }

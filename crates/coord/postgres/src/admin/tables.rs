@@ -73,8 +73,8 @@ fn source(table: Table) -> &'static str {
         }
         // If a consumer's name is too long for an index, `consumer` has a shorter key and `long_name` has the name.
         Table::Consumers => {
-            "(SELECT coalesce(long_name, consumer) COLLATE \"C\" AS consumer, saved_offset FROM {schema}.consumers \
-             WHERE stream = $1) c WHERE consumer > $2 ORDER BY consumer"
+            "(SELECT coalesce(long_name, consumer) COLLATE \"C\" AS consumer, saved_offset, version, \
+                paused::int::bigint AS paused FROM {schema}.consumers WHERE stream = $1) c WHERE consumer > $2 ORDER BY consumer"
         }
         Table::StreamDeletion => {
             "(SELECT 1::bigint AS is_deleted FROM {schema}.deleted_streams WHERE name = $1) d"
@@ -122,9 +122,9 @@ fn insert(table: Table) -> &'static str {
         }
         // `write` passes the consumers' keys as an extra array, `$4`, which is not part of `r`.
         Table::Consumers => {
-            "INSERT INTO {schema}.consumers (stream, consumer, long_name, saved_offset) \
-             SELECT $1, key, nullif(consumer, key), saved_offset \
-             FROM unnest($2, $3, $4) AS c(consumer, saved_offset, key)"
+            "INSERT INTO {schema}.consumers (stream, consumer, long_name, saved_offset, version, paused) \
+             SELECT $1, key, nullif(consumer, key), saved_offset, version, paused <> 0 \
+             FROM unnest($2, $3, $4, $5, $6) AS c(consumer, saved_offset, version, paused, key)"
         }
         Table::StreamDeletion => {
             "INSERT INTO {schema}.deleted_streams SELECT $1 FROM r ON CONFLICT DO NOTHING"

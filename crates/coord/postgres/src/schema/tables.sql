@@ -61,6 +61,8 @@ CREATE TABLE {schema}.consumers (
     consumer text COLLATE "C" NOT NULL,
     long_name text,
     saved_offset bigint NOT NULL,
+    version bigint NOT NULL DEFAULT 1,
+    paused boolean NOT NULL DEFAULT false,
     PRIMARY KEY (stream, consumer)
 ) WITH (
     fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000,

@@ -12,7 +12,8 @@
 //! given one, including those whose events were *trimmed* (deleted from the start of the stream).
 
 use esker_coord_api::{
-    ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, Name, StoredConsumer, StoredFailure,
+    ConsumerChange, ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, Name, StoredConsumer,
+    StoredFailure,
 };
 use esker_db_postgres::{Database, Parameter};
 use tokio_postgres::{Row, types::Type};
@@ -24,8 +25,20 @@ use crate::{
     text::{escape, unescape},
 };
 
-const READ: &str = "SELECT c.saved_offset, f.saved_offset, f.failure FROM {schema}.consumers c \
+const READ: &str = "SELECT c.saved_offset, f.saved_offset, f.failure, c.version, c.paused FROM {schema}.consumers c \
     LEFT JOIN {schema}.consumer_failures f USING (stream, consumer) WHERE stream = $1 AND consumer = $2";
+/// Locks the row, so that a change of the version waits for the transaction.
+pub(crate) const LOCK_VERSION: &str =
+    "SELECT version::text FROM {schema}.consumers WHERE stream = $1 AND consumer = $2 FOR UPDATE";
+const CREATE: &str = "INSERT INTO {schema}.consumers (stream, consumer, long_name, saved_offset, version) \
+    VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING RETURNING 1";
+const SET_VERSION: &str = "WITH changed AS (UPDATE {schema}.consumers \
+        SET version = $4, saved_offset = CASE WHEN $5 THEN 0 ELSE saved_offset END \
+        WHERE stream = $1 AND consumer = $2 AND version = $3 RETURNING 1), \
+    failure AS (DELETE FROM {schema}.consumer_failures WHERE stream = $1 AND consumer = $2 AND EXISTS (TABLE changed)) \
+    TABLE changed";
+const SET_PAUSED: &str =
+    "UPDATE {schema}.consumers SET paused = $3 WHERE stream = $1 AND consumer = $2 RETURNING 1";
 const SET_FAILURE: &str = "INSERT INTO {schema}.consumer_failures VALUES ($1, $2, $3, $4) \
     ON CONFLICT (stream, consumer) DO UPDATE SET saved_offset = excluded.saved_offset, failure = excluded.failure";
 const DELETE_FAILURE: &str = "DELETE FROM {schema}.consumer_failures WHERE stream = $1 AND consumer = $2";
@@ -41,15 +54,15 @@ const DELETE: &str = "WITH held AS (SELECT FROM {schema}.locks \
     SELECT EXISTS (TABLE held), EXISTS (TABLE deleted)";
 
 /// Selects up to `$2` consumers. The columns are the stream, the name, the saved offset, the number of stored events
-/// after it, the number of all offsets after it, the age of the next event, and the failure. The counts are made
+/// after it, the number of all offsets after it, the age of the next event, the failure, the version and the pause. The counts are made
 /// after the `LIMIT`, for the selected consumers only.
 macro_rules! statuses {
     ($filter:literal, $order:literal) => {
         concat!(
             "SELECT stream, name, saved_offset, coalesce({schema}.lag_after(stream, event_offset - 1), 0), \
-                {schema}.lag_after(stream, saved_offset), greatest({schema}.clock($1) - created_at, 0), failure \
+                {schema}.lag_after(stream, saved_offset), greatest({schema}.clock($1) - created_at, 0), failure, version, paused \
              FROM (SELECT * FROM (SELECT c.stream, coalesce(c.long_name, c.consumer) COLLATE \"C\" AS name, \
-                    c.saved_offset, e.event_offset, e.created_at, f.failure \
+                    c.saved_offset, e.event_offset, e.created_at, f.failure, c.version, c.paused \
                 FROM {schema}.consumers c LEFT JOIN {schema}.consumer_failures f USING (stream, consumer, saved_offset) \
                 LEFT JOIN LATERAL (SELECT event_offset, created_at FROM {schema}.stream_events \
                     WHERE stream = c.stream AND event_offset > c.saved_offset ORDER BY event_offset LIMIT 1) e ON true \
@@ -75,9 +88,36 @@ pub(super) async fn read(database: &Database, consumer: &Consumer) -> Result<Opt
         let failure = Option::zip(row.get(1), row.get(2));
         StoredConsumer {
             offset: row.get(0),
+            version: row.get(3),
+            is_paused: row.get(4),
             failure: failure.map(|(saved_offset, json)| StoredFailure { saved_offset, json }),
         }
     }))
+}
+
+/// Returns whether the change has applied.
+pub(super) async fn change(
+    database: &Database,
+    consumer: &Consumer,
+    change: ConsumerChange,
+) -> Result<bool, Error> {
+    let (statement, values): (_, &[Parameter<'_>]) = match &change {
+        ConsumerChange::Create { offset, version } => (
+            CREATE,
+            &[
+                (&consumer.long_name, Type::TEXT),
+                (offset, Type::INT8),
+                (version, Type::INT8),
+            ],
+        ),
+        ConsumerChange::Version { from, to, rewinds } => (
+            SET_VERSION,
+            &[(from, Type::INT8), (to, Type::INT8), (rewinds, Type::BOOL)],
+        ),
+        ConsumerChange::Paused(is_paused) => (SET_PAUSED, &[(is_paused, Type::BOOL)]),
+    };
+    let parameters = [&consumer.parameters(), values].concat();
+    Ok(!database.write_waiting(statement, &parameters).await?.is_empty())
 }
 
 /// Stores a consumer's failure, or deletes the stored one for `None`.
@@ -158,6 +198,8 @@ fn status(row: &Row) -> ConsumerStatus {
         // The events that were trimmed before the consumer read them.
         missed: row.get::<_, i64>(4) - unread,
         lag_s: row.get(5),
+        version: row.get(7),
+        is_paused: row.get(8),
         failure: row.get::<_, Option<&str>>(6).and_then(ConsumerFailure::from_json),
     }
 }

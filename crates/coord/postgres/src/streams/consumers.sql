@@ -32,12 +32,14 @@ BEGIN
     END IF;
 END $$;
 
--- Moves a consumer forward, and raises an error unless it is at the old offset (CS-12).
-CREATE OR REPLACE FUNCTION {schema}.advance_offset(stream text, consumer text, old_offset bigint, new_offset bigint)
-RETURNS void LANGUAGE plpgsql VOLATILE
+-- Moves a consumer forward, and raises an error unless it is at the old offset (CS-12), and has the version if one is given (CS-28).
+CREATE OR REPLACE FUNCTION {schema}.advance_offset(
+    stream text, consumer text, old_offset bigint, new_offset bigint, version bigint DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql VOLATILE
 AS $$
 DECLARE
     saved bigint;
+    stored_version bigint;
 BEGIN
     IF new_offset IS NULL OR new_offset <= old_offset THEN
         RAISE EXCEPTION 'the new offset must be above the old one' USING ERRCODE = 'invalid_parameter_value';
@@ -50,8 +52,13 @@ BEGIN
     -- Null stands for any offset below the new one.
     old_offset := coalesce(old_offset, least(saved, greatest(new_offset, 0) - 1));
     IF saved = old_offset THEN
-        saved := coalesce((SELECT c.saved_offset FROM {schema}.consumers c WHERE c.stream = advance_offset.stream
-            AND c.consumer = {schema}.consumer_key(advance_offset.consumer) FOR UPDATE), 0);
+        SELECT c.saved_offset, c.version INTO saved, stored_version FROM {schema}.consumers c
+            WHERE c.stream = advance_offset.stream AND c.consumer = {schema}.consumer_key(advance_offset.consumer) FOR UPDATE;
+        saved := coalesce(saved, 0);
+    END IF;
+    IF stored_version <> version THEN
+        RAISE EXCEPTION 'the consumer "%" of the stream "%" has changed from version % to %; roll the transaction back',
+            consumer, stream, version, stored_version USING ERRCODE = 'object_not_in_prerequisite_state';
     END IF;
     IF saved <> old_offset THEN
         RAISE EXCEPTION 'the consumer "%" of the stream "%" has moved from offset % to %; roll the transaction back',

@@ -3,8 +3,9 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, ConsumerDeletion, ConsumerQuery, ConsumerStatus, LocalName, Name, NewEvent, ReadFrom, Result,
-    SavedOffset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection, channels,
+    BoxFuture, ConsumerChange, ConsumerDeletion, ConsumerQuery, ConsumerStatus, LocalName, Name, NewEvent,
+    ReadFrom, Result, SavedOffset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent,
+    StreamInspection, channels,
 };
 use tokio_postgres::types::Type;
 
@@ -71,6 +72,20 @@ impl StreamEngine for PostgresEngine {
     fn consumer(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<StoredConsumer>>> {
         let consumer = Consumer::new(&stream, &consumer);
         self.run(move |database| async move { consumers::read(&database, &consumer).await })
+    }
+
+    fn change_consumer(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        change: ConsumerChange,
+    ) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move {
+            let has_applied =
+                consumers::change(&database, &Consumer::new(&stream, &consumer), change).await?;
+            database.wake([channels::stream(&stream)]);
+            Ok(has_applied)
+        })
     }
 
     fn set_consumer_failure(

@@ -31,6 +31,7 @@ use crate::{
     queues::{self, job},
     single_row,
     streams::MAX_BYTES,
+    streams::consumers::LOCK_VERSION,
     text::{escape, key, unescape},
     workflows::steps::StepStatement,
 };
@@ -259,6 +260,16 @@ impl EngineEffects for Joined<'_> {
             let key = key(consumer.as_str()).0;
             let parameters = [Some(stream.as_str()), Some(&escaped), Some(&key)];
             from_json(self.query(GET_OFFSET, &parameters).await?)
+        })
+    }
+
+    fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
+        Box::pin(async move {
+            let key = key(consumer.as_str()).0;
+            let found = self
+                .query(LOCK_VERSION, &[Some(stream.as_str()), Some(&key)])
+                .await?;
+            found.map(|version| from_json(Some(version))).transpose()
         })
     }
 

@@ -24,6 +24,7 @@ use crate::{
         self, Claims,
         job::{self, NewJobs, one},
     },
+    streams::consumers::LOCK_VERSION,
     streams::{
         Append, AppendMode, Consumer, GET_OFFSET, LateEvent, SAVE_OFFSET, StreamRead, save_answer, saved,
     },
@@ -212,6 +213,14 @@ impl EngineEffects for PostgresTransaction {
             this.lock_offset(&stream, &consumer).await?;
             let consumer = Consumer::new(&stream, &consumer);
             Ok(saved(&this.held.query(GET_OFFSET, &consumer.parameters()).await?))
+        })
+    }
+
+    fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.if_open(move |this| async move {
+            let consumer = Consumer::new(&stream, &consumer);
+            let rows = this.held.query(LOCK_VERSION, &consumer.parameters()).await?;
+            Ok(rows.first().and_then(|row| row.get::<_, &str>(0).parse().ok()))
         })
     }
 

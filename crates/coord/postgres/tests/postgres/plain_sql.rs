@@ -337,6 +337,10 @@ impl EngineEffects for InPlainSql {
         })
     }
 
+    fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
+        Box::pin(async move { self.joined().consumer_version(stream, consumer).await })
+    }
+
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
         Box::pin(async move { self.joined().get_job(queue, id).await })
     }

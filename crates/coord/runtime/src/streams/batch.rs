@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::{Effects, LocalName, Result, Stream, StreamEvent, Transaction};
+use crate::{Effects, LocalName, OffsetAdvance, Result, Stream, StreamEvent, Transaction};
 
 /// The next events of a [consumer](crate::Worker::consumer), in order. The handler must save the batch.
 pub struct EventBatch {
@@ -14,6 +14,7 @@ pub struct EventBatch {
     pub(crate) consumer: LocalName,
     /// The consumer's offset when the events were read.
     pub(crate) saved_offset: i64,
+    pub(crate) version: i64,
     pub(crate) events: Vec<StreamEvent>,
     pub(crate) missed: u64,
     pub(crate) attempt: i64,
@@ -31,6 +32,11 @@ impl EventBatch {
         self.saved_offset
     }
 
+    /// The [version](crate::ConsumerOptions::version) of this worker's consumer.
+    pub fn version(&self) -> i64 {
+        self.version
+    }
+
     /// Counts the handler's calls since the consumer has last moved, from 1.
     pub fn attempt(&self) -> i64 {
         self.attempt
@@ -39,24 +45,21 @@ impl EventBatch {
     /// Saves the batch in a transaction, so that the handler's writes there happen exactly once (CS-12).
     ///
     /// Fails with [`OffsetMoved`](crate::Error::OffsetMoved) if another replica or a seek has moved the consumer since
-    /// the batch was read. Roll the transaction back then, as `?` does.
+    /// the batch was read, and with [`VersionChanged`](crate::Error::VersionChanged) if another version has taken over.
+    /// Roll the transaction back then, as `?` does.
     pub async fn save_in(&self, effects: &mut Effects<'_>) -> Result<()> {
-        let stream = self.stream.name();
-        let consumer = self.consumer.as_str();
-        effects
-            .advance_offset(stream, consumer, self.saved_offset, self.last_offset())
-            .await
+        self.advance()?.apply(effects).await
     }
 
     /// Saves the batch after work outside of the database. That work may be repeated after a crash.
     pub async fn save(&self) -> Result<()> {
-        advance_offset(
-            &self.stream,
-            self.consumer.as_str(),
-            self.saved_offset,
-            self.last_offset(),
-        )
-        .await
+        advance_offset(&self.stream, &self.advance()?).await
+    }
+
+    fn advance(&self) -> Result<OffsetAdvance> {
+        let (stream, consumer) = (self.stream.name(), self.consumer.as_str());
+        let advance = OffsetAdvance::new(stream, consumer, self.saved_offset, self.last_offset())?;
+        Ok(advance.of_version(Some(self.version)))
     }
 
     pub(crate) fn last_offset(&self) -> i64 {
@@ -76,10 +79,8 @@ impl fmt::Debug for EventBatch {
 }
 
 /// Like [`Effects::advance_offset`], in a transaction of its own.
-pub async fn advance_offset(stream: &Stream, consumer: &str, from: i64, to: i64) -> Result<()> {
+pub async fn advance_offset(stream: &Stream, advance: &OffsetAdvance) -> Result<()> {
     let mut transaction = Transaction::new(stream.engine.begin().await?);
-    transaction
-        .advance_offset(stream.name(), consumer, from, to)
-        .await?;
+    advance.apply(&mut transaction).await?;
     transaction.commit().await
 }

@@ -5,8 +5,8 @@
 //! transactions, so that other writes can run in between.
 
 use crate::{
-    ConsumerDeletion, ConsumerQuery, ConsumerStatus, Error, LocalName, MAX_LISTED_CONSUMERS, Name, Result,
-    Store, Stream, StreamInspection,
+    ConsumerChange, ConsumerDeletion, ConsumerQuery, ConsumerStatus, Error, LocalName, MAX_LISTED_CONSUMERS,
+    Name, Result, Store, StoredConsumer, Stream, StreamInspection,
     admin::slices::{Trim, prepare_trim},
     channels,
 };
@@ -56,12 +56,15 @@ impl Stream {
     /// Unlike a [seek](Self::seek) to 0, it fails with [`RewindRefused`](Error::RewindRefused) if the consumer is
     /// unknown, or if the stream's first events are gone.
     pub async fn rewind(&self, consumer: &str) -> Result<i64> {
-        let stored = self
-            .engine
-            .consumer(self.name.clone(), LocalName::new(consumer)?)
-            .await?;
+        self.check_rewind(consumer).await?;
+        self.seek(consumer, 0).await
+    }
+
+    /// Fails unless a consumer can handle all events again.
+    pub(crate) async fn check_rewind(&self, consumer: &str) -> Result<()> {
+        let stored = self.stored_consumer(consumer).await?;
         let reason = match (stored, self.start_offset().await?) {
-            (Some(_), 0) => return self.seek(consumer, 0).await,
+            (Some(_), 0) => return Ok(()),
             (Some(_), start) => {
                 format!(
                     "the stream has no events up to offset {start}; to replay only the rest, seek to {start}"
@@ -71,6 +74,29 @@ impl Stream {
         };
 
         Err(Error::rewind_refused(&self.name, consumer, reason))
+    }
+
+    pub(crate) async fn stored_consumer(&self, consumer: &str) -> Result<Option<StoredConsumer>> {
+        self.engine
+            .consumer(self.name.clone(), LocalName::new(consumer)?)
+            .await
+    }
+
+    pub(crate) async fn change_consumer(&self, consumer: &str, change: ConsumerChange) -> Result<bool> {
+        self.engine
+            .change_consumer(self.name.clone(), LocalName::new(consumer)?, change)
+            .await
+    }
+
+    /// Keeps workers from beginning another batch of a consumer, and returns whether it exists (CS-30).
+    pub async fn pause_consumer(&self, consumer: &str) -> Result<bool> {
+        self.change_consumer(consumer, ConsumerChange::Paused(true)).await
+    }
+
+    /// Lets a paused consumer go on, and returns whether it exists.
+    pub async fn resume_consumer(&self, consumer: &str) -> Result<bool> {
+        self.change_consumer(consumer, ConsumerChange::Paused(false))
+            .await
     }
 
     /// Moves a consumer past the event at `offset`, if that is its next one, and returns whether it was (CS-16). If its

@@ -6,7 +6,8 @@
 //! The lock only keeps the replicas from duplicating work. Events take effect once because of two other rules:
 //!
 //! - Each batch begins at the stored offset. A replica keeps no position of its own.
-//! - A batch's save fails unless the stored offset is still that one (CS-12).
+//! - A batch's save fails unless the stored offset is still that one (CS-12), and the stored version is the
+//!   replica's (CS-28).
 //!
 //! A *consumer* is a named reader of a stream. Its stored *offset* is the position of the last event that it has
 //! handled, and a handler *saves* a batch by moving that offset past it. A *wake* is a hint that the stream has
@@ -91,8 +92,17 @@ impl Consumer {
     pub async fn run(&self, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
         let mut progress = ConsumerProgress::new(self);
         let mut backoff = Backoff::default();
+        let mut has_arrived = false;
         loop {
-            let lock = match until.stop.run_until_cancelled(self.stand_by()).await {
+            let standing_by = async {
+                // Only a start takes over, so that an operator can lower the version under a running replica.
+                if !has_arrived {
+                    self.arrive().await?;
+                    has_arrived = true;
+                }
+                self.stand_by().await
+            };
+            let lock = match until.stop.run_until_cancelled(standing_by).await {
                 Some(Ok(lock)) => lock,
                 Some(Err(error)) => {
                     self.warn_if_transient(error)?;
@@ -111,6 +121,7 @@ impl Consumer {
     /// Handles batches until none is left or a single event has failed. A larger batch that fails is *narrowed*: its
     /// events are retried one at a time. This is for tests, so it takes no lock, and does not back off (CJ-30).
     pub async fn run_ready(&self, handler: &impl BatchHandler) -> Result<ReadyBatches> {
+        self.arrive().await?;
         let mut progress = ConsumerProgress::new(self);
         let mut ready = ReadyBatches::default();
         while !ready.is_stuck
@@ -129,10 +140,65 @@ impl Consumer {
         Ok(ready)
     }
 
-    /// Stores the consumer's first offset if it has none, so that trimming the stream keeps its events (CS-17). Then
-    /// waits for the consumer's lock.
+    /// Stores the consumer if it is missing, so that trimming the stream keeps its events (CS-17), and takes it over from
+    /// a lower version.
+    async fn arrive(&self) -> Result<()> {
+        let mut progress = ConsumerProgress::new(self);
+        progress.load().await?;
+        let (stream, consumer, version) = (self.stream.name(), self.name.as_str(), self.options.version);
+        if progress.control.version >= version {
+            return Ok(());
+        }
+
+        match self.stream.raise_version(consumer, version).await {
+            Ok(previous) => tracing::info!(
+                stream,
+                consumer,
+                version,
+                previous,
+                "the consumer has a new version, and starts over"
+            ),
+            Err(Error::RewindRefused { .. }) => tracing::error!(
+                stream,
+                consumer,
+                version,
+                "this version cannot take over, because the stream's first events were deleted; to go on without a rebuild, \
+                 run `esker stream set-version` with --keep-offset"
+            ),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Waits until the consumer has this replica's version.
+    async fn wait_for_version(&self) -> Result<()> {
+        let mut progress = ConsumerProgress::new(self);
+        progress.load().await?;
+        if !progress.is_shut_out() {
+            return Ok(());
+        }
+
+        tracing::warn!(
+            stream = self.stream.name(),
+            consumer = self.name.as_str(),
+            version = self.options.version,
+            stored_version = progress.control.version,
+            "this worker is shut out, because the consumer has another version; after a rollback, run `esker stream set-version`"
+        );
+        let mut waiting = WorkWaiter::new(self.stream.engine.clone(), self.stream.listen().await?);
+        loop {
+            progress.load().await?;
+            if !progress.is_shut_out() {
+                return Ok(());
+            }
+            sleep(MOVE_CHECK_INTERVAL).await;
+            wait_for_wake(&mut waiting).await?;
+        }
+    }
+
+    /// Waits for this replica's version, and then for the consumer's lock.
     async fn stand_by(&self) -> Result<LockGuard> {
-        ConsumerProgress::new(self).load().await?;
+        self.wait_for_version().await?;
 
         let lock = Name::consumer_lock(self.stream.name(), self.name.as_str());
         GuardRequest::new(&self.store, lock, None, self.options.ttl)?
@@ -140,7 +206,7 @@ impl Consumer {
             .await
     }
 
-    /// Handles batches until the stop, or until the lock is lost.
+    /// Handles batches until the stop, or until this replica loses the lock or is shut out.
     async fn lead(
         &self,
         lock: LockGuard,
@@ -220,7 +286,9 @@ impl Consumer {
                 return Ok(());
             };
 
-            let batch = batch?;
+            let Some(batch) = batch? else {
+                return Ok(());
+            };
             if matches!(after_batch, AfterBatch::BackOff { .. }) && progress.should_hand_over() {
                 return Ok(());
             }
@@ -245,12 +313,13 @@ impl Consumer {
     }
 }
 
-/// Waits for the back-off that the last batch has asked for, and then for events.
+/// Waits for the back-off that the last batch has asked for, and then for events. Returns `None` once the replica is
+/// shut out.
 async fn wait_for_batch(
     progress: &mut ConsumerProgress<'_>,
     after_batch: AfterBatch,
     waiting: &mut WorkWaiter,
-) -> Result<EventBatch> {
+) -> Result<Option<EventBatch>> {
     if let AfterBatch::BackOff { delay, .. } = after_batch {
         select_biased! {
             () = pin!(sleep(delay).fuse()) => {}
@@ -262,17 +331,19 @@ async fn wait_for_batch(
         if let Some(batch) = progress.next_batch().await? {
             // If the wait has ended without a wake, this counts a lost wake in the statistics.
             waiting.found();
-            return Ok(batch);
+            return Ok(Some(batch));
+        }
+        if progress.is_shut_out() {
+            return Ok(None);
         }
         wait_for_wake(waiting).await?;
     }
 }
 
-/// Resolves once an operator has skipped the failing event, or has moved the consumer.
+/// Resolves once the consumer has moved, or has another version.
 async fn wait_for_move(progress: &mut ConsumerProgress<'_>, waiting: &mut WorkWaiter) -> Result<()> {
     loop {
         wait_for_wake(waiting).await?;
-        // `load` reads the stored offset, and returns whether it has changed.
         if progress.load().await? {
             return Ok(());
         }

@@ -1,8 +1,10 @@
-//! A consumer that keeps a projection, and an operator who seeks and trims while it runs.
+//! A consumer that keeps a projection, and an operator who seeks, trims and rolls back while it runs.
 
 use std::{sync::Arc, time::Duration};
 
-use esker_coord_runtime::{BatchContext, ConsumerOptions, JobError, Result, Trim, Worker, prepare_trim};
+use esker_coord_runtime::{
+    BatchContext, ConsumerChange, ConsumerOptions, JobError, Result, Trim, VersionStart, Worker, prepare_trim,
+};
 use esker_db_api::random;
 
 use super::{App, RecordOnDrop};
@@ -23,11 +25,13 @@ pub(crate) enum ProjectionEvent {
     BatchBegan {
         saved_offset: i64,
         first_offset: i64,
+        version: i64,
     },
     BatchEnded,
     /// A transaction has saved this offset, with the effects of these events. Without effects, it is a seek or
     /// a skip.
     Committed(i64, Vec<i64>),
+    Changed(ConsumerChange),
     /// So many of the oldest events were deleted.
     Trimmed(Trim, u64),
     /// The consumer is still behind, long after the last fault.
@@ -35,8 +39,9 @@ pub(crate) enum ProjectionEvent {
 }
 
 impl App {
-    pub(super) fn add_consumer(worker: Worker<Arc<Self>>) -> Worker<Arc<Self>> {
+    pub(super) fn add_consumer(&self, worker: Worker<Arc<Self>>) -> Worker<Arc<Self>> {
         let options = ConsumerOptions::default()
+            .version(self.release.consumer_version())
             .batch_size(4)
             .timeout(Duration::from_secs(25));
         worker.consumer_with(STREAM, CONSUMER, options, async |batch| {
@@ -48,6 +53,7 @@ impl App {
         self.record(Event::Projection(ProjectionEvent::BatchBegan {
             saved_offset: batch.saved_offset(),
             first_offset: batch.events()[0].offset,
+            version: self.release.consumer_version(),
         }));
         let _end = RecordOnDrop(self, Event::Projection(ProjectionEvent::BatchEnded));
 
@@ -76,24 +82,31 @@ impl App {
         }
     }
 
-    /// Seeks or trims twice. A call that fails is not repeated.
+    /// Intervenes twice. A call that fails is not repeated.
     pub(super) async fn operate(self: Arc<Self>) {
         for _ in 0..2 {
             self.pause(40_000).await;
-            let _may_fail = self.seek_or_trim().await;
+            let _may_fail = self.intervene().await;
         }
     }
 
-    async fn seek_or_trim(&self) -> Result<()> {
+    async fn intervene(&self) -> Result<()> {
         let stream = self.store.stream(STREAM)?;
         let newest = stream.newest_offset().await?;
         let offset = random(|rng| rng.i64(0..=newest));
 
-        let trim = match random(|rng| rng.u8(..5)) {
+        let trim = match random(|rng| rng.u8(..7)) {
             0 => Trim::UpTo(offset),
             1 => Trim::Consumed,
             2 => return stream.seek(CONSUMER, offset).await.map(drop),
-            _ => return stream.seek(CONSUMER, 0).await.map(drop),
+            3 | 4 => return stream.seek(CONSUMER, 0).await.map(drop),
+            _ => {
+                let version = self.release.consumer_version();
+                return stream
+                    .set_consumer_version(CONSUMER, version, VersionStart::Rewound)
+                    .await
+                    .map(drop);
+            }
         };
 
         // Slices meet no faults, so nothing comes between the deletion and its record.

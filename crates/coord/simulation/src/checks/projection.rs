@@ -1,8 +1,8 @@
-//! The promises of a consumer (CS-12 to CS-17, CS-27).
+//! The promises of a consumer (CS-12 to CS-17, CS-27, CS-28).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use esker_coord_runtime::Trim;
+use esker_coord_runtime::{ConsumerChange, Trim};
 
 use super::Breach;
 use crate::{
@@ -10,10 +10,13 @@ use crate::{
     history::{Entry, Event},
 };
 
-/// Between two seeks, each event that was neither trimmed nor skipped takes effect once, in order.
+/// Between two seeks, each event that was neither trimmed nor skipped takes effect once, in order, and through the
+/// code of the consumer's version.
 pub(super) fn check_effects(entries: &[Entry]) -> Result<(), Breach> {
     let mut stored_offset = 0;
     let mut trimmed_to = 0;
+    let mut stored_version = 0;
+    let mut versions = BTreeMap::new();
 
     for (position, entry) in entries.iter().enumerate() {
         let Event::Projection(event) = &entry.event else {
@@ -24,6 +27,9 @@ pub(super) fn check_effects(entries: &[Entry]) -> Result<(), Breach> {
         match *event {
             ProjectionEvent::Committed(offset, ref effects) => {
                 if let Some(&first) = effects.first() {
+                    if versions[&entry.process] != stored_version {
+                        return breach("CS-28: a worker that is shut out has had an effect");
+                    }
                     if first <= stored_offset {
                         return breach("CS-12: an event has taken effect twice");
                     }
@@ -44,13 +50,20 @@ pub(super) fn check_effects(entries: &[Entry]) -> Result<(), Breach> {
             ProjectionEvent::BatchBegan {
                 saved_offset,
                 first_offset,
+                version,
             } => {
+                versions.insert(entry.process, version);
                 if first_offset != saved_offset + 1 {
                     return breach("CS-27: a consumer passes over deleted events");
                 }
             }
             ProjectionEvent::Stalled => return breach("CS-15: the consumer has not caught up"),
-            ProjectionEvent::BatchEnded => {}
+            ProjectionEvent::Changed(ConsumerChange::Create { version, .. }) => stored_version = version,
+            ProjectionEvent::Changed(ConsumerChange::Version { to, rewinds, .. }) => {
+                stored_version = to;
+                stored_offset = if rewinds { 0 } else { stored_offset };
+            }
+            ProjectionEvent::BatchEnded | ProjectionEvent::Changed(ConsumerChange::Paused(_)) => {}
         }
     }
     Ok(())

@@ -4,14 +4,15 @@ use std::{any::Any, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_runtime::{
     AbsenceReason, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel,
-    CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
-    Controls, Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued, Exchange,
-    ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job, JobCount,
-    JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName, LockAttempt, LockEngine,
-    LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine, QueuePoll, QueueSettings,
-    ReadFrom, Result, SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts, SliceEngine, Step, StepCall,
-    StepReply, StepReset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection, Tables,
-    TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine, engine,
+    CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerChange, ConsumerDeletion, ConsumerQuery,
+    ConsumerStatus, Controls, Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction,
+    Enqueued, Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection,
+    ItemSize, Job, JobCount, JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName,
+    LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine,
+    QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts,
+    SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer, StoredFailure, StreamEngine,
+    StreamEvent, StreamInspection, Tables, TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine,
+    WorkflowEngine, engine,
 };
 
 use super::{Effect, FaultyEngine, transaction::FaultyTransaction};
@@ -278,6 +279,21 @@ impl StreamEngine for FaultyEngine {
         delete_stream(stream: Name) -> u64;
         inspect_streams(first: String, limit: u32) -> Vec<StreamInspection>;
         consumer_statuses(query: ConsumerQuery, limit: u32) -> Vec<ConsumerStatus>;
+    }
+
+    fn change_consumer(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        change: ConsumerChange,
+    ) -> BoxFuture<'_, Result<bool>> {
+        send!(self, change_consumer, |inner, faults| {
+            let has_applied = inner.change_consumer(stream, consumer, change).await?;
+            if has_applied {
+                faults.observe(Effect::ConsumerChanged(change));
+            }
+            Ok(has_applied)
+        })
     }
 }
 

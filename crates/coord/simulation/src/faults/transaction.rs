@@ -43,6 +43,7 @@ impl EngineEffects for FaultyTransaction {
         publish(stream: Name, events: Vec<NewEvent>) -> Vec<i64>;
         notify(channel: Name, payload: Payload) -> ();
         get_offset(stream: Name, consumer: LocalName) -> i64;
+        consumer_version(stream: Name, consumer: LocalName) -> Option<i64>;
         get_job(queue: Name, id: i64) -> Option<Job>;
         read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
         step(call: StepCall) -> StepReply;

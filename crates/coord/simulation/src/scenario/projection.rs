@@ -1,11 +1,14 @@
 //! The client's part in a history with a consumer: it publishes, and in the end skips the events that always fail.
 
-use esker_coord_runtime::{Result, Store, slowest_consumers};
+use esker_coord_runtime::{Result, Store, VersionStart, slowest_consumers};
 use esker_db_api::Instant;
 
 use super::Scenario;
 use crate::{
-    app::projection::{CONSUMER, POISON, ProjectionEvent, STREAM},
+    app::{
+        Release,
+        projection::{CONSUMER, POISON, ProjectionEvent, STREAM},
+    },
     history::{CLIENT, Event},
 };
 
@@ -44,6 +47,10 @@ async fn skip_poison(store: &Store) -> Result<bool> {
     };
 
     let stream = store.stream(STREAM)?;
+    // A trim or a rollback may have shut the new release out.
+    stream
+        .set_consumer_version(CONSUMER, Release::New.consumer_version(), VersionStart::Saved)
+        .await?;
     if let Some(failure) = status
         .failure
         .filter(|failure| failure.first_offset == failure.last_offset)

@@ -31,6 +31,8 @@ CREATE TABLE esker_consumers (
     stream_id INTEGER NOT NULL,
     consumer TEXT NOT NULL,
     saved_offset INTEGER NOT NULL,
+    version INTEGER NOT NULL DEFAULT 1,
+    paused INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (stream_id, consumer)
 ) STRICT, WITHOUT ROWID;
 

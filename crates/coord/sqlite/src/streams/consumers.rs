@@ -9,17 +9,19 @@
 //! `MAX_OFFSET`, which is 2^40 - 1 or 1099511627775, is both the highest offset and the mask that extracts one.
 
 use esker_coord_api::{
-    ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, LocalName, Name, StoredConsumer,
-    StoredFailure, channels,
+    ConsumerChange, ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, LocalName, Name,
+    StoredConsumer, StoredFailure, channels,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
-use super::{MAX_OFFSET, event_key, find, trim_to};
+use super::{MAX_OFFSET, event_key, find, save_offset, trim_to};
 use crate::{Error, Savepoint};
 
-const READ: &str = "SELECT c.saved_offset, f.saved_offset, failure FROM esker_streams \
+const READ: &str = "SELECT c.saved_offset, f.saved_offset, failure, version, paused FROM esker_streams \
      JOIN esker_consumers c ON stream_id = id LEFT JOIN esker_consumer_failures f USING (stream_id, consumer) \
      WHERE name = ?1 AND consumer = ?2";
+const UPDATE: &str = "UPDATE esker_consumers SET saved_offset = ?3, version = ?4, paused = ?5 \
+     WHERE stream_id = (SELECT id FROM esker_streams WHERE name = ?1) AND consumer = ?2";
 const SET_FAILURE: &str = "INSERT OR REPLACE INTO esker_consumer_failures \
      SELECT id, ?2, ?3, ?4 FROM esker_streams WHERE name = ?1";
 const DELETE_FAILURE: &str = "DELETE FROM esker_consumer_failures \
@@ -46,7 +48,7 @@ macro_rules! statuses {
     ($selection:literal) => {
         concat!(
             "SELECT s.id, s.name, s.last_offset, s.resumed_at, c.consumer, c.saved_offset, e.stream_and_offset, \
-                e.created_at, f.failure \
+                e.created_at, f.failure, c.version, c.paused \
              FROM esker_consumers c JOIN esker_streams s ON s.id = c.stream_id \
              LEFT JOIN esker_consumer_failures f USING (stream_id, consumer, saved_offset) \
              LEFT JOIN esker_stream_events e ON e.stream_and_offset = (SELECT min(stream_and_offset) \
@@ -104,6 +106,8 @@ pub(crate) fn read(
         let failure = Option::zip(row.get(1)?, row.get(2)?);
         Ok(StoredConsumer {
             offset: row.get(0)?,
+            version: row.get(3)?,
+            is_paused: row.get(4)?,
             failure: failure.map(|(saved_offset, json)| StoredFailure { saved_offset, json }),
         })
     };
@@ -112,6 +116,35 @@ pub(crate) fn read(
     Ok(read
         .query_one([stream.as_str(), consumer.as_str()], stored)
         .optional()?)
+}
+
+/// Returns whether the change has applied.
+pub(crate) fn change(
+    tx: &mut Savepoint<'_>,
+    stream: &Name,
+    consumer: &LocalName,
+    change: ConsumerChange,
+) -> Result<bool, Error> {
+    let conn = tx.connection();
+    let (offset, version, is_paused) = match (change, read(conn, stream, consumer)?) {
+        (ConsumerChange::Create { offset, version }, None) => {
+            save_offset(conn, stream, consumer, 0, &(0..=0))?;
+            (offset, version, false)
+        }
+        (ConsumerChange::Version { from, to, rewinds }, Some(stored)) if stored.version == from => {
+            set_failure(conn, stream, consumer, None)?;
+            (if rewinds { 0 } else { stored.offset }, to, stored.is_paused)
+        }
+        (ConsumerChange::Paused(is_paused), Some(stored)) => (stored.offset, stored.version, is_paused),
+        _ => return Ok(false),
+    };
+
+    conn.execute(
+        UPDATE,
+        params![stream.as_str(), consumer.as_str(), offset, version, is_paused],
+    )?;
+    tx.wake(&channels::stream(stream));
+    Ok(true)
 }
 
 /// Stores a consumer's failure, or deletes it for `None`.
@@ -199,7 +232,7 @@ pub(crate) fn statuses(
 /// - 0 to 3: the stream's id, name, `last_offset` and `resumed_at`;
 /// - 4 and 5: the consumer's name and saved offset;
 /// - 6 and 7: the key and the time of its next stored event, or null;
-/// - 8: its current failure, or null.
+/// - 8 to 10: its current failure or null, its version, and whether it is paused.
 fn status(conn: &Connection, row: &Row<'_>, now: i64) -> rusqlite::Result<ConsumerStatus> {
     let counters = StreamCounters {
         id: row.get(0)?,
@@ -223,6 +256,8 @@ fn status(conn: &Connection, row: &Row<'_>, now: i64) -> rusqlite::Result<Consum
         // The rest of the lag is events that were deleted before the consumer read them.
         missed: counters.lag_after(conn, offset)? - unread,
         lag_s: published_at.map_or(0, |time| now.saturating_sub(time).max(0)),
+        version: row.get(9)?,
+        is_paused: row.get(10)?,
         failure: failure.as_deref().and_then(ConsumerFailure::from_json),
     })
 }

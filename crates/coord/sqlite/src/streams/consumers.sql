@@ -30,7 +30,9 @@ CREATE VIEW esker_new_events (stream, consumer, event_offset, created_at, key, p
     ORDER BY e.stream_and_offset;
 
 -- Moves a consumer forward, and fails unless it is at the old offset (CS-12). Null stands for any below the new one.
-CREATE VIEW esker_advance_offset (stream, consumer, old_offset, new_offset) AS SELECT NULL, NULL, NULL, NULL WHERE false;
+-- A version that is not null must be the consumer's (CS-28).
+CREATE VIEW esker_advance_offset (stream, consumer, old_offset, new_offset, version) AS
+    SELECT NULL, NULL, NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_advance_offset_insert INSTEAD OF INSERT ON esker_advance_offset
 BEGIN
     SELECT RAISE(ABORT, 'the new offset must be above the old one')
@@ -39,5 +41,8 @@ BEGIN
         FROM (SELECT ifnull((SELECT saved_offset FROM esker_saved_offset
             WHERE stream = NEW.stream AND consumer = NEW.consumer), 0) AS saved)
         WHERE saved <> NEW.old_offset + 0 OR saved >= NEW.new_offset + 0;
+    SELECT RAISE(ABORT, 'the version of the consumer has changed since its batch was read; roll the transaction back')
+        FROM esker_streams s JOIN esker_consumers c ON c.stream_id = s.id
+        WHERE s.name = NEW.stream AND c.consumer = NEW.consumer AND c.version <> NEW.version + 0;
     INSERT INTO esker_save_offset (stream, consumer, new_offset) VALUES (NEW.stream, NEW.consumer, NEW.new_offset);
 END;

@@ -3,8 +3,9 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, ConsumerDeletion, ConsumerQuery, ConsumerStatus, LocalName, Name, NewEvent, ReadFrom, Result,
-    SavedOffset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent, StreamInspection,
+    BoxFuture, ConsumerChange, ConsumerDeletion, ConsumerQuery, ConsumerStatus, LocalName, Name, NewEvent,
+    ReadFrom, Result, SavedOffset, StoredConsumer, StoredFailure, StreamEngine, StreamEvent,
+    StreamInspection,
 };
 
 use super::consumers;
@@ -49,6 +50,15 @@ impl StreamEngine for SqliteEngine {
 
     fn consumer(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<StoredConsumer>>> {
         self.read_at(move |snapshot, _| consumers::read(snapshot.connection(), &stream, &consumer))
+    }
+
+    fn change_consumer(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        change: ConsumerChange,
+    ) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, _| consumers::change(tx, &stream, &consumer, change))
     }
 
     fn set_consumer_failure(

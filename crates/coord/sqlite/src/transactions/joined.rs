@@ -63,6 +63,9 @@ const BEGIN_CONSUMER: &str =
 const SAVED_OFFSET: &str =
     "SELECT CAST(saved_offset AS TEXT) FROM esker_saved_offset WHERE stream = ?1 AND consumer = ?2";
 
+const CONSUMER_VERSION: &str = "SELECT CAST(version AS TEXT) FROM esker_streams JOIN esker_consumers ON stream_id = id \
+    WHERE name = ?1 AND consumer = ?2";
+
 /// Reads up to `?3` events whose row keys are above `?1` and at most `?2`, as a JSON array.
 ///
 /// The row key `stream_and_offset` has the stream's id in its high bits, and the offset in its low 40 bits, which the
@@ -253,6 +256,15 @@ impl EngineEffects for Joined<'_> {
         Box::pin(async move {
             self.query(LOCK, &[]).await?;
             self.saved_offset(&stream, &consumer).await
+        })
+    }
+
+    fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
+        Box::pin(async move {
+            let found = self
+                .query(CONSUMER_VERSION, &[stream.as_str(), consumer.as_str()])
+                .await?;
+            found.map(|version| from_json(Some(version))).transpose()
         })
     }
 

@@ -107,6 +107,12 @@ impl EngineEffects for SqliteTransaction {
         self.write_at(move |tx, _| streams::get_offset(tx.connection(), &stream, &consumer))
     }
 
+    fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.write_at(move |tx, _| {
+            Ok(streams::consumers::read(tx.connection(), &stream, &consumer)?.map(|stored| stored.version))
+        })
+    }
+
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
         self.write_at(move |tx, _| queues::get_job(tx.connection(), &queue, id))
     }

@@ -314,6 +314,9 @@ impl EngineEffects for Leaky {
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
         self.0.get_offset(stream, consumer)
     }
+    fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.0.consumer_version(stream, consumer)
+    }
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
         self.0.get_job(queue, id)
     }

@@ -3,7 +3,7 @@
 //! A *consumer* is a named reader of a stream, which saves the offset of the last event that it has handled.
 
 use esker_coord::inspection::LockInspection;
-use esker_coord_runtime::{ConsumerStatus, MAX_LISTED_CONSUMERS};
+use esker_coord_runtime::{ConsumerStatus, FIRST_CONSUMER_VERSION, MAX_LISTED_CONSUMERS};
 
 use super::{Check, Finding, LONG_WAIT_S};
 use crate::{
@@ -44,7 +44,7 @@ pub(super) fn check(slowest: &[ConsumerStatus], locks: &[LockInspection]) -> Vec
     findings
 }
 
-/// Returns a warning if the consumer is failing, or is at least `LONG_WAIT_S` seconds behind.
+/// Returns a warning if the consumer is paused or failing, or is at least `LONG_WAIT_S` seconds behind.
 fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Finding> {
     let lag = format!(
         "`{}` of `{}` is {} and {} behind",
@@ -58,6 +58,11 @@ fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Findin
         shell_argument(&consumer.stream, "STREAM"),
         shell_argument(&consumer.name, "CONSUMER")
     );
+
+    if consumer.is_paused {
+        let remedy = format!("run `esker stream resume {names}`");
+        return Some(CONSUMERS.warning(format!("{lag}, and is paused")).remedy(remedy));
+    }
 
     if let Some(failure) = &consumer.failure {
         // A stack trace may follow the first line.
@@ -87,6 +92,11 @@ fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Findin
     let lock = consumer.lock_name();
     let remedy = if locks.iter().any(|held| held.name == lock.as_str()) {
         "a worker runs it; unless it is being rebuilt, its handler is too slow".to_owned()
+    } else if consumer.version > FIRST_CONSUMER_VERSION {
+        format!(
+            "no worker of version {} runs it; start one, or run `esker stream set-version {names} VERSION`",
+            consumer.version
+        )
     } else {
         format!("no worker runs it; start it, or remove it with `esker stream delete-consumer {names}`")
     };
@@ -117,7 +127,24 @@ mod tests {
             unread: 2,
             missed: 0,
             lag_s,
+            version: 1,
+            is_paused: false,
             failure: None,
+        }
+    }
+
+    #[test]
+    fn ci_23_a_pause_or_a_version_is_named_as_the_cause() {
+        for (is_paused, lag_s, remedy) in [
+            (true, 0, "stream resume orders billing"),
+            (false, 300, "no worker of version 2"),
+        ] {
+            let consumer = ConsumerStatus {
+                is_paused,
+                version: 2,
+                ..behind(lag_s)
+            };
+            assert!(warning(&consumer, &[]).unwrap().remedy.unwrap().contains(remedy));
         }
     }
 

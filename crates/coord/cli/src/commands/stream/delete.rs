@@ -137,8 +137,7 @@ pub(super) async fn consumer(store: &Store, args: &ConsumerArgs, json: bool) -> 
         .await?
     {
         // Nothing was deleted. The lookup fails with a suggestion, unless the consumer was added in between.
-        let consumers = find(store, &args.stream).await?.consumers;
-        unknown_name::find("consumer", &args.consumer, consumers, |consumer| &consumer.name)?;
+        super::consumers::ensure_exists(store, args).await?;
         anyhow::bail!("the consumer was added just now; run the command again to delete it");
     }
 

@@ -59,8 +59,7 @@ pub(super) struct Skip {
 /// Runs `rewind`, which moves a consumer to the start. It fails if events were trimmed.
 pub(super) async fn rewind(store: &Store, args: &super::ConsumerArgs, json: bool) -> anyhow::Result<()> {
     let stream = store.stream(&args.stream)?;
-    let consumers = super::find(store, &args.stream).await?.consumers;
-    unknown_name::find("consumer", &args.consumer, consumers, |one| &one.name)?;
+    super::consumers::ensure_exists(store, args).await?;
 
     let from = stream.rewind(&args.consumer).await?;
     let text = format!(

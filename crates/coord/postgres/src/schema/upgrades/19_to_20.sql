@@ -2,6 +2,9 @@
 
 DELETE FROM {schema}.schema WHERE component = 'coord newest';
 
+ALTER TABLE {schema}.consumers ADD version bigint NOT NULL DEFAULT 1, ADD paused boolean NOT NULL DEFAULT false;
+DROP FUNCTION IF EXISTS {schema}.advance_offset;
+
 DROP FUNCTION IF EXISTS {schema}.count_attempts_per_step;
 
 -- It is made again, so that it also fires under `session_replication_role = replica`.

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use crate::{Error, Result, ceil_seconds, renewable};
+use crate::{
+    Error, FIRST_CONSUMER_VERSION, Result, ceil_seconds, renewable, streams::versions::check_version,
+};
 
 /// The most events in a batch.
 const MAX_BATCH_SIZE: usize = 10_000;
@@ -21,6 +23,8 @@ pub struct ConsumerOptions {
     pub(super) batch_size: usize,
     pub(super) ttl: Duration,
     pub(crate) timeout: Duration,
+    pub(super) version: i64,
+    pub(super) starts_at_newest: bool,
 }
 
 impl Default for ConsumerOptions {
@@ -29,6 +33,8 @@ impl Default for ConsumerOptions {
             batch_size: 100,
             ttl: Duration::from_secs(15),
             timeout: DEFAULT_BATCH_TIMEOUT,
+            version: FIRST_CONSUMER_VERSION,
+            starts_at_newest: false,
         }
     }
 }
@@ -51,7 +57,28 @@ impl ConsumerOptions {
         Self { timeout, ..self }
     }
 
+    /// Sets the version of the handler, which is 1 by default. A worker that starts with a higher one than the consumer's
+    /// takes over at the first event, and shuts out the workers of all other versions (CS-28).
+    pub fn version(self, version: i64) -> Self {
+        Self { version, ..self }
+    }
+
+    /// Lets a consumer that does not exist yet get only the events that are published after its first start (CS-31).
+    pub fn start_at_newest(self) -> Self {
+        Self {
+            starts_at_newest: true,
+            ..self
+        }
+    }
+
     pub(super) fn check(self) -> Result<()> {
+        check_version(self.version)?;
+        if self.starts_at_newest && self.version != FIRST_CONSUMER_VERSION {
+            return Err(Error::option(
+                "version",
+                "a new version replays all events, so its consumer cannot start at the newest",
+            ));
+        }
         if !(1..=MAX_BATCH_SIZE).contains(&self.batch_size) {
             let reason = format!("it must be from 1 to {MAX_BATCH_SIZE}, not {}", self.batch_size);
             return Err(Error::option("batch_size", reason));

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use super::{BatchHandler, Consumer};
 use crate::{
-    ConsumerFailure, EventBatch, JobError, ReadFrom, Result, StoredConsumer, StoredFailure, StreamEvent,
-    backoff, worker::error::FailureAction,
+    ConsumerChange, ConsumerFailure, EventBatch, JobError, ReadFrom, Result, StoredConsumer, StoredFailure,
+    StreamEvent, backoff, worker::error::FailureAction,
 };
 
 /// The back-off begins with a second, and stops doubling after this many attempts, at about a minute.
@@ -47,11 +47,18 @@ pub(super) enum AfterBatch {
     },
 }
 
+/// What decides which replicas may run the consumer, as it was last read.
+pub(super) struct Control {
+    pub(super) version: i64,
+    is_paused: bool,
+}
+
 /// One replica's view of its consumer's progress.
 pub(super) struct ConsumerProgress<'a> {
     consumer: &'a Consumer,
     /// The stored offset, as it was last read.
     offset: i64,
+    pub(super) control: Control,
     /// True if `handle` has just read the offset, so that `next_batch` need not read it again.
     is_offset_fresh: bool,
     /// True once this replica has read the offset under its present lock.
@@ -71,6 +78,10 @@ impl<'a> ConsumerProgress<'a> {
         Self {
             consumer,
             offset: 0,
+            control: Control {
+                version: consumer.options.version,
+                is_paused: false,
+            },
             is_offset_fresh: false,
             has_started: false,
             failures: 0,
@@ -80,33 +91,46 @@ impl<'a> ConsumerProgress<'a> {
         }
     }
 
-    /// Reads the stored offset and failure, and returns whether the offset has changed.
-    ///
-    /// A new consumer begins just before the oldest stored event, and not at 0. Handlers take offset 0 to mean that
-    /// they get the stream from its start, which is not true after a trim.
-    pub(super) async fn load(&mut self) -> Result<bool> {
-        let Consumer { stream, name, .. } = self.consumer;
-        let stored = match stream.engine.consumer(stream.name.clone(), name.clone()).await? {
-            Some(stored) => stored,
-            None => {
-                // This saves if there is no stored offset, or if that is in the given range. None is ever -1, so an
-                // offset that was stored meanwhile stays, and is returned.
-                // If the stream was deleted under a running consumer, that must notice the events which it has missed.
-                let start = if self.has_started {
-                    self.offset
-                } else {
-                    stream.start_offset().await?
-                };
-                let offset = stream.save(name.clone(), start, -1..=-1).await?;
-                StoredConsumer {
-                    offset,
-                    failure: None,
-                }
-            }
-        };
+    /// True if the consumer has another version than this replica (CS-28).
+    pub(super) fn is_shut_out(&self) -> bool {
+        self.control.version != self.consumer.options.version
+    }
 
+    /// Reads the consumer, and stores it first if it is missing.
+    async fn read_or_create(&self) -> Result<StoredConsumer> {
+        let Consumer {
+            stream,
+            name,
+            options,
+            ..
+        } = self.consumer;
+        loop {
+            if let Some(stored) = stream.stored_consumer(name.as_str()).await? {
+                return Ok(stored);
+            }
+
+            let offset = if self.has_started {
+                // The stream was deleted under the running consumer, which must notice the events that it has missed.
+                self.offset.min(stream.newest_offset().await?)
+            } else if options.starts_at_newest {
+                stream.newest_offset().await?
+            } else {
+                // Handlers take offset 0 to mean that they get the stream from its start, which is not true after a trim.
+                stream.start_offset().await?
+            };
+            let version = self.control.version;
+            stream
+                .change_consumer(name.as_str(), ConsumerChange::Create { offset, version })
+                .await?;
+        }
+    }
+
+    /// Reads the stored state, and returns whether the offset or the version has changed.
+    pub(super) async fn load(&mut self) -> Result<bool> {
+        let stored = self.read_or_create().await?;
         self.has_started = true;
-        let has_moved = stored.offset != self.offset;
+        let has_moved = (stored.offset, stored.version) != (self.offset, self.control.version);
+        (self.control.version, self.control.is_paused) = (stored.version, stored.is_paused);
         // A seek backwards ends the narrowing.
         if stored.offset < self.offset {
             self.narrowed_to = 0;
@@ -145,7 +169,7 @@ impl<'a> ConsumerProgress<'a> {
         Ok(())
     }
 
-    /// Reads the events after the stored offset, or returns `None` if there are none.
+    /// Reads the events after the stored offset, or returns `None` if there are none for this replica.
     pub(super) async fn next_batch(&mut self) -> Result<Option<EventBatch>> {
         loop {
             let events = self.next_events().await?;
@@ -158,6 +182,7 @@ impl<'a> ConsumerProgress<'a> {
                     stream: stream.clone(),
                     consumer: name.clone(),
                     saved_offset: self.offset,
+                    version: self.control.version,
                     missed,
                     attempt: self.failures + 1,
                     events,
@@ -170,6 +195,9 @@ impl<'a> ConsumerProgress<'a> {
         let Consumer { stream, options, .. } = self.consumer;
         if !std::mem::take(&mut self.is_offset_fresh) {
             self.load().await?;
+        }
+        if self.control.is_paused || self.is_shut_out() {
+            return Ok(Vec::new());
         }
 
         let limit = if self.offset < self.narrowed_to {

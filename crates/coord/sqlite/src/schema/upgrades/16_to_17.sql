@@ -2,6 +2,9 @@
 
 DELETE FROM esker_schema WHERE component = 'coord newest';
 
+ALTER TABLE esker_consumers ADD COLUMN version INTEGER NOT NULL DEFAULT 1;
+ALTER TABLE esker_consumers ADD COLUMN paused INTEGER NOT NULL DEFAULT 0;
+
 DROP TRIGGER IF EXISTS esker_job_steps_forget_redrive;
 DROP TRIGGER IF EXISTS esker_ack_job_end_key;
 
