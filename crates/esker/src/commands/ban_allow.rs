@@ -281,7 +281,7 @@ fn print_preview(change: &Change, hidden: u64, files: u64, json: bool) -> std::i
 
 /// `--lift`: removes the decision to allow each entry if `allowed` is true, and otherwise its ban.
 async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyhow::Result<()> {
-    let mut rooms = settings.relay.rooms().await?;
+    let mut rooms = settings.relay.hosted_rooms().await?;
     for change in changes {
         let entry = shown(change.subject, &change.entry);
         // The entry's history before this command, the newest change first. `relay.lift` returns the number of its
@@ -302,7 +302,7 @@ async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyho
             ),
         };
         settings.report(number).await?;
-        let rooms_before = std::mem::replace(&mut rooms, settings.relay.rooms().await?);
+        let rooms_before = std::mem::replace(&mut rooms, settings.relay.hosted_rooms().await?);
         note_departures(&entry, number, &rooms_before, &rooms);
 
         // Find the newest change that was not a ban. If it has a value, the entry was allowed before it was banned.

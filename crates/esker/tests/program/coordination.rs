@@ -183,7 +183,7 @@ fn events_are_published_read_followed_and_trimmed() {
     let offsets = folder.json(&["stream", "offsets", "orders"]);
     assert_eq!(
         offsets,
-        serde_json::json!([{ "name": "billing", "offset": 2, "lag": 1 }])
+        serde_json::json!([{ "name": "billing", "offset": 2, "lag": 1, "version": 1, "paused": false }])
     );
     assert!(
         folder

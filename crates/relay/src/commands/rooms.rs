@@ -134,6 +134,14 @@ impl Administration {
         self.rooms_with(|room| !room.about.is_deleted).await
     }
 
+    /// Like [`rooms`](Self::rooms), but leaves a store without rooms untouched, which may have no key yet.
+    pub async fn hosted_rooms(&self) -> Result<Vec<ListedRoom>, CommandError> {
+        if !self.node.settings().hides_unknown_rooms() {
+            return Ok(Vec::new());
+        }
+        self.rooms().await
+    }
+
     /// The deleted rooms that can be brought back, or still count towards the limit `rooms.max`.
     pub async fn deleted_rooms(&self) -> Result<Vec<ListedRoom>, CommandError> {
         self.rooms_with(Room::awaits_operator).await
