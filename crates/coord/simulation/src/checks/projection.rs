@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use esker_coord_runtime::{ConsumerChange, Trim};
+use esker_coord_runtime::{ConsumerChange, FIRST_CONSUMER_VERSION, Trim};
 
 use super::Breach;
 use crate::{
@@ -15,7 +15,8 @@ use crate::{
 pub(super) fn check_effects(entries: &[Entry]) -> Result<(), Breach> {
     let mut stored_offset = 0;
     let mut trimmed_to = 0;
-    let mut stored_version = 0;
+    // A seek may create the consumer before any worker does.
+    let mut stored_version = FIRST_CONSUMER_VERSION;
     let mut versions = BTreeMap::new();
 
     for (position, entry) in entries.iter().enumerate() {
