@@ -61,7 +61,8 @@ pub use queues::{
     declared::ExplicitOptions,
     engine::QueueEngine,
     exchange::{
-        Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob, is_spared,
+        Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, MAX_UNUSED_PLACES, QueuePoll, RiskyJob,
+        is_spared,
     },
     idempotency::MIN_KEY_CHECK_INTERVAL_S,
     job::{
@@ -77,11 +78,13 @@ pub use queues::{
     new_job::{NewJob, Start},
     options::{QueueOptions, ceil_seconds, clamp_limit, positive, renewable},
     owners::{Owners, Setting, SettingOwners, SettingsEdit, UNNAMED, add_owner},
+    query::{JobCounts, JobListing, JobQuery, JobTable, ListedJob},
     settings::{Controls, Gate, MAX_TURNS_PER_CLAIM, QueueSettings, Rate, SettingsChange},
     settings_column::{settings_from_options, settings_to_options},
 };
 pub use schedules::{
     engine::{Firing, ScheduleEngine},
+    query::{ScheduleQuery, StoredSchedule},
     schedule::{CheckedSchedule, MAX_FIRED, ScheduleOptions},
     spec::{CatchUp, MAX_REPLAYED, Spec},
 };

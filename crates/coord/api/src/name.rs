@@ -94,6 +94,14 @@ impl Name {
         Self::reserved(&format!("consumer:{consumer}@{stream}"))
     }
 
+    /// Names the queues among which serial keys and tenants count (CJ-65). It is empty for all queues but outboxes and the
+    /// relay's hooks, which each have keys of their own. The engines' `key_space` does the same in SQL.
+    #[doc(hidden)]
+    pub fn key_space(&self) -> &str {
+        let is_apart = self.0.starts_with(RESERVED) || self.0.starts_with("hook.");
+        if is_apart { &self.0 } else { "" }
+    }
+
     /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0

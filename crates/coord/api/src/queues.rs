@@ -24,6 +24,7 @@ pub(crate) mod listing;
 pub(crate) mod new_job;
 pub(crate) mod options;
 pub(crate) mod owners;
+pub(crate) mod query;
 pub(crate) mod serialize;
 pub(crate) mod settings;
 pub(crate) mod settings_column;

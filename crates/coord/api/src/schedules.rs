@@ -2,5 +2,6 @@
 
 pub(crate) mod cron;
 pub(crate) mod engine;
+pub(crate) mod query;
 pub(crate) mod schedule;
 pub(crate) mod spec;

@@ -86,7 +86,7 @@ fn wait_notice(queue: &str, details: &JobDetails, reasons: &[Reason]) -> Markup 
     html! {
         div.notice {
             h2.unseen { "Why it waits" }
-            @for why in reasons { div { (reason(queue, why)) } }
+            @for why in reasons { div { (reason(why)) } }
             @if details.list() == JobList::In(Phase::Scheduled) && waits_for_a_time {
                 div.bar { (button("Run now", "run_now", queue, Some(details.job.id))) }
             }
@@ -160,12 +160,12 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
     Ok(question(&format!("Cancel job {id}?"), &payload, &buttons, &back))
 }
 
-/// A reason why a job of a queue waits, with links to the jobs that it names.
-pub(crate) fn reason(queue: &str, reason: &Reason) -> Markup {
+/// A reason why a job waits, with links to the jobs that it names, which may be in other queues.
+pub(crate) fn reason(reason: &Reason) -> Markup {
     html! {
         (reason.text)
         @for (number, id) in (1..).zip(&reason.jobs) {
-            " " a href=(link(queue, &[("job", id)])) { (id) } @if number < reason.jobs.len() { "," } @else { "." }
+            " " a href={ "?job=" (id) } { (id) } @if number < reason.jobs.len() { "," } @else { "." }
         }
     }
 }
@@ -194,7 +194,7 @@ fn fields(details: &JobDetails) -> Markup {
     let fields = [
         ("Priority", Some(job.priority.to_string())),
         ("Attempts", Some(details.describe_attempts())),
-        ("Unique key", facts.unique_key.clone()),
+        ("Unique key", job.unique_key.clone()),
         ("Idempotency key", options.idempotency_key),
         ("Serial key", details.describe_serial_key()),
         ("Tenant", details.describe_tenant()),

@@ -12,6 +12,8 @@ mod page;
 mod queue;
 mod queue_table;
 mod retry;
+mod schedules;
+mod search;
 mod settings;
 mod sign_in;
 mod streams;
@@ -68,7 +70,10 @@ async fn page(State(store): State<Store>, uri: Uri) -> Response {
 async fn show(store: &Store, query: &str) -> Result<View, Problem> {
     let query = Query::new(query.as_bytes());
     if let Some(text) = query.get("search").filter(|text| !text.trim().is_empty()) {
-        return queue::search(store, text, query.get("all").is_some()).await;
+        return search::show(store, text.trim(), &query).await;
+    }
+    if let Some(prefix) = query.get("schedules") {
+        return schedules::list(store, prefix, query.get("after").unwrap_or_default()).await;
     }
     if let Some(first) = query.get("streams") {
         return streams::list(store, first).await;
@@ -84,7 +89,8 @@ async fn show(store: &Store, query: &str) -> Result<View, Problem> {
         }
         (Some(queue), Some(job)) => job::show(&store.inspected_queue(queue)?, job).await,
         (Some(queue), None) => queue::show(store, queue, &query).await,
+        (None, Some(job)) => search::show_job(store, job).await,
         // `false` skips counting all jobs. The overview makes its own, bounded counts.
-        (None, _) => overview::show(store, &engine(store).outline(false).await?).await,
+        (None, None) => overview::show(store, &engine(store).outline(false).await?).await,
     }
 }

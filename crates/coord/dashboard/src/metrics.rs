@@ -146,7 +146,7 @@ fn append_runs(queues: &BTreeMap<String, QueueRuns>, text: &mut String) {
 /// Reads the metrics that come from the store, and are therefore the same in every process.
 async fn store_metrics(store: &Store) -> esker_coord_runtime::Result<String> {
     let queues = inspect_without_streams(store).await?.queues;
-    let controls = store.controls().await?;
+    let controls = engine(store).controls().await?;
     let names = queues.iter().map(|queue| Name::trusted(queue.name.as_str()));
     // A worker refuses a job that does not fit its code, for example during a deploy. Such a job is scheduled for
     // another try, so it does not count as ready. `waits` has the longest wait of these jobs in each queue.

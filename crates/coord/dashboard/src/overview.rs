@@ -3,26 +3,26 @@
 //! A table heading that begins with `#` marks a column of numbers. A lock's *fence* is its fencing token, which
 //! increases with each new holder. A worker's *slots* are the number of jobs that it can run at once.
 
-use esker_coord_runtime::{BlockedKeys, Controls, Inspection, LiveWorker, Store, engine, live_workers};
+use esker_coord_runtime::{BlockedKeys, Inspection, LiveWorker, Store, engine, live_workers};
 use maud::{Markup, html};
 
 use crate::{
     old_snapshot,
-    page::{Problem, View, button, duration, link, number, queue_name, search_form, table, time},
+    page::{Problem, View, duration, link, number, queue_name, search_form, table, time},
     queue_table::queue_table,
-    streams,
+    schedules, streams,
 };
 
 /// The most locks on the page. An app may hold one for each of its users.
 const SHOWN_LOCKS: usize = 100;
 
-/// Renders the first page. It takes the queues' names, the schedules and the locks from `found`, and reads the
+/// Renders the first page. It takes the queues' names and the locks from `found`, and reads the schedules, the
 /// streams and the numbers of jobs itself.
 ///
 /// The page begins with warnings: of a transaction that holds up PostgreSQL's vacuum (`old_snapshot`), and of failing
 /// consumers of streams.
 pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
-    let controls = store.controls().await?;
+    let controls = engine(store).controls().await?;
     let live = live_workers(store).await?;
     let body = html! {
         (old_snapshot::notice(store).await)
@@ -31,7 +31,7 @@ pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
         (search_form(""))
         h2 { "Queues" } (queue_table(store, found, &controls, &live).await?)
         h2 { "Workers" } (workers(&live))
-        h2 { "Schedules" } (schedules(found, &controls))
+        h2 { "Schedules" } (schedules::schedule_table(store, found, "", "").await?)
         h2 { "Streams" } (streams::stream_table(store, "").await?)
         h2 { "Locks" } (locks(found))
     };
@@ -68,30 +68,6 @@ fn workers(live: &[LiveWorker]) -> Markup {
         &rows,
         "No workers are known.",
     )
-}
-
-/// The table of schedules, with a warning if no process runs them. `controls` says which are paused.
-fn schedules(found: &Inspection, controls: &Controls) -> Markup {
-    let rows = html! {
-        @for schedule in &found.schedules {
-            tr {
-                td { (schedule.name) }
-                td { code { (schedule.spec) } }
-                td { (queue_name(&schedule.queue)) }
-                @if controls.paused_schedules.contains(&schedule.name) {
-                    td.alarm { "paused" }
-                    td { (button("Resume", "resume_schedule", &schedule.name, None)) }
-                } @else {
-                    td { (time(schedule.next)) }
-                    td { (button("Pause", "pause_schedule", &schedule.name, None)) }
-                }
-            }
-        }
-    };
-    html! {
-        (table(&["Schedule", "When", "Queue", "Next", ""], &rows, "No schedules."))
-        @if !found.schedules.is_empty() && found.scheduler().is_none() { p.alarm { "No process is running these schedules." } }
-    }
 }
 
 fn locks(found: &Inspection) -> Markup {

@@ -5,9 +5,8 @@
 
 use axum::http::StatusCode;
 use esker_coord_runtime::{
-    DeadPage, JobCount, JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Phase, Queue, QueueSettings,
-    Reason, Store, engine, engine_of, job_reasons, live_workers, override_warnings, queue_reasons,
-    worker_waits,
+    DeadPage, JobCount, JobDetails, JobList, JobScan, MAX_SCANNED, Phase, Queue, QueueSettings, Reason,
+    Store, engine, engine_of, job_reasons, live_workers, override_warnings, queue_reasons, worker_waits,
 };
 use maud::{Markup, html};
 
@@ -22,7 +21,7 @@ use crate::{
     settings,
 };
 
-const PER_PAGE: usize = 50;
+pub(crate) const PER_PAGE: usize = 50;
 
 /// The start of each of a queue's lists, in the order of [`JobList::ALL`].
 async fn scan_all(queue: &Queue) -> Result<Vec<(JobList, JobScan)>, Problem> {
@@ -167,31 +166,8 @@ async fn ids_after(queue: &Queue, list: JobList, scan: &JobScan, after: i64) -> 
     Ok(queue.dead_jobs(page).await?.iter().map(|job| job.id).collect())
 }
 
-/// The results of a search in all queues. Unless it `is_thorough`, it covers only the newest jobs.
-pub(crate) async fn search(store: &Store, text: &str, is_thorough: bool) -> Result<View, Problem> {
-    let found = engine(store)
-        .search_jobs(text.trim().to_owned(), is_thorough)
-        .await?;
-    let mut rows = Vec::new();
-    for (name, id) in &found.jobs {
-        let queue = store.inspected_queue(name)?;
-        rows.push(row(&queue, *id, &queue_reasons(&queue).await?, true).await?);
-    }
-
-    let all = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs([("search", text), ("all", "1")])
-        .finish();
-    let body = html! {
-        (search_form(text))
-        (jobs_table(&rows, "No job has this as its id, key or tenant, or in its payload or error."))
-        @if found.jobs.len() >= MAX_FOUND { p.small { "These are the newest matches. There may be more." } }
-        @if found.is_cut { p { "Only the newest jobs were searched. " a href={ "?" (all) } { "Search all jobs" } } }
-    };
-    Ok(View::new("Search", body))
-}
-
 /// The table of jobs, or the sentence `none` if there are no rows. The `#` marks a column of numbers.
-fn jobs_table(rows: &[Markup], none: &str) -> Markup {
+pub(crate) fn jobs_table(rows: &[Markup], none: &str) -> Markup {
     table(
         &["Job", "Status", "Payload", "Since", "#Attempts", ""],
         &html! { @for row in rows { (row) } },
@@ -201,7 +177,12 @@ fn jobs_table(rows: &[Markup], none: &str) -> Markup {
 
 /// The row of a job, which is empty if the job is gone. `held_back` has the reasons why its queue holds back ready
 /// jobs. `names_queue` adds the job's queue and state, for search results.
-async fn row(queue: &Queue, id: i64, held_back: &[Reason], names_queue: bool) -> Result<Markup, Problem> {
+pub(crate) async fn row(
+    queue: &Queue,
+    id: i64,
+    held_back: &[Reason],
+    names_queue: bool,
+) -> Result<Markup, Problem> {
     let (engine, name) = engine_of(queue);
     let Some(details) = engine.job_details(name, id).await? else {
         return Ok(html! {});
@@ -233,9 +214,12 @@ async fn row(queue: &Queue, id: i64, held_back: &[Reason], names_queue: bool) ->
             td {
                 a href=(link(queue.name(), &[("job", &id)])) { (id) }
                 @if names_queue { div.small { (queue_name(queue.name())) ", " (details.list().as_str()) } }
+                @for (noun, key) in [("Tenant", &job.tenant), ("Serial key", &job.serial_key), ("Unique key", &job.unique_key)] {
+                    @if let Some(key) = key { div.small { (noun) " " (excerpt(key.as_bytes(), SHORT)) } }
+                }
             }
             td.wide {
-                @for why in reasons.iter().take(3) { div { (reason(queue.name(), why)) } }
+                @for why in reasons.iter().take(3) { div { (reason(why)) } }
                 @if let Some(worker) = &job.worker { div.small { "Worker " (worker) } }
                 @if let (Some(error), None) = (&job.last_error, facts.done_at) { div.alarm { (excerpt(error.as_bytes(), SHORT)) } }
             }

@@ -483,6 +483,10 @@ pub use esker_coord_runtime::{
     Phase, QueueSettings, Rate, SettingsChange, Step, StepError, StepOptions, Worker, WorkflowContext,
 };
 #[doc(inline)]
+pub use esker_coord_runtime::{
+    JobCounts, JobList, JobListing, JobQuery, ListedJob, ScheduleQuery, StoredSchedule,
+};
+#[doc(inline)]
 pub use esker_coord_runtime::{LockGuard, LockLost};
 pub use location::Location;
 pub use open::{adopt, open, open_existing};

@@ -27,14 +27,16 @@ mod ended;
 mod engine;
 mod idempotency;
 mod journal;
+mod listing;
 mod maintenance;
+mod places;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use esker_coord_api::{
-    Activity, Budget, CLOCK_TOLERANCE, COMPENSATION_NOTE, CheckedJob, Claim, ClaimEnd, Crash, DeadPage, Gate,
-    ItemSize, Job, JobExtras, JobPage, JobState, Name, Phase, Repeat, SettingOwners, StepReset, clamp_limit,
-    death_reason, is_claim_expired, last_attempt_error, last_error,
+    Activity, CLOCK_TOLERANCE, COMPENSATION_NOTE, CheckedJob, Claim, ClaimEnd, Crash, Gate, ItemSize, Job,
+    JobExtras, JobState, Name, Repeat, SettingOwners, StepReset, death_reason, is_claim_expired,
+    last_attempt_error, last_error,
 };
 
 use self::journal::JournaledState;
@@ -51,6 +53,8 @@ pub(crate) struct Jobs {
     activity: BTreeMap<(Name, i64), Activity>,
     /// All queues that have or had jobs.
     queues: BTreeSet<Name>,
+    /// The queues that have or had jobs with a serial key or a tenant.
+    pub(crate) keyed_queues: BTreeSet<Name>,
     /// The queues whose new jobs are in a journal.
     journals: BTreeSet<Name>,
     /// The jobs that were cancelled since the journals were written.
@@ -124,6 +128,8 @@ impl Jobs {
 
     pub(crate) fn insert(&mut self, mut row: Row) {
         self.queues.insert(row.job.queue.clone());
+        self.keyed_queues
+            .extend(row.needs_slot().then(|| row.job.queue.clone()));
         row.in_journal = self.journals.contains(&row.job.queue);
         self.idempotency_keys.remember(&row);
         self.removals.forget(row.job.id);
@@ -343,22 +349,6 @@ impl Jobs {
         Some(self.rows.get(&id)?.job.state)
     }
 
-    pub(crate) fn serial_key(&self, id: i64) -> Option<String> {
-        Some(self.rows.get(&id)?.serial.clone()?.0)
-    }
-
-    /// A page of the jobs that are not dead.
-    pub(crate) fn live(&self, queue: &Name, page: JobPage, now: i64) -> Vec<Job> {
-        // A page that names no phase lists all live jobs.
-        let is_asked = |phase| page.phase.map_or(phase != Phase::Dead, |asked| asked == phase);
-        let jobs = self
-            .all()
-            .filter(|job| job.queue == *queue && job.id > page.after && is_asked(Phase::of(job, now)));
-        Budget::new(clamp_limit(page.limit))
-            .take(jobs.cloned(), |job| job.payload.as_bytes().len())
-            .collect()
-    }
-
     /// Finishes the job of a claim, and returns whether the claim was valid.
     pub(crate) fn ack(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
         let is_valid = self.held(queue, claim, now).is_some();
@@ -405,6 +395,9 @@ impl Jobs {
             make_pending(&mut row.job);
             // `make_pending` has only cleared the claim. `JobState` has no variant for a done job, so `Dead` stands in.
             row.job.state = JobState::Dead;
+            // The other engines do not keep these.
+            (row.job.expires_at, row.job.boundary, row.job.trace_context) = (None, None, None);
+            row.job.options.dead_letter_retention_s = None;
             self.done.insert(id, (row, now));
         }
     }
@@ -465,16 +458,6 @@ impl Jobs {
         let is_limited =
             |row: &Row| row.needs_slot() || self.gate(&row.job.queue).settings.concurrency.is_some();
         self.rows.get(&id).is_some_and(is_limited)
-    }
-
-    /// A page of the dead jobs.
-    pub(crate) fn dead(&self, queue: &Name, page: DeadPage) -> Vec<Job> {
-        let dead = self
-            .all()
-            .filter(|job| job.queue == *queue && job.state == JobState::Dead && job.id > page.after);
-        Budget::new(clamp_limit(page.limit))
-            .take(dead.cloned(), |job| job.payload.as_bytes().len())
-            .collect()
     }
 
     /// Makes the wanted dead jobs pending again, and returns their number. A job stays dead if another has its
@@ -638,6 +621,8 @@ impl Jobs {
                 });
             }
         }
+        let frees_place = dead.iter().any(|job| self.rows[&job.id].needs_slot());
+        self.woken.extend(frees_place.then(|| queue.clone()));
         dead
     }
 }
@@ -671,6 +656,9 @@ impl Row {
             last_error: None,
             died_at: None,
             trace_context: new.trace_context,
+            tenant: new.extras.tenant.clone(),
+            serial_key: new.keys.serial_key,
+            unique_key: new.keys.unique_key,
         };
 
         Self {

@@ -6,7 +6,9 @@ mod engine;
 
 use std::collections::BTreeMap;
 
-use esker_coord_api::{Budget, CheckedSchedule, MAX_FIRED, Name, rewind_schedule};
+use esker_coord_api::{
+    Budget, CheckedSchedule, MAX_FIRED, Name, ScheduleQuery, StoredSchedule, rewind_schedule,
+};
 
 use crate::queues::Jobs;
 
@@ -22,7 +24,40 @@ pub(crate) struct Scheduled {
     pub(crate) is_paused: bool,
 }
 
+impl Scheduled {
+    pub(crate) fn is_declared(&self) -> bool {
+        !self.schedule.options.declared_by.is_empty()
+    }
+}
+
 impl Schedules {
+    pub(crate) fn list(&self, query: &ScheduleQuery) -> Vec<StoredSchedule> {
+        let selected = self.0.values().filter(|one| {
+            let name = one.schedule.name.as_str();
+            name > query.after.as_str()
+                && name.starts_with(&query.prefix)
+                && query
+                    .queue
+                    .as_ref()
+                    .is_none_or(|queue| one.schedule.queue == *queue)
+                && query.is_paused.is_none_or(|is_paused| one.is_paused == is_paused)
+                && !(query.is_run_time_only && one.is_declared())
+        });
+        let stored = selected.map(|one| StoredSchedule {
+            name: one.schedule.name.to_string(),
+            spec: one.schedule.spec.to_string(),
+            queue: one.schedule.queue.to_string(),
+            payload: one.schedule.job.payload.clone(),
+            next_at: one.next,
+            is_paused: one.is_paused,
+            latest_only: one.schedule.options.latest_only,
+            is_declared: one.is_declared(),
+        });
+        Budget::new(query.limit)
+            .take(stored, |one| one.payload.as_bytes().len())
+            .collect()
+    }
+
     /// Adds or changes a schedule, and returns its next boundary. It keeps that boundary unless the schedule's timing
     /// (`spec`) changes.
     pub(crate) fn set(&mut self, schedule: CheckedSchedule, now: i64) -> Option<i64> {

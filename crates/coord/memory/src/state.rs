@@ -109,11 +109,21 @@ impl Shared {
         lock(&self.hubs).open.contains_key(&number)
     }
 
-    /// Wakes the listeners of all handles after a commit.
+    /// Wakes the listeners of all handles after a commit. A change in one queue with keys may free a job in any other.
     pub(crate) fn wake(&self, channels: &[Channel]) {
+        let mut keyed: Vec<_> = self
+            .state()
+            .jobs
+            .keyed_queues
+            .iter()
+            .map(channels::queue)
+            .collect();
+        let is_affected = keyed.iter().any(|queue| channels.contains(queue));
+        keyed.retain(|queue| is_affected && !channels.contains(queue));
+
         let hubs: Vec<WakeHub> = lock(&self.hubs).open.values().cloned().collect();
         for hub in hubs {
-            for channel in channels {
+            for channel in channels.iter().chain(&keyed) {
                 hub.wake(channel);
             }
         }

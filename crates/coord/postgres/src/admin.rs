@@ -3,6 +3,7 @@
 pub(crate) mod details;
 mod engine;
 pub(crate) mod inspect;
+mod listing;
 pub(crate) mod rewind;
 mod slices;
 pub(crate) mod snapshots;

@@ -22,24 +22,20 @@ pub(crate) mod ended;
 mod engine;
 pub(crate) mod exchange;
 pub(crate) mod job;
+pub(crate) mod places;
 pub(crate) mod results;
 pub(crate) mod settings;
 
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
-    CheckedJob, Claim, ClaimEnd, Crash, DeadPage, Enqueued, Job, JobExtras, JobPage, KeyKind, Name, NextTime,
-    Phase, channels,
+    CheckedJob, Claim, ClaimEnd, Crash, Enqueued, JobExtras, KeyKind, Name, NextTime, channels,
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
 
 use self::job::{NewJobs, dead_columns, live_columns, one, with_claim};
-use crate::{
-    Error, single_row,
-    streams::{BYTES_PER_ITEM, MAX_BYTES},
-    text::escape,
-};
+use crate::{Error, single_row, streams::BYTES_PER_ITEM, text::escape};
 
 /// The jobs that one caller enqueues.
 pub(crate) struct Enqueue {
@@ -468,44 +464,6 @@ pub(crate) async fn next_ready(database: &Database, queue: &Name) -> Result<Opti
 pub(crate) fn next_time(at: Option<i64>, wait_ms: Option<i64>) -> Option<NextTime> {
     let wait = Duration::from_millis(u64::try_from(wait_ms?).unwrap_or(0));
     Some(NextTime { at: at?, wait })
-}
-
-const DEAD: &str = concat!(
-    "SELECT ",
-    dead_columns!(),
-    " FROM {schema}.read_dead_jobs($1, $2, $3, $4) d"
-);
-
-/// Returns a page of dead jobs, by id.
-pub(crate) async fn dead(database: &Database, queue: &Name, page: DeadPage) -> Result<Vec<Job>, Error> {
-    let parameters = [
-        (&queue.as_str() as _, Type::TEXT),
-        (&page.after as _, Type::INT8),
-        (&page.limit as _, Type::INT8),
-        (&MAX_BYTES as _, Type::INT8),
-    ];
-    let rows = database.read(DEAD, &parameters).await?;
-    Ok(rows.iter().map(|row| job::read(row, 0, queue)).collect())
-}
-
-const LIVE: &str = concat!(
-    "SELECT ",
-    live_columns!(),
-    " FROM {schema}.read_live_jobs($1, $2, $3, $4, $5, $6) j"
-);
-
-/// Returns a page of live jobs, by id.
-pub(crate) async fn live(database: &Database, queue: &Name, page: JobPage) -> Result<Vec<Job>, Error> {
-    let parameters = [
-        (&queue.as_str() as _, Type::TEXT),
-        (&page.after as _, Type::INT8),
-        (&page.limit as _, Type::INT8),
-        (&MAX_BYTES as _, Type::INT8),
-        (&database.now() as _, Type::INT8),
-        (&page.phase.map(Phase::as_str) as _, Type::TEXT),
-    ];
-    let rows = database.read(LIVE, &parameters).await?;
-    Ok(rows.iter().map(|row| job::read(row, 0, queue)).collect())
 }
 
 const REDRIVE: &str = "SELECT {schema}.redrive($1, $2, NULL)";

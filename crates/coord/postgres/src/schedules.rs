@@ -12,11 +12,13 @@
 
 mod engine;
 
+use std::time::Duration;
+
 use esker_coord_api::{
     Budget, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, Payload, QueueOptions,
-    ScheduleOptions, Spec, Start, channels,
+    ScheduleOptions, ScheduleQuery, Spec, Start, StoredSchedule, channels,
 };
-use esker_db_postgres::Database;
+use esker_db_postgres::{Database, Planner};
 use tokio_postgres::{Row, types::Type};
 
 use crate::{
@@ -28,65 +30,85 @@ use crate::{
     streams::MAX_BYTES,
 };
 
-const NOW: &str = "SELECT {schema}.clock($1)";
+/// These take and return text, so that any driver can run them.
+pub(crate) const NOW: &str = "SELECT {schema}.clock($1::bigint)::text";
+pub(crate) const STORE: &str = "SELECT coalesce({schema}.store_schedule($1::json)::text, 'null')";
+pub(crate) const REMOVE: &str = "SELECT {schema}.remove_schedule($1)::text";
 
-/// Inserts or replaces a schedule. `next_at` is its next boundary, which stays if the specification is unchanged. The
-/// columns from `priority` on describe the job that it enqueues.
-const SET: &str = "INSERT INTO {schema}.schedules AS s (name, spec, next_at, queue, priority, expires_s, \
-    max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys, options) \
-    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13) ON CONFLICT (name) DO UPDATE SET \
-    spec = excluded.spec, \
-    next_at = CASE WHEN s.spec = excluded.spec THEN s.next_at ELSE excluded.next_at END, \
-    queue = excluded.queue, priority = excluded.priority, expires_s = excluded.expires_s, \
-    max_attempts = excluded.max_attempts, visibility_timeout_s = excluded.visibility_timeout_s, \
-    backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, \
-    payload = excluded.payload, keys = excluded.keys, options = excluded.options \
-    WHERE $14 OR s.queue = excluded.queue RETURNING next_at";
+/// The time of the store's clock.
+pub(crate) async fn now(database: &Database) -> Result<i64, Error> {
+    match database.now() {
+        Some(now) => Ok(now),
+        None => Ok(one(&database.read("SELECT {schema}.clock(NULL)", &[]).await?)?),
+    }
+}
 
 /// Adds or changes a schedule, and returns its next boundary. The boundary moves only if the specification changes.
 pub(crate) async fn set(database: &Database, schedule: &CheckedSchedule) -> Result<Option<i64>, Error> {
-    let now: i64 = match database.now() {
-        Some(now) => now,
-        None => one(&database.read(NOW, &[(&None::<i64>, Type::INT8)]).await?)?,
-    };
-
-    let spec = &schedule.spec;
-    let job = &schedule.job;
-    let rows = database
-        .write(
-            SET,
-            &[
-                (&schedule.name.as_str(), Type::TEXT),
-                (&spec.to_string(), Type::TEXT),
-                (&spec.first(now), Type::INT8),
-                (&schedule.queue.as_str(), Type::TEXT),
-                (&job.priority, Type::INT8),
-                (&job.expires_after, Type::INT8),
-                (&job.options.max_attempts, Type::INT8),
-                (&job.options.visibility_timeout_s, Type::INT8),
-                (&job.options.backoff_base_s, Type::INT8),
-                (&job.options.dead_letter_retention_s, Type::INT8),
-                (&job.payload.as_bytes(), Type::BYTEA),
-                (&job.keys.to_json(), Type::TEXT),
-                (&schedule.options.to_json(&job.extras), Type::TEXT),
-                (&schedule.may_change_queue, Type::BOOL),
-            ],
-        )
-        .await?;
-
+    let row = schedule.to_json(now(database).await?);
+    let rows = database.write(STORE, &[(&row, Type::TEXT)]).await?;
     database.wake([channels::schedules()]);
-    Ok(rows.first().map(|row| row.get(0)))
+    Ok(one::<&str>(&rows)?.parse().ok())
 }
-
-const REMOVE: &str = "DELETE FROM {schema}.schedules WHERE name = $1 RETURNING 1";
 
 /// Removes a schedule, and returns whether it existed.
 pub(crate) async fn remove(database: &Database, name: &Name) -> Result<bool, Error> {
     let rows = database.write(REMOVE, &[(&name.as_str(), Type::TEXT)]).await?;
-    if !rows.is_empty() {
-        database.wake([channels::schedules()]);
-    }
-    Ok(!rows.is_empty())
+    let existed = one::<&str>(&rows)? == "true";
+    database.wake(existed.then(channels::schedules));
+    Ok(existed)
+}
+
+/// Selects schedules for `list`, from the name `$1` on. The argument narrows the search.
+macro_rules! page {
+    ($narrower:literal) => {
+        concat!(
+            "SELECT * FROM (SELECT *, sum(octet_length(payload)) OVER (ORDER BY name) - octet_length(payload) AS bytes_before \
+             FROM (SELECT * FROM (SELECT name, spec, queue, payload, next_at, paused, options FROM {schema}.schedules WHERE ",
+            $narrower,
+            " AND name >= $1 AND name <> $3 AND paused = coalesce($4, paused) \
+                AND ($6 AND options LIKE '%\"declared_by\":[%') IS NOT TRUE ORDER BY name LIMIT $7) first \
+             WHERE starts_with(name, $2)) page) summed WHERE bytes_before < $8 ORDER BY name"
+        )
+    };
+}
+
+/// Returns a page of schedules (CD-11).
+pub(crate) async fn list(database: &Database, query: &ScheduleQuery) -> Result<Vec<StoredSchedule>, Error> {
+    let queue = query.queue.as_ref().map(Name::as_str);
+    let select = if queue.is_some() {
+        page!("queue = $5")
+    } else {
+        page!("$5 IS NULL")
+    };
+    let parameters = [
+        (&query.first_name() as _, Type::TEXT),
+        (&query.prefix as _, Type::TEXT),
+        (&query.after as _, Type::TEXT),
+        (&query.is_paused as _, Type::BOOL),
+        (&queue as _, Type::TEXT),
+        (&query.is_run_time_only as _, Type::BOOL),
+        (&i64::try_from(query.limit).unwrap_or(i64::MAX) as _, Type::INT8),
+        (&MAX_BYTES as _, Type::INT8),
+    ];
+    let rows = database
+        .read_planned(Planner::ByIndex, Duration::MAX, select, &parameters)
+        .await?;
+
+    let read = |row: &Row| {
+        let (options, _) = ScheduleOptions::from_json(row.get("options")).unwrap_or_default();
+        StoredSchedule {
+            name: row.get("name"),
+            spec: row.get("spec"),
+            queue: row.get("queue"),
+            payload: Payload::from(row.get::<_, Vec<u8>>("payload")),
+            next_at: row.get("next_at"),
+            is_paused: row.get("paused"),
+            latest_only: options.latest_only,
+            is_declared: !options.declared_by.is_empty(),
+        }
+    };
+    Ok(rows.iter().map(read).collect())
 }
 
 const OPTIONS: &str = "SELECT options FROM {schema}.schedules WHERE name = $1 FOR UPDATE";
@@ -160,24 +182,12 @@ pub(crate) async fn pause(database: &Database, name: &Name, paused: bool) -> Res
 const LEADS: &str = "SELECT c.now_s FROM {schema}.locks l, (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
     WHERE l.name = $2 AND l.fence = $3 AND l.owner IS NOT NULL AND l.expires_at > c.now_s FOR SHARE OF l";
 
-/// Locks the schedules that have been due longest at the time `$1`, without the unknown ones in `$4`. The result ends
-/// after `$2` schedules, or with the one whose payload brings the total to `$3` bytes.
-const DUE: &str = "SELECT s.name, s.spec, s.next_at, s.queue, s.priority, s.expires_s, s.max_attempts, \
-    s.visibility_timeout_s, s.backoff_base_s, s.dead_letter_retention_s, s.payload, s.keys, s.options FROM {schema}.schedules s \
-    WHERE s.next_at <= $1 AND NOT s.paused AND s.name IN (SELECT d.name FROM (SELECT name, octet_length(payload) AS bytes, \
-            sum(octet_length(payload)) OVER (ORDER BY next_at, name) AS total FROM {schema}.schedules \
-            WHERE next_at <= $1 AND NOT paused AND name <> ALL ($4) ORDER BY next_at, name LIMIT $2) d WHERE d.total - d.bytes < $3) \
-    ORDER BY s.next_at, s.name FOR UPDATE OF s";
+const DUE: &str = "SELECT name, spec, next_at, queue, priority, expires_s, max_attempts, visibility_timeout_s, backoff_base_s, \
+    dead_letter_retention_s, payload, keys, options FROM {schema}.due_schedules($1, $2, $3, $4)";
 
-/// Sets the next boundaries of the fired schedules `$2` to `$3`. Returns the earliest next boundary of all active
-/// schedules but the unknown ones in `$4`, and the milliseconds until then. A statement does not see its own changes,
-/// hence the union.
-const ADVANCE: &str = "WITH due AS (SELECT * FROM unnest($2::text[], $3::bigint[]) AS due (name, next_at)), \
-    advanced AS (UPDATE {schema}.schedules s SET next_at = due.next_at FROM due WHERE s.name = due.name), \
-    times AS (SELECT next_at FROM due UNION ALL \
-        SELECT s.next_at FROM {schema}.schedules s WHERE NOT s.paused AND s.name <> ALL ($2 || $4)) \
-    SELECT min(next_at), {schema}.wait_ms(min(next_at), \
-        {schema}.exact_clock($1)) FROM times";
+/// Returns the next boundary after a firing at the time `$5`, and the milliseconds until then.
+const ADVANCE: &str = "SELECT next_at, {schema}.wait_ms(next_at, {schema}.exact_clock($1)) \
+    FROM {schema}.advance_schedules($5, $2, $3, $4) AS next_at";
 
 /// Enqueues a job for each elapsed boundary, and advances the schedules. Does nothing if the caller is no longer the
 /// leader.
@@ -257,6 +267,7 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
         (&names as _, Type::TEXT_ARRAY),
         (&nexts as _, Type::INT8_ARRAY),
         (&unknown as _, Type::TEXT_ARRAY),
+        (&now as _, Type::INT8),
     ];
     let rows = transaction.commit_with(ADVANCE, &advance).await?;
 

@@ -45,6 +45,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("admin/counters.sql"),
         include_str!("queues/serializable.sql"),
         include_str!("queues/keys.sql"),
+        include_str!("queues/places.sql"),
         include_str!("queues/idempotency.sql"),
         include_str!("queues/declared.sql"),
         include_str!("queues/ended.sql"),
@@ -57,6 +58,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("queues/settings.sql"),
         include_str!("locks/line.sql"),
         include_str!("workflows/steps.sql"),
+        include_str!("schedules/schedules.sql"),
         include_str!("worker/workers.sql"),
         include_str!("worker/maintenance.sql"),
         include_str!("admin/slices.sql"),
@@ -89,6 +91,51 @@ pub const SCHEMA: Schema = Schema {
         DeferredIndex {
             name: "locks_held",
             on: "locks (expires_at) WHERE owner IS NOT NULL",
+        },
+        // For lists of jobs (CI-29).
+        DeferredIndex {
+            name: "jobs_by_tenant",
+            on: "jobs (tenant, id) WHERE tenant IS NOT NULL AND id > 0",
+        },
+        DeferredIndex {
+            name: "jobs_by_unique_key",
+            on: "jobs ((coalesce(unique_key, former_key)), id) WHERE coalesce(unique_key, former_key) IS NOT NULL",
+        },
+        DeferredIndex {
+            name: "dead_jobs_by_tenant",
+            on: "dead_jobs (((options::json ->> 'tenant') COLLATE \"C\"), id) WHERE options::json ->> 'tenant' IS NOT NULL",
+        },
+        DeferredIndex {
+            name: "dead_jobs_by_serial_key",
+            on: "dead_jobs (serial_key, id) WHERE serial_key IS NOT NULL AND id > 0",
+        },
+        DeferredIndex {
+            name: "dead_jobs_by_unique_key",
+            on: "dead_jobs (unique_key, id) WHERE unique_key IS NOT NULL AND id > 0",
+        },
+        DeferredIndex {
+            name: "done_jobs_by_tenant",
+            on: "done_jobs (((options::json ->> 'tenant') COLLATE \"C\"), id) WHERE options::json ->> 'tenant' IS NOT NULL",
+        },
+        DeferredIndex {
+            name: "done_jobs_by_serial_key",
+            on: "done_jobs (serial_key, id) WHERE serial_key IS NOT NULL AND id > 0",
+        },
+        DeferredIndex {
+            name: "done_jobs_by_unique_key",
+            on: "done_jobs (unique_key, id) WHERE unique_key IS NOT NULL AND id > 0",
+        },
+        DeferredIndex {
+            name: "schedules_next",
+            on: "schedules (next_at, name) WHERE NOT paused",
+        },
+        DeferredIndex {
+            name: "schedules_of_queue",
+            on: "schedules (queue, name)",
+        },
+        DeferredIndex {
+            name: "schedules_declared",
+            on: "schedules (name) WHERE options LIKE '%\"declared_by\":[%'",
         },
     ],
     unrecorded: Some(UNRECORDED),

@@ -36,7 +36,8 @@ pub use queues::{
 };
 pub use schedules::{
     declared::run_all_schedules,
-    schedule::{Schedule, schedule_task},
+    listing::all_schedules,
+    schedule::{Schedule, prepare_task_schedule, schedule_task},
     scheduler::{SchedulerOptions, fire_due_schedules},
 };
 pub use store::{Store, engine, inspect_without_streams};

@@ -245,7 +245,7 @@ pub fn engine(store: &Store) -> &dyn Engine {
     &*store.0
 }
 
-/// Like [`Store::inspect`](Store::inspect), at a cost that does not grow with the streams (CI-22).
+/// Like [`Store::inspect`](Store::inspect), without the streams and schedules, of which there can be millions (CI-22).
 pub async fn inspect_without_streams(store: &Store) -> Result<Inspection> {
     // `true` includes the job counts of the queues.
     store.0.outline(true).await

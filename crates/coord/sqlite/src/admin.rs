@@ -4,6 +4,7 @@ mod counters;
 pub(crate) mod details;
 mod engine;
 pub(crate) mod inspect;
+mod listing;
 pub(crate) mod rewind;
 pub(crate) mod slices;
 mod tables;

@@ -24,20 +24,19 @@ pub(crate) mod idempotency;
 pub(crate) mod jobs;
 pub(crate) mod journal;
 mod keyed;
+pub(crate) mod places;
 pub(crate) mod settings;
 pub(crate) mod state;
 
 use esker_coord_api::{
-    Budget, CheckedJob, Claim, ClaimEnd, Crash, Job, JobExtras, JobPage, Name, Phase, channels, clamp_limit,
-    last_attempt_error, last_error,
+    CheckedJob, Claim, ClaimEnd, Crash, Job, JobExtras, Name, channels, last_attempt_error, last_error,
 };
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, params};
 
 use self::{
     jobs::{
-        DELETE_PAYLOAD, FeaturesInUse, claimed_state, delete, features_in_use, find_claimed, find_dead,
-        find_live, find_queue, insert, leave_keys, live_jobs, move_to_dead, payload_bytes, read_live,
-        rejoin_tenant, settle_job,
+        DELETE_PAYLOAD, FeaturesInUse, claimed_state, features_in_use, find_claimed, find_dead, find_live,
+        find_queue, insert, leave_keys, move_to_dead, rejoin_tenant, settle_job,
     },
     state::state,
 };
@@ -48,16 +47,11 @@ use crate::{Error, Savepoint, workflows::steps};
 pub(crate) const ACK: &str = "DELETE FROM esker_jobs \
      WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5 \
      AND (options IS NULL OR NOT instr(options, '\"idempotency_key\"'))";
-pub(crate) const IS_CLAIMED: &str =
-    "SELECT worker IS NOT NULL FROM esker_jobs WHERE id = ?1 AND queue_id = ?2";
-/// Sets the state of a job just before its deletion, so that the journal's trigger can tell why it is deleted.
-const MARK_CANCELLED: &str = "UPDATE esker_jobs SET state = 'cancelled' WHERE id = ?1 AND in_journal";
-/// Keeps the claim of a cancelled job for `was_cancelled`. `FORGET_CANCELLED` deletes such claims once they expire.
-const REMEMBER_CANCELLED: &str = "INSERT OR REPLACE INTO esker_cancelled_claims \
-     SELECT id, token, claim_expires_at FROM esker_jobs WHERE id = ?1";
-const FORGET_CANCELLED: &str = "DELETE FROM esker_cancelled_claims WHERE expires_at < ?1";
+/// Cancels the job `?1` of the queue `?2` at the time `?4`, without its children if `?3` is 1. The parameters may be texts.
+pub(crate) const CANCEL: &str =
+    "INSERT INTO esker_cancel_job VALUES (CAST(?1 AS INTEGER), ?2, CAST(?3 AS INTEGER), CAST(?4 AS INTEGER))";
+const CANCELLED: &str = "SELECT jobs FROM esker_cancelled_count";
 const WAS_CANCELLED: &str = "SELECT 1 FROM esker_cancelled_claims WHERE job_id = ?1 AND token = ?2";
-const NOTE_CANCELLED: &str = "INSERT OR REPLACE INTO esker_removed_jobs VALUES (?1, true)";
 /// Ends a claim, and makes its job pending.
 ///
 /// The column `sleeps_on` lists the steps for which a suspended job waits. It doubles as a flag: any value but null
@@ -81,12 +75,6 @@ const KEEP_DONE: &str = "INSERT INTO esker_keep_done SELECT id, ?5 FROM esker_jo
 /// job has taken the key.
 const RESTORE_KEY: &str = "UPDATE OR IGNORE esker_job_keys SET unique_key = former_key \
      WHERE job_id = ?1 AND unique_key IS NULL AND NOT key_until_done AND (SELECT sleeps_on IS NULL FROM esker_jobs WHERE id = ?1)";
-/// Selects the live jobs after the id `?2` that are in the phase `?3`, or in any phase if that is null. `NOT INDEXED`
-/// makes SQLite read them in the order of their ids.
-const LIST: &str = live_jobs!(
-    "NOT INDEXED WHERE id > ?2 AND queue_id = ?1 \
-     AND ifnull(?3 = iif(token IS NOT NULL, 'running', iif(run_at <= ?4, 'ready', 'scheduled')), true) ORDER BY id"
-);
 pub(crate) const EXTEND: &str = "UPDATE esker_jobs SET claim_expires_at = ?2, state = ?3 WHERE id = ?1";
 
 /// Stores jobs and returns their ids (CQ-09).
@@ -286,35 +274,25 @@ pub(crate) fn heartbeat(
     })
 }
 
-/// Deletes a live job, also a claimed one (CQ-06).
-pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) -> Result<bool, Error> {
-    let conn = tx.connection();
-    let Some(queue_id) = find_queue(conn, queue)? else {
-        return Ok(false);
-    };
+/// Whether a cancellation reaches the job's descendants (CP-12).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Children {
+    Cancel,
+    Keep,
+}
 
-    // `None` if the queue has no such live job.
-    let claimed: Option<bool> = conn
-        .prepare_cached(IS_CLAIMED)?
-        .query_one([id, queue_id], |row| row.get(0))
-        .optional()?;
-
-    // The claim outlives its job, so that the worker can tell a cancellation from an expired claim.
-    if claimed == Some(true) {
-        conn.prepare_cached(FORGET_CANCELLED)?.execute([now])?;
-        conn.prepare_cached(REMEMBER_CANCELLED)?.execute([id])?;
-    }
-    if claimed.is_some() {
-        conn.prepare_cached(MARK_CANCELLED)?.execute([id])?;
-        conn.prepare_cached(NOTE_CANCELLED)?.execute([id])?;
-        delete(conn, queue_id, id, "cancelled", now)?;
-        wake_next_of_key(tx, queue)?;
-    }
-    if claimed == Some(true) {
-        // This tells the worker that its job is gone.
-        tx.wake(&channels::taken(queue));
-    }
-    Ok(claimed.is_some())
+/// Deletes a live job, also a claimed one, and returns the number of deleted jobs (CQ-06).
+pub(crate) fn cancel(
+    conn: &Connection,
+    queue: &Name,
+    id: i64,
+    children: Children,
+    now: i64,
+) -> Result<u64, Error> {
+    conn.prepare_cached(CANCEL)?
+        .execute(params![id, queue.as_str(), children == Children::Keep, now])?;
+    let cancelled: i64 = conn.prepare_cached(CANCELLED)?.query_one([], |row| row.get(0))?;
+    Ok(cancelled.unsigned_abs())
 }
 
 /// Returns whether a job was cancelled under this claim.
@@ -342,21 +320,6 @@ pub(crate) fn get_job(conn: &Connection, queue: &Name, id: i64) -> Result<Option
         Some(job) => Ok(Some(job)),
         None => Ok(find_dead(conn, queue_id, queue, id)?),
     }
-}
-
-/// A page of the live jobs (CI-03).
-pub(crate) fn list(conn: &Connection, queue: &Name, page: JobPage, now: i64) -> Result<Vec<Job>, Error> {
-    let mut find = conn.prepare_cached(LIST)?;
-    let asked = params![
-        find_queue(conn, queue)?,
-        page.after,
-        page.phase.map(Phase::as_str),
-        now
-    ];
-    let jobs = find.query_map(asked, |row| read_live(row, queue))?;
-    Ok(Budget::new(clamp_limit(page.limit))
-        .take(jobs, payload_bytes)
-        .collect::<rusqlite::Result<_>>()?)
 }
 
 /// Runs `then` on the job of a claim, unless the claim has expired. Returns whether it ran.

@@ -11,23 +11,32 @@ mod engine;
 
 use esker_coord_api::{
     Budget, CatchUp, CheckedJob, CheckedSchedule, Firing, JobExtras, JobKeys, MAX_FIRED, Name, NextTime,
-    Payload, QueueOptions, ScheduleOptions, Spec, Start, channels,
+    Payload, QueueOptions, ScheduleOptions, ScheduleQuery, Spec, Start, StoredSchedule, channels,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use crate::{Error, Savepoint, locks, queues};
 
-/// Adds or replaces a schedule. It keeps its next boundary unless its specification changes (CD-03).
-pub(crate) const UPSERT: &str = "INSERT INTO esker_schedules (name, spec, next_at, queue, priority, expires_s, \
-     max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys, options) \
-     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13) \
-     ON CONFLICT (name) DO UPDATE SET next_at = iif(spec = excluded.spec, next_at, excluded.next_at), \
-     spec = excluded.spec, queue = excluded.queue, priority = excluded.priority, expires_s = excluded.expires_s, \
-     max_attempts = excluded.max_attempts, visibility_timeout_s = excluded.visibility_timeout_s, \
-     backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, \
-     payload = excluded.payload, keys = excluded.keys, options = excluded.options \
-     WHERE ?14 OR queue = excluded.queue RETURNING next_at";
-pub(crate) const REMOVE: &str = "DELETE FROM esker_schedules WHERE name = ?1";
+/// Returns a row if the schedule with the JSON `?1` may not replace the one that has its name (CD-09).
+pub(crate) const IS_TAKEN: &str = "SELECT 'taken' FROM esker_schedules \
+     WHERE name = ?1 ->> 'name' AND queue <> ?1 ->> 'queue' AND NOT ?1 ->> 'may_change_queue'";
+pub(crate) const STORE: &str = "INSERT INTO esker_store_schedule VALUES (?1, unhex(?1 ->> 'payload'))";
+pub(crate) const NEXT_AT: &str = "SELECT CAST(next_at AS TEXT) FROM esker_schedules WHERE name = ?1";
+/// Returns a row if there was such a schedule.
+pub(crate) const REMOVE: &str =
+    "INSERT INTO esker_remove_schedule SELECT name FROM esker_schedules WHERE name = ?1 RETURNING name";
+/// Selects schedules for `list`, from the name `?1` on. The arguments narrow the search.
+macro_rules! page {
+    ($narrower:literal) => {
+        concat!(
+            "SELECT name, spec, queue, payload, next_at, paused, options FROM esker_schedules WHERE ",
+            $narrower,
+            " AND name >= ?1 AND name < ?2 || x'ff' AND name <> ?3 AND paused = ifnull(?4, paused) ORDER BY name"
+        )
+    };
+}
+pub(crate) const PAGE: &str = page!("?5 IS NULL");
+pub(crate) const PAGE_OF_QUEUE: &str = page!("queue = ?5");
 /// The schedules that are due at the time `?1`. `longest_due` and `read` refer to these columns by position, from 0.
 pub(crate) const DUE: &str = "SELECT id, next_at, name, spec, queue, priority, expires_s, max_attempts, \
      visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, keys, options FROM esker_schedules \
@@ -45,45 +54,57 @@ pub(crate) fn schedule(
     schedule: &CheckedSchedule,
     now: i64,
 ) -> Result<Option<i64>, Error> {
-    let CheckedSchedule {
-        name,
-        spec,
-        queue,
-        job,
-        ..
-    } = schedule;
-    let values = params![
-        name.as_str(),
-        spec.to_string(),
-        spec.first(now),
-        queue.as_str(),
-        job.priority,
-        job.expires_after,
-        job.options.max_attempts,
-        job.options.visibility_timeout_s,
-        job.options.backoff_base_s,
-        job.options.dead_letter_retention_s,
-        job.payload.as_bytes(),
-        job.keys.to_json(),
-        schedule.options.to_json(&job.extras),
-        schedule.may_change_queue,
-    ];
-
-    let mut upsert = tx.connection().prepare_cached(UPSERT)?;
-    let next = upsert.query_one(values, |row| row.get(0)).optional()?;
-    drop(upsert);
-
-    tx.wake(&channels::schedules());
-    Ok(next)
+    let conn = tx.connection();
+    let row = schedule.to_json(now);
+    if conn.prepare_cached(IS_TAKEN)?.exists([&row])? {
+        return Ok(None);
+    }
+    conn.prepare_cached(STORE)?.execute([&row])?;
+    let mut find = conn.prepare_cached(FIND)?;
+    Ok(Some(find.query_one([schedule.name.as_str()], |row| row.get(1))?))
 }
 
 /// Removes a schedule. Returns whether there was one with this name.
 pub(crate) fn unschedule(tx: &mut Savepoint<'_>, name: &Name) -> Result<bool, Error> {
-    let removed = tx.connection().prepare_cached(REMOVE)?.execute([name.as_str()])? > 0;
-    if removed {
-        tx.wake(&channels::schedules());
-    }
-    Ok(removed)
+    let mut remove = tx.connection().prepare_cached(REMOVE)?;
+    Ok(remove
+        .query_one([name.as_str()], |_| Ok(()))
+        .optional()?
+        .is_some())
+}
+
+/// Returns a page of schedules (CD-11).
+pub(crate) fn list(conn: &Connection, query: &ScheduleQuery) -> Result<Vec<StoredSchedule>, Error> {
+    let queue = query.queue.as_ref().map(Name::as_str);
+    let mut select = conn.prepare_cached(if queue.is_some() { PAGE_OF_QUEUE } else { PAGE })?;
+    let values = params![
+        query.first_name(),
+        query.prefix,
+        query.after,
+        query.is_paused,
+        queue
+    ];
+    let found = select.query_map(values, |row| {
+        let (options, _) = ScheduleOptions::from_json(row.get_ref(6)?.as_str_or_null()?).unwrap_or_default();
+        Ok(StoredSchedule {
+            name: row.get(0)?,
+            spec: row.get(1)?,
+            queue: row.get(2)?,
+            payload: Payload::new(row.get::<_, Vec<u8>>(3)?),
+            next_at: row.get(4)?,
+            is_paused: row.get(5)?,
+            latest_only: options.latest_only,
+            is_declared: !options.declared_by.is_empty(),
+        })
+    })?;
+
+    let selected =
+        found.filter(|one| !(query.is_run_time_only && one.as_ref().is_ok_and(|one| one.is_declared)));
+    let bytes =
+        |one: &rusqlite::Result<StoredSchedule>| one.as_ref().map_or(0, |one| one.payload.as_bytes().len());
+    Ok(Budget::new(query.limit)
+        .take(selected, bytes)
+        .collect::<Result<_, _>>()?)
 }
 
 /// Records that an app's code no longer declares a schedule (CD-06). Several apps may declare the same one. If this

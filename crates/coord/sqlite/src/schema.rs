@@ -30,7 +30,9 @@ pub const SCHEMA: Schema = Schema {
         include_str!("queues/ack.sql"),
         include_str!("queues/status.sql"),
         include_str!("queues/changes.sql"),
+        include_str!("queues/cancel.sql"),
         include_str!("workflows/steps.sql"),
+        include_str!("schedules/schedules.sql"),
     ),
     optional_triggers: include_str!("queues/journal.sql"),
     // A version without a script changed only views.

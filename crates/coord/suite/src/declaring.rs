@@ -261,7 +261,7 @@ pub async fn cq_27_each_omitted_option_comes_from_the_latest_declaration(world: 
     assert_eq!(stored.options, expected);
     let facts = world.job_details("q", id).await.facts;
     assert_eq!(
-        (facts.serial_key.as_deref(), facts.serial_limit),
+        (stored.serial_key.as_deref(), facts.serial_limit),
         (Some("s"), Some(2))
     );
 

@@ -258,7 +258,7 @@ pub async fn cj_34_a_job_behind_a_repeat_in_its_batch_keeps_its_options(world: W
         );
         assert_eq!((job.priority, job.options.max_attempts), (2, 4));
         assert_eq!(
-            (facts.serial_key.as_deref(), facts.serial_limit),
+            (job.serial_key.as_deref(), facts.serial_limit),
             (Some("serial"), Some(5))
         );
         assert_eq!(facts.options.unwrap().idempotency(), Some((key, TTL_S)));

@@ -4,9 +4,9 @@
 use std::{any::Any, ops::RangeInclusive, sync::Arc};
 
 use esker_coord_runtime::{
-    BoxFuture, Channel, CheckedJob, Claim, Effects, Engine, EngineEffects, EngineTransaction, Error,
-    ForeignError, ForeignTransaction, Job, JobHandle, LocalName, Name, NewEvent, Payload, QueueOptions,
-    ReadFrom, Result, SavedOffset, StepCall, StepReply, Store, StreamEvent,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Effects, Engine, EngineEffects,
+    EngineTransaction, Error, ForeignError, ForeignTransaction, Job, JobHandle, LocalName, Name, NewEvent,
+    Payload, QueueOptions, ReadFrom, Result, SavedOffset, StepCall, StepReply, Store, StreamEvent,
 };
 use tokio::sync::{Mutex, RwLock, Semaphore};
 
@@ -157,6 +157,9 @@ impl EngineEffects for Joined {
     forward! {
         enqueue(queue: Name, jobs: Vec<CheckedJob>) -> Vec<i64>;
         ack(queue: Name, claims: Vec<Claim>) -> Vec<bool>;
+        cancel(queue: Name, id: i64) -> u64;
+        schedule(schedule: CheckedSchedule) -> Option<i64>;
+        unschedule(name: Name) -> bool;
         publish(stream: Name, events: Vec<NewEvent>) -> Vec<i64>;
         publish_at_commit(stream: Name, events: Vec<NewEvent>) -> ();
         notify(channel: Name, payload: Payload) -> ();

@@ -66,6 +66,7 @@ pub mod joining;
 pub mod journals;
 pub mod keys;
 pub mod killing;
+pub mod listing;
 pub mod lock_lines;
 pub mod locks;
 pub mod maintenance;
@@ -80,6 +81,7 @@ pub mod repairing;
 pub mod reviving;
 pub mod schedules;
 pub mod settings;
+pub mod shared_keys;
 mod shortcuts;
 pub mod slices;
 pub mod step_safety;
@@ -89,6 +91,7 @@ pub mod subscribing;
 pub mod takeover;
 pub mod tenants;
 pub mod transactions;
+pub mod undoing;
 pub mod waiting;
 pub mod wakes;
 mod workflows;
@@ -474,9 +477,35 @@ macro_rules! all_rules {
             ],
             tenants: [
                 cq_16_jobs_that_sleep_or_back_off_hold_no_place_of_their_tenant,
-                cq_16_a_lower_limit_binds_each_job_that_has_it,
+                cq_16_only_jobs_with_the_same_limit_count_together,
                 cq_16_a_job_needs_the_places_of_both_its_serial_key_and_its_tenant,
                 cq_16_tenants_take_turns_in_a_fair_queue_also_from_a_schedule,
+            ],
+            shared_keys: [
+                cj_65_a_serial_key_orders_the_jobs_of_all_queues,
+                cj_65_a_tenant_has_one_limit_for_all_queues,
+                cj_65_each_outbox_and_hook_has_keys_of_its_own,
+                cj_65_a_freed_place_wakes_the_queue_of_the_next_job,
+                cj_64_a_dead_job_blocks_its_key_in_other_queues_until_it_is_deleted,
+                cq_28_a_queue_takes_only_the_places_that_others_have_not_claimed,
+                cp_05_a_job_cannot_spawn_under_the_serial_key_of_an_ancestor,
+                cj_66_waiting_for_a_job_behind_ones_own_place_fails,
+                cj_66_waiting_for_a_job_behind_an_ancestor_fails,
+            ],
+            listing: [
+                ci_29_a_tenants_jobs_are_listed_in_every_state_with_their_keys,
+                ci_29_filters_combine,
+                ci_29_pages_follow_each_other_in_both_orders,
+                ci_29_a_page_of_large_jobs_ends_early_and_names_the_next,
+                ci_29_a_long_list_is_paged_to_its_end_and_its_count_is_cut,
+            ],
+            undoing: [
+                ct_07_a_cancellation_commits_or_rolls_back_with_its_transaction,
+                ct_07_a_cancellation_takes_a_running_job_from_its_worker_at_the_commit,
+                cd_10_a_schedule_is_added_and_removed_with_a_transaction,
+                cd_10_an_open_change_of_one_schedule_delays_no_other,
+                cd_11_schedules_are_read_and_listed_in_pages,
+                cd_12_a_run_time_schedule_takes_its_tasks_present_options,
             ],
             maintenance: [
                 cq_17_done_jobs_are_kept_with_their_steps_for_the_retention,

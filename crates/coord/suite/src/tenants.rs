@@ -33,20 +33,15 @@ pub async fn cq_16_jobs_that_sleep_or_back_off_hold_no_place_of_their_tenant(wor
     assert_eq!(ids(&claim_all(&jobs).await), all[13..18]);
 }
 
-pub async fn cq_16_a_lower_limit_binds_each_job_that_has_it(world: World) {
+pub async fn cq_16_only_jobs_with_the_same_limit_count_together(world: World) {
     let jobs = world.queue("q");
-    jobs.enqueue_batch([of("t", 5, 6), of("t", 2, 4), of("t", 4, 5)].concat())
-        .await
-        .unwrap();
+    let all = [of("t", 5, 6), of("t", 2, 4), of("u", 2, 3)].concat();
+    let all = jobs.enqueue_batch(all).await.unwrap();
 
-    let mut held = Vec::new();
-    let mut running = Vec::new();
-    for _ in 0..11 {
-        held.extend(claim_all(&jobs).await);
-        running.push(held.len());
-        assert!(held.remove(0).ack().await.unwrap());
-    }
-    assert_eq!(running, [5, 5, 4, 3, 2, 2, 2, 2, 2, 2, 4]);
+    let held = claim_all(&jobs).await;
+    assert_eq!(ids(&held), [&all[..5], &all[6..8], &all[10..12]].concat());
+    assert!(held[5].ack().await.unwrap());
+    assert_eq!(ids(&claim_all(&jobs).await), [all[8]]);
 
     let refused = jobs.enqueue(NewJob::new("x").tenant("t", 0)).await;
     assert!(matches!(

@@ -5,14 +5,14 @@ use std::{any::Any, ops::RangeInclusive, time::Duration};
 use esker_coord_runtime::{
     AbsenceReason, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel,
     CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerChange, ConsumerDeletion, ConsumerQuery,
-    ConsumerStatus, Controls, Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction,
-    Enqueued, Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection,
-    ItemSize, Job, JobCount, JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName,
+    ConsumerStatus, Controls, Crash, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued,
+    Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job,
+    JobCount, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, KeyKind, LocalName,
     LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine,
-    QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts,
-    SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer, StoredFailure, StreamEngine,
-    StreamEvent, StreamInspection, Tables, TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine,
-    WorkflowEngine,
+    QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, ScheduleQuery, SettingsEdit,
+    SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer, StoredFailure,
+    StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables, TransactionEngine, WakeEngine,
+    WakeReceiver, WorkerEngine, WorkflowEngine,
 };
 
 type Reply<'e, T> = BoxFuture<'e, Result<T>>;
@@ -86,11 +86,11 @@ calls! {
         job_changes(queue: Name, job: i64, after: i64) -> Reply<'_, Vec<StreamEvent>>;
         report(queue: Name, claim: Claim, report: String) -> Reply<'_, bool>;
         next_ready(queue: Name) -> Reply<'_, Option<NextTime>>;
-        dead_jobs(queue: Name, page: DeadPage) -> Reply<'_, Vec<Job>>;
         redrive_all(queue: Name) -> Reply<'_, u64>;
         purge_dead(queue: Name) -> Reply<'_, u64>;
         controls() -> Reply<'_, Controls>;
-        live_jobs(queue: Name, page: JobPage) -> Reply<'_, Vec<Job>>;
+        unused_places(queue: Name) -> Reply<'_, Vec<i64>>;
+        take_places(queue: Name, holders: Vec<i64>) -> Reply<'_, bool>;
         enqueue(queue: Name, jobs: Vec<CheckedJob>) -> Reply<'_, Vec<i64>>;
         enqueue_or_find(queue: Name, job: CheckedJob) -> Reply<'_, Enqueued>;
         find_by_key(queue: Name, kind: KeyKind, key: String) -> Reply<'_, Option<i64>>;
@@ -120,6 +120,8 @@ calls! {
         release_lock_unflushed(name: Name, fence: i64) -> Reply<'_, bool>;
     }
     ScheduleEngine {
+        schedules(query: ScheduleQuery) -> Reply<'_, Vec<StoredSchedule>>;
+        now() -> Reply<'_, i64>;
         unschedule(name: Name) -> Reply<'_, bool>;
         fire_schedules(lock: Name, fence: i64) -> Reply<'_, Firing>;
         pause_schedule(name: Name, paused: bool) -> Reply<'_, bool>;
@@ -154,6 +156,7 @@ calls! {
         scan_jobs(queue: Name, list: JobList) -> Reply<'_, JobScan>;
         count_jobs(queues: Vec<Name>) -> Reply<'_, Vec<JobCount>>;
         declined_jobs(queues: Vec<Name>) -> Reply<'_, Vec<DeclinedJob>>;
+        list_jobs(query: JobQuery) -> Reply<'_, JobListing>;
         search_jobs(text: String, is_thorough: bool) -> Reply<'_, FoundJobs>;
         recent_activity(queues: Vec<Name>, minutes: i64) -> Reply<'_, ActivityByQueue>;
         oldest_snapshot() -> Reply<'_, Option<HeldSnapshot>>;

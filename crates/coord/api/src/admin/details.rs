@@ -25,13 +25,19 @@ pub const MAX_FOUND: usize = 50;
 /// The minutes for which a queue remembers its [`Activity`].
 pub const ACTIVITY_MINUTES: i64 = 1440;
 
-/// A list of a queue's jobs.
+/// A state by which jobs are listed and counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobList {
     /// The live or dead jobs in a phase.
     In(Phase),
     /// The done jobs that the queue keeps.
     Done,
+}
+
+impl From<Phase> for JobList {
+    fn from(phase: Phase) -> Self {
+        Self::In(phase)
+    }
 }
 
 impl JobList {
@@ -131,7 +137,7 @@ impl JobScan {
     }
 }
 
-/// The result of a search.
+/// The result of a search in payloads and errors.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FoundJobs {
     /// The queue and the id of each job.
@@ -192,11 +198,7 @@ pub struct JobFacts {
     pub now: i64,
     /// The time at which the job finished.
     pub done_at: Option<i64>,
-    /// Its unique key, which prevents duplicate jobs. It is given even if the job no longer holds the key.
-    pub unique_key: Option<String>,
-    /// Its serial key.
-    pub serial_key: Option<String>,
-    /// The limit of that key.
+    /// The limit of its serial key.
     pub serial_limit: Option<i64>,
     /// Its other options.
     pub options: Option<JobExtras>,
@@ -243,7 +245,7 @@ pub struct Reason {
     pub text: String,
     /// The step that the job waits for.
     pub step: Option<String>,
-    /// Jobs of the same queue that must end first.
+    /// Jobs that must end first.
     pub jobs: Vec<i64>,
 }
 
@@ -341,7 +343,7 @@ impl JobDetails {
     /// Describes the job's serial key and its limit, if it has one.
     pub fn describe_serial_key(&self) -> Option<String> {
         Some(describe_limit(
-            self.facts.serial_key.as_ref()?,
+            self.job.serial_key.as_ref()?,
             self.facts.serial_limit?,
         ))
     }
@@ -401,15 +403,14 @@ impl JobDetails {
         let mut reasons = self.own_reasons(steps);
         let is_due = reasons.is_empty();
 
-        let tenant = facts.options.as_ref().and_then(|options| options.tenant.as_ref());
         let keys = [
             (
                 "serial_key",
                 "serial key",
-                facts.serial_key.as_ref(),
+                job.serial_key.as_ref(),
                 &facts.serial_holders,
             ),
-            ("tenant", "tenant", tenant, &facts.tenant_holders),
+            ("tenant", "tenant", job.tenant.as_ref(), &facts.tenant_holders),
         ];
         for (kind, noun, key, holders) in keys {
             if let (true, Some(key), Some(holders)) = (is_due, key, holders) {

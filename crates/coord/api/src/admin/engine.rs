@@ -1,7 +1,7 @@
 //! The calls of an engine for the dashboard and the commands.
 
 use crate::{
-    BoxFuture, Inspection, Name, Result,
+    BoxFuture, Inspection, JobListing, JobQuery, Name, Result,
     admin::{
         details::{ActivityByQueue, FoundJobs, JobCount, JobDetails, JobList, JobScan},
         old_snapshot::HeldSnapshot,
@@ -16,11 +16,11 @@ pub trait AdminEngine: Send + Sync {
     /// Returns a summary of the store's contents (CI-01).
     fn inspect(&self) -> BoxFuture<'_, Result<Inspection>>;
 
-    /// Like [`inspect`](Self::inspect), but may leave out the streams, of which there can be millions (CI-22).
+    /// Like [`inspect`](Self::inspect), but leaves out the streams and schedules, of which there can be millions (CI-22).
     /// If `counts_jobs` is `false`, it may also leave the queues' job counts at 0.
     fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>>;
 
-    /// Returns all queue settings and schedules, with the apps whose code declares them.
+    /// Returns all queue settings and the declared schedules, with the apps whose code declares them.
     fn owners(&self) -> BoxFuture<'_, Result<Owners>>;
 
     /// Looks up a live, dead or done job (CI-06).
@@ -39,7 +39,10 @@ pub trait AdminEngine: Send + Sync {
     /// their last error begins with [`DECLINED_PREFIX`](crate::DECLINED_PREFIX).
     fn declined_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<DeclinedJob>>>;
 
-    /// Finds the jobs of all queues that have a text as their id, key or tenant, or in their payload or error. Unless it `is_thorough`,
+    /// Returns a page of the jobs that a query selects, and their counts (CI-29).
+    fn list_jobs(&self, query: JobQuery) -> BoxFuture<'_, Result<JobListing>>;
+
+    /// Finds the jobs of all queues that have a text as their id, or in their payload or error. Unless it `is_thorough`,
     /// it reads only the job with that id and the newest live, dead and done jobs (CI-04).
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>>;
 

@@ -49,7 +49,8 @@ fn given<T: PartialEq + Copy>(is_explicit: bool, value: T, default: T) -> Option
 
 impl QueueOptions {
     /// The options of a queue's jobs if nobody gives or declares others.
-    pub(crate) fn default_of(queue: &Name) -> Self {
+    #[doc(hidden)]
+    pub fn default_of(queue: &Name) -> Self {
         let own_name = queue.as_str().strip_prefix(RESERVED);
         if own_name.is_some_and(|name| name.starts_with(OUTBOX_PREFIX)) {
             Self::OUTBOX

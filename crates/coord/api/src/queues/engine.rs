@@ -1,8 +1,8 @@
 //! The calls of an engine for queues and their claims.
 
 use crate::{
-    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, Controls, DeadPage, Job, JobPage, LocalName,
-    Name, NextTime, QueueSettings, Result, StreamEvent,
+    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, Controls, Job, LocalName, Name, NextTime,
+    QueueSettings, Result, StreamEvent,
     queues::{
         checked_job::JobExtras,
         claim_end::{ClaimEnd, Crash},
@@ -51,20 +51,14 @@ pub trait QueueEngine: Send + Sync {
     /// wait for (CQ-07). Ignores jobs with no attempts left, and jobs that will expire first.
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>>;
 
-    /// Dead jobs, ordered by id (CI-02), within a [`Budget`](crate::Budget).
-    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>>;
-
     /// Redrives the dead jobs of the queue, the lowest id first, and returns how many are pending again (CI-02).
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
 
     /// Deletes all dead jobs in the queue and returns how many there were (CI-02).
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
 
-    /// Returns the settings of the queues, and the paused schedules.
+    /// Returns the settings of the queues. It leaves out the paused schedules.
     fn controls(&self) -> BoxFuture<'_, Result<Controls>>;
-
-    /// Jobs that are not dead, ordered by id (CI-03), within a [`Budget`](crate::Budget).
-    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>>;
 
     /// Stores jobs and returns their ids, in order (CQ-09).
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>>;
@@ -82,6 +76,13 @@ pub trait QueueEngine: Send + Sync {
 
     /// Returns when each queue next has a job to claim or to mark as dead (CQ-07), and that job's priority (CQ-20).
     fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>>;
+
+    /// Returns up to [`MAX_UNUSED_PLACES`](crate::MAX_UNUSED_PLACES) unclaimed jobs of other queues, each of which has a tenant's
+    /// place that a due job of this queue waits for (CQ-28).
+    fn unused_places(&self, queue: Name) -> BoxFuture<'_, Result<Vec<i64>>>;
+
+    /// Gives the places of those jobs, if they are still unclaimed, to due jobs of this queue. Returns whether it moved any.
+    fn take_places(&self, queue: Name, holders: Vec<i64>) -> BoxFuture<'_, Result<bool>>;
 
     /// The number of jobs beyond which a worker gains nothing by claiming them from one queue instead of several. A
     /// worker serves its queues in turns of at most this many jobs. Long turns save work, because each further queue in

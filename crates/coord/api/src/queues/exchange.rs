@@ -22,6 +22,9 @@ use esker_db_api::LONGEST_SLEEP;
 use super::claim_end::Crash;
 use crate::{Claim, Claimed, Job, LocalName, Name, NextTime, death_reason, is_suspect, last_error};
 
+/// The most jobs that one look for unused places of tenants returns (CQ-28).
+pub const MAX_UNUSED_PLACES: usize = 256;
+
 /// The result of polling a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueuePoll {
@@ -34,6 +37,8 @@ pub enum QueuePoll {
     },
     /// A claim has no work before this time, unless the queue changes. `None` means that nothing is scheduled.
     Idle(Option<NextTime>),
+    /// Like `Idle`, but a job could start now if it had a place of its tenant.
+    BehindTenant(Option<NextTime>),
 }
 
 impl QueuePoll {
@@ -48,11 +53,23 @@ impl QueuePoll {
         }
     }
 
+    /// Adds the time from which the first job that waits for its tenant could otherwise start.
+    #[must_use]
+    pub fn or_behind_tenant(self, from: Option<NextTime>) -> Self {
+        match (self, from) {
+            (Self::Idle(next), Some(from)) if from.wait.is_zero() => Self::BehindTenant(next),
+            (Self::Idle(next), Some(from)) => {
+                Self::Idle(next.filter(|next| next.at <= from.at).or(Some(from)))
+            }
+            _ => self,
+        }
+    }
+
     /// Returns when the queue next has a job to claim or to mark as dead (CQ-07).
     pub fn next_work(self) -> Option<NextTime> {
         match self {
             Self::Ready { now, .. } => Some(NextTime::new(now, now)),
-            Self::Idle(time) => time,
+            Self::Idle(time) | Self::BehindTenant(time) => time,
         }
     }
 }

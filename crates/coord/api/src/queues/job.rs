@@ -62,6 +62,12 @@ pub struct Job {
     pub died_at: Option<i64>,
     /// The job's trace context, as a W3C Trace Context `traceparent`. A dead job has none.
     pub trace_context: Option<String>,
+    /// The customer that the job belongs to (CQ-16).
+    pub tenant: Option<String>,
+    /// The key with whose other jobs this one runs in order (CJ-12).
+    pub serial_key: Option<String>,
+    /// The unique key that the job was enqueued with, even if it has given the key up.
+    pub unique_key: Option<String>,
 }
 
 impl Job {
@@ -168,6 +174,9 @@ mod tests {
             last_error: None,
             died_at: None,
             trace_context: None,
+            tenant: None,
+            serial_key: None,
+            unique_key: None,
         }
     }
 

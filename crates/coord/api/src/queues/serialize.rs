@@ -29,7 +29,7 @@ impl Serialize for Job {
             },
         };
 
-        let mut job = serializer.serialize_struct("Job", 20)?;
+        let mut job = serializer.serialize_struct("Job", 23)?;
         job.serialize_field("id", &self.id)?;
         job.serialize_field("queue", self.queue.as_str())?;
         job.serialize_field("state", state)?;
@@ -50,6 +50,9 @@ impl Serialize for Job {
         job.serialize_field("last_error", &self.last_error)?;
         job.serialize_field("died_at", &self.died_at)?;
         job.serialize_field("trace_context", &self.trace_context)?;
+        job.serialize_field("tenant", &self.tenant)?;
+        job.serialize_field("serial_key", &self.serial_key)?;
+        job.serialize_field("unique_key", &self.unique_key)?;
         job.end()
     }
 }

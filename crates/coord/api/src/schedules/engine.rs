@@ -1,9 +1,15 @@
 //! The calls of an engine for schedules.
 
-use crate::{BoxFuture, CheckedSchedule, Name, NextTime, Result};
+use crate::{BoxFuture, CheckedSchedule, Name, NextTime, Result, ScheduleQuery, StoredSchedule};
 
 /// The part of an [`Engine`](crate::Engine) for schedules.
 pub trait ScheduleEngine: Send + Sync {
+    /// Returns a page of schedules, ordered by name, within a [`Budget`](crate::Budget) (CD-11).
+    fn schedules(&self, query: ScheduleQuery) -> BoxFuture<'_, Result<Vec<StoredSchedule>>>;
+
+    /// Returns the time of the store's clock, from which a new schedule's first boundary counts.
+    fn now(&self) -> BoxFuture<'_, Result<i64>>;
+
     /// Removes a schedule and returns whether it existed. Wakes
     /// [`channels::schedules`](crate::wakes::channels::schedules).
     fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>>;

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::{
     Budget, CatchUp, CheckedJob, Error, ExplicitOptions, Name, NewJob, QueueOptions, Result, Spec,
@@ -117,6 +118,28 @@ impl CheckedSchedule {
             job,
             may_change_queue: true,
         })
+    }
+
+    /// The row of the schedule if it is added at `now`, as the engines' `store_schedule` takes it in SQL.
+    pub fn to_json(&self, now: i64) -> String {
+        let job = &self.job;
+        let row = json!({
+            "name": self.name.as_str(),
+            "spec": self.spec.to_string(),
+            "next_at": self.spec.first(now),
+            "queue": self.queue.as_str(),
+            "priority": job.priority,
+            "expires_s": job.expires_after,
+            "max_attempts": job.options.max_attempts,
+            "visibility_timeout_s": job.options.visibility_timeout_s,
+            "backoff_base_s": job.options.backoff_base_s,
+            "dead_letter_retention_s": job.options.dead_letter_retention_s,
+            "payload": const_hex::encode(job.payload.as_bytes()),
+            "keys": job.keys.to_json(),
+            "options": self.options.to_json(&job.extras),
+            "may_change_queue": self.may_change_queue,
+        });
+        row.to_string()
     }
 
     /// Returns the boundaries that fire at `now` and the first future one, given that `next` is the first boundary that

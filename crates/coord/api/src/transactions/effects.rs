@@ -53,6 +53,11 @@ impl<'t> Effects<'t> {
         Ok(ids[0])
     }
 
+    /// Removes a schedule, and returns whether it existed (CD-10).
+    pub async fn unschedule(&mut self, name: &str) -> Result<bool> {
+        self.engine().unschedule(Name::new(name)?).await
+    }
+
     /// Appends an event to a stream and returns its offset.
     ///
     /// Other publishers to this stream then block until the transaction ends, which keeps offsets in commit order

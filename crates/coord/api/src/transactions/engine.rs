@@ -3,8 +3,8 @@
 use std::{any::Any, ops::RangeInclusive};
 
 use crate::{
-    BoxFuture, Channel, CheckedJob, Claim, ForeignTransaction, Job, LocalName, Name, NewEvent, Payload,
-    ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, ForeignTransaction, Job, LocalName, Name,
+    NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
 };
 
 /// The part of an [`Engine`](crate::Engine) for transactions.
@@ -29,6 +29,16 @@ pub trait EngineEffects: Send {
 
     /// Like [`ack`](crate::QueueEngine::ack). No other worker gets the jobs unless the transaction is rolled back.
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>>;
+
+    /// Like [`cancel_with_children`](crate::WorkflowEngine::cancel_with_children). No worker gets the jobs unless the transaction
+    /// is rolled back.
+    fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>>;
+
+    /// Like [`schedule`](crate::ScheduleEngine::schedule).
+    fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>>;
+
+    /// Like [`unschedule`](crate::ScheduleEngine::unschedule).
+    fn unschedule(&mut self, name: Name) -> BoxFuture<'_, Result<bool>>;
 
     /// Appends events, in order, and returns their offsets. Other publishers to the stream block until the
     /// transaction ends, which keeps offsets in commit order (CS-04).

@@ -147,6 +147,9 @@ pub struct StoredJob {
     pub last_error: Option<String>,
     pub died_at: Option<i64>,
     pub trace_context: Option<String>,
+    pub tenant: Option<String>,
+    pub serial_key: Option<String>,
+    pub unique_key: Option<String>,
 }
 
 impl StoredJob {
@@ -175,6 +178,9 @@ impl StoredJob {
             last_error: self.last_error,
             died_at: self.died_at,
             trace_context: self.trace_context,
+            tenant: self.tenant,
+            serial_key: self.serial_key,
+            unique_key: self.unique_key,
         })
     }
 }

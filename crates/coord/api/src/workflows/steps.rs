@@ -403,7 +403,7 @@ pub enum StepReply {
     Open,
     /// The step has this value.
     Value(Payload),
-    /// The action was done. After `StepAction::Spawn`, this has the job's serial key, if it has one.
+    /// The action was done. After `StepAction::Adopt`, this has a serial key that a child shares with an ancestor, if any.
     Stored(Option<String>),
 }
 

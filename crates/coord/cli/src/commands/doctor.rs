@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 
 use esker_coord::{Controls, Inspection, Location, Name, Store, inspection::QueueInspection};
 use esker_coord_runtime::{
-    BlockedKeys, LiveWorker, WorkerWait, engine, inspect_without_streams, is_unserved, live_workers,
-    slowest_consumers, worker_waits,
+    BlockedKeys, LiveWorker, ScheduleQuery, WorkerWait, engine, inspect_without_streams, is_unserved,
+    live_workers, slowest_consumers, worker_waits,
 };
 use esker_db_api::versions::Need;
 
@@ -100,16 +100,17 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     let store = store::open(context, Access::Read, None).await?;
     let read = tokio::try_join!(
         inspect_with_waits(&store),
-        store.controls(),
+        engine(&store).controls(),
+        store.schedules(ScheduleQuery::default().paused(false).limit(1)),
         live_workers(&store),
         slowest_consumers(&store),
         engine(&store).blocked_keys()
     );
     store.close().await;
 
-    // `controls` has the queues' settings and the paused schedules. `slowest` lists the consumers that most need
+    // `controls` has the queues' settings. `slowest` lists the consumers that most need
     // attention.
-    let ((found, waits), controls, live, slowest, blocked) = read?;
+    let ((found, waits), controls, active, live, slowest, blocked) = read?;
 
     let mut findings = vec![TABLES.ok("they are up to date")];
     let warnings = |queue: &QueueInspection| queue_warnings(queue, controls.of_queue(&queue.name).paused);
@@ -122,7 +123,7 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     }
 
     findings.extend(workers(&found, &controls, &live));
-    findings.push(schedules(&found, &controls));
+    findings.push(schedules(&found, !active.is_empty()));
     findings.extend(consumers::check(&slowest, &found.locks));
     Ok(findings)
 }
@@ -213,9 +214,8 @@ fn workers(found: &Inspection, controls: &Controls, live: &[LiveWorker]) -> Vec<
 }
 
 /// Warns if a schedule is active, but no process runs the scheduler.
-fn schedules(found: &Inspection, controls: &Controls) -> Finding {
-    let mut names = found.schedules.iter().map(|schedule| &schedule.name);
-    if names.all(|name| controls.paused_schedules.contains(name)) {
+fn schedules(found: &Inspection, is_any_active: bool) -> Finding {
+    if !is_any_active {
         SCHEDULES.skipped("no schedule is active")
     } else if found.scheduler().is_some() {
         SCHEDULES.ok("a process is running them")

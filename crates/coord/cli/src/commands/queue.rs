@@ -15,7 +15,7 @@ mod show;
 mod work;
 
 use esker_coord::{Phase, Queue, SettingsChange, Store};
-use esker_coord_runtime::{JobList, JobOptions, engine_of, inspect_without_streams};
+use esker_coord_runtime::{JobList, JobOptions, engine, engine_of, inspect_without_streams};
 use esker_db_api::parse_seconds;
 use esker_support::time::parse_time;
 use serde_json::json;
@@ -45,6 +45,7 @@ Examples:
   esker queue configure mails --concurrency 20 --rate 100/1m
   esker queue pause mails
   esker queue jobs mails --state running
+  esker queue jobs --tenant acme                     in all queues; or --count
   esker queue dead mails
   esker queue dead __alkstore_outbox:hooks           dead jobs of an outbox
   esker queue show mails 42
@@ -357,7 +358,7 @@ impl ChangedJobs {
 async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
     let queues = inspect_without_streams(store).await?.queues;
     // The controls hold the queues' stored settings, such as a pause or a rate limit.
-    let controls = store.controls().await?;
+    let controls = engine(store).controls().await?;
 
     if json {
         let mut all = json!(queues);

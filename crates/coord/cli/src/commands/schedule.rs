@@ -3,7 +3,7 @@
 //! A *schedule* is stored in the database, and enqueues a job at each time that its interval or cron expression names.
 
 use esker_coord::{SchedulerOptions, Store};
-use esker_coord_runtime::{engine, inspect_without_streams};
+use esker_coord_runtime::{ScheduleQuery, all_schedules, engine};
 use esker_db_api::parse_seconds;
 use serde_json::json;
 
@@ -136,7 +136,7 @@ async fn change(
     let changing = async {
         if !work.await? {
             // `find` fails with a suggestion for the unknown name, unless the schedule was added in between.
-            let schedules = inspect_without_streams(store).await?.schedules;
+            let schedules = all_schedules(store, ScheduleQuery::default()).await?;
             unknown_name::find("schedule", name, schedules, |schedule| &schedule.name)?;
             anyhow::bail!(
                 "another process has just added the schedule `{}`; try again",
@@ -164,20 +164,22 @@ fn report(verb: &str, name: &str, json: bool) -> anyhow::Result<Exit> {
 }
 
 async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
-    let found = inspect_without_streams(store).await?;
-    let paused = store.controls().await?.paused_schedules;
+    let schedules = all_schedules(store, ScheduleQuery::default()).await?;
 
     if json {
-        // The inspection lacks each schedule's further options, which `owners` returns. `declared_by` lists the
-        // applications whose code declares the schedule.
-        let mut options = engine(store).owners().await?.schedules;
-        let mut all = json!(found.schedules);
-        for (index, schedule) in found.schedules.iter().enumerate() {
-            all[index]["paused"] = paused.contains(&schedule.name).into();
-            let options = options.remove(&schedule.name).unwrap_or_default();
-            all[index]["latest_only"] = options.latest_only.into();
-            all[index]["declared_by"] = json!(options.declared_by);
-        }
+        let mut declared = engine(store).owners().await?.schedules;
+        let all = schedules.iter().map(|schedule| {
+            json!({
+                "name": schedule.name,
+                "spec": schedule.spec,
+                "queue": schedule.queue,
+                "next": schedule.next_at,
+                "paused": schedule.is_paused,
+                "latest_only": schedule.latest_only,
+                "declared_by": declared.remove(&schedule.name).unwrap_or_default().declared_by,
+            })
+        });
+        let all = json!(all.collect::<Vec<_>>());
         output::line(format_args!("{all:#}"))?;
         return Ok(Exit::Done);
     }
@@ -185,21 +187,21 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     let mut rows = table::new(["schedule", "spec", "queue", "next (UTC)"]);
     // Align the columns `spec` and `queue` to the left.
     table::left(&mut rows, [1, 2]);
-    for schedule in &found.schedules {
+    for schedule in &schedules {
         rows.add_row([
             printable(&schedule.name),
             schedule.spec.clone(),
             printable(&schedule.queue),
-            if paused.contains(&schedule.name) {
+            if schedule.is_paused {
                 "paused".to_owned()
             } else {
-                table::time(schedule.next)
+                table::time(schedule.next_at)
             },
         ]);
     }
     output::line(rows.trim_fmt())?;
 
-    if !found.schedules.is_empty() && found.scheduler().is_none() {
+    if !schedules.is_empty() && engine(store).outline(false).await?.scheduler().is_none() {
         eprintln!("no process is running these schedules; start one with `esker schedule run`");
     }
     Ok(Exit::Done)

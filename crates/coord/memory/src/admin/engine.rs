@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     ActivityByQueue, AdminEngine, BoxFuture, DeclinedJob, FoundJobs, HeldSnapshot, Inspection, JobCount,
-    JobDetails, JobList, JobScan, Name, Owners, Result, Tables,
+    JobDetails, JobList, JobListing, JobQuery, JobScan, Name, Owners, Result, Tables,
 };
 
 use crate::{MemoryEngine, admin::inspect::inspect};
@@ -15,6 +15,7 @@ impl AdminEngine for MemoryEngine {
     fn outline(&self, _counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
         self.view(|state, now| Inspection {
             streams: Vec::new(),
+            schedules: Vec::new(),
             ..inspect(state, now)
         })
     }
@@ -29,7 +30,7 @@ impl AdminEngine for MemoryEngine {
                     (state.jobs.gate(queue).settings, owners.clone()),
                 );
             }
-            for scheduled in state.schedules.all() {
+            for scheduled in state.schedules.all().filter(|scheduled| scheduled.is_declared()) {
                 all.schedules.insert(
                     scheduled.schedule.name.to_string(),
                     scheduled.schedule.options.clone(),
@@ -59,6 +60,10 @@ impl AdminEngine for MemoryEngine {
             let of_queue = |queue| state.jobs.declined(queue, now);
             queues.iter().flat_map(of_queue).collect()
         })
+    }
+
+    fn list_jobs(&self, query: JobQuery) -> BoxFuture<'_, Result<JobListing>> {
+        self.view(|state, now| state.jobs.list(&query, now))
     }
 
     fn search_jobs(&self, text: String, _is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {

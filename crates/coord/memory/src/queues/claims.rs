@@ -17,8 +17,6 @@
 //! `sleeps_on` is `Some` once the job has postponed itself (*snoozed*) or saved a partial result (a *step*). Such a job
 //! has begun, even if its `attempts` are 0.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use esker_coord_api::{
     Budget, ClaimReply, ClaimRequest, Claimed, Crash, Gate, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM,
     MAX_TURNS_PER_CLAIM, Name, NextTime, QueuePoll, QueueSettings, SettingsEdit, claim_sort_key, is_ahead,
@@ -162,10 +160,16 @@ impl Jobs {
             .filter(|job| job.queue == *queue && is_claimable(job, now) && !waiting.contains(&job.id));
         // The priority is unknown if a job is about to die, because its slot may go to a more urgent job.
         let is_known = self.next_death(queue, now) != Some(now);
+        let (held, deadline) = self.valid_claims(queue, now);
+        let behind_tenant = self.lacking_tenant_place(queue).first().and_then(|row| {
+            self.gate(queue)
+                .allows_from(row.job.run_at.max(now), held, deadline)
+        });
         QueuePoll::new(
             self.next_work(queue, now),
             ready.map(|job| job.priority).max().filter(|_| is_known),
         )
+        .or_behind_tenant(behind_tenant.map(|at| NextTime::new(at, now)))
     }
 
     /// The time at which a claim next takes a job or marks one as dead.
@@ -271,75 +275,5 @@ impl Jobs {
             .filter(|job| job.queue == *queue && job.state != JobState::Dead)
             .filter_map(death)
             .min()
-    }
-
-    /// The jobs that lack a slot of their serial key or of their tenant.
-    fn waiting_for_others(&self, queue: &Name) -> BTreeSet<i64> {
-        let behind_key = self.behind_serial_key(queue);
-        &self.behind_tenant(queue, &behind_key) | &behind_key
-    }
-
-    /// The jobs that lack a slot of their tenant (CQ-16). Those in `behind_key` already wait for their serial key,
-    /// and do not compete.
-    pub(super) fn behind_tenant(&self, queue: &Name, behind_key: &BTreeSet<i64>) -> BTreeSet<i64> {
-        let has_no_turn = |row: &Row| row.job.state == JobState::Pending && row.fair_round == 0;
-
-        let mut tenants: BTreeMap<&String, Vec<&Row>> = BTreeMap::new();
-        for row in self
-            .rows
-            .values()
-            .filter(|row| row.job.queue == *queue && row.job.state != JobState::Dead)
-        {
-            if let Some(tenant) = row
-                .extras
-                .tenant
-                .as_ref()
-                .filter(|_| !behind_key.contains(&row.job.id))
-            {
-                tenants.entry(tenant).or_default().push(row);
-            }
-        }
-
-        // Jobs that run or have a turn keep their slots, and the others follow by start time. Each job carries its own
-        // limit, and waits if its position exceeds the lowest limit among itself and the jobs before it.
-        let mut waiting = BTreeSet::new();
-        for mut rows in tenants.into_values() {
-            rows.sort_by_key(|row| (has_no_turn(row), row.job.run_at, row.job.id));
-            let mut most = i64::MAX;
-            for (position, row) in (1..).zip(rows) {
-                most = most.min(row.extras.tenant_limit.unwrap_or(1));
-                waiting.extend((position > most && has_no_turn(row)).then_some(row.job.id));
-            }
-        }
-        waiting
-    }
-
-    /// The jobs that cannot be claimed before others with their serial key have ended (CJ-12).
-    pub(super) fn behind_serial_key(&self, queue: &Name) -> BTreeSet<i64> {
-        // For each key and limit: the number of jobs that have begun, and the jobs that have not.
-        let mut keys: BTreeMap<&(String, i64), (usize, Vec<&Job>)> = BTreeMap::new();
-        for row in self.rows.values().filter(|row| row.job.queue == *queue) {
-            let Some(key) = &row.serial else { continue };
-            let (started, open) = keys.entry(key).or_default();
-            match row.job.state {
-                JobState::Dead => *started += usize::from(row.holds_key()),
-                JobState::Pending
-                    if row.job.attempts == 0 && row.fair_round == 0 && row.sleeps_on.is_none() =>
-                {
-                    open.push(&row.job);
-                }
-                _ => *started += 1,
-            }
-        }
-
-        // Jobs that have begun keep their slots. The free slots go to the earliest other jobs, and the rest wait.
-        let waiting = keys.into_iter().flat_map(|((_, limit), (started, mut open))| {
-            open.sort_by_key(|job| (job.run_at, job.id));
-            let free = usize::try_from(*limit)
-                .unwrap_or(usize::MAX)
-                .saturating_sub(started);
-            open.into_iter().skip(free).map(|job| job.id)
-        });
-        waiting.collect()
     }
 }

@@ -54,7 +54,7 @@ impl Jobs {
                 queue: row.job.queue.to_string(),
                 count: 0,
                 job: row.job.id,
-                key: self.serial_key(row.job.id).unwrap_or_default(),
+                key: row.job.serial_key.clone().unwrap_or_default(),
             };
             queues.entry(&row.job.queue).or_insert_with(first).count += 1;
         }

@@ -1,9 +1,9 @@
 //! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
-    Exchange, ExchangeReply, Job, JobChange, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime,
-    QueueEngine, QueuePoll, QueueSettings, Result, SettingsEdit, StepReset, StreamEvent, channels,
+    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, Enqueued, Exchange,
+    ExchangeReply, Job, JobChange, JobExtras, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll,
+    QueueSettings, Result, SettingsEdit, StepReset, StreamEvent, channels,
 };
 
 use crate::{
@@ -35,7 +35,6 @@ impl QueueEngine for MemoryEngine {
 
     fn controls(&self) -> BoxFuture<'_, Result<Controls>> {
         self.view(|state, _| {
-            // The result has each queue's settings, which are part of its gate, and the paused schedules.
             let mut controls = Controls::default();
             controls.queues.extend(
                 state
@@ -44,16 +43,19 @@ impl QueueEngine for MemoryEngine {
                     .iter()
                     .map(|(name, gate)| (name.to_string(), gate.settings)),
             );
-            let paused = state.schedules.all().filter(|scheduled| scheduled.is_paused);
-            controls
-                .paused_schedules
-                .extend(paused.map(|scheduled| scheduled.schedule.name.to_string()));
             controls
         })
     }
 
-    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
-        self.view(|state, now| state.jobs.live(&queue, page, now))
+    fn unused_places(&self, queue: Name) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.view(|state, now| state.jobs.unused_places(&queue, now))
+    }
+
+    fn take_places(&self, queue: Name, holders: Vec<i64>) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, now, wakes| {
+            wakes.push(channels::queue(&queue));
+            state.jobs.take_places(&queue, &holders, now)
+        })
     }
 
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
@@ -106,10 +108,6 @@ impl QueueEngine for MemoryEngine {
             let at = state.jobs.next_ready(&queue, now)?;
             Some(NextTime::new(at, now))
         })
-    }
-
-    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
-        self.view(|state, _| state.jobs.dead(&queue, page))
     }
 
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {

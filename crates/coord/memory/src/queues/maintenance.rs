@@ -112,17 +112,10 @@ impl Jobs {
         let row = self.stored(id).filter(|row| row.job.queue == *queue)?;
 
         let done_at = self.done.get(&id).map(|(_, done_at)| *done_at);
-        let (serial_key, serial_limit) = row.serial.clone().unzip();
         let mut facts = JobFacts {
             now,
             done_at,
-            unique_key: row
-                .unique
-                .clone()
-                .or(row.former_unique.clone())
-                .map(|(key, _)| key),
-            serial_key,
-            serial_limit,
+            serial_limit: row.serial.as_ref().map(|(_, limit)| *limit),
             options: Some(row.extras.clone()),
             in_journal: row.in_journal && done_at.is_none(),
             sleeps_on: row.sleeps_on.clone(),
@@ -131,26 +124,9 @@ impl Jobs {
             ..JobFacts::default()
         };
 
-        // If the job lacks a slot, name up to ten jobs that have one. `behind_key` has the ids of the jobs that wait
-        // for a slot of their serial key, and `behind_tenant` of those that wait for a slot of their tenant.
-        let behind_key = self.behind_serial_key(queue);
-        let behind_tenant = self.behind_tenant(queue, &behind_key);
-        let holders = |is_holder: &dyn Fn(&Row) -> bool| {
-            let live = self.rows.values().filter(|other| other.job.queue == *queue);
-            let holders = live.filter(|other| !behind_key.contains(&other.job.id) && is_holder(other));
-            holders.map(|other| other.job.id).take(10).collect()
-        };
-        facts.serial_holders = behind_key.contains(&id).then(|| {
-            holders(&|other| {
-                other.serial == row.serial && (other.job.state != JobState::Dead || other.holds_key())
-            })
-        });
-        let of_tenant = |other: &Row| {
-            other.job.state != JobState::Dead
-                && other.extras.tenant == row.extras.tenant
-                && !behind_tenant.contains(&other.job.id)
-        };
-        facts.tenant_holders = behind_tenant.contains(&id).then(|| holders(&of_tenant));
+        let first_ten = |holders: Vec<i64>| holders.into_iter().take(10).collect();
+        facts.serial_holders = self.serial_holders(row).map(first_ten);
+        facts.tenant_holders = self.tenant_holders(row).map(first_ten);
 
         // The parent is the job whose step has started this one.
         facts.parent = self.steps.parent(id).and_then(|(job, step)| {
@@ -205,18 +181,10 @@ impl Jobs {
             .collect()
     }
 
-    /// Finds the jobs that have `text` as their id, key or tenant, or in their payload or error.
+    /// Finds the jobs that have `text` as their id, or in their payload or error.
     pub(crate) fn search(&self, text: &str) -> FoundJobs {
         let is_found = |row: &&Row| {
-            let unique = [&row.unique, &row.former_unique]
-                .into_iter()
-                .flatten()
-                .map(|(key, _)| key);
-            let mut keys = unique
-                .chain(row.serial.iter().map(|(key, _)| key))
-                .chain(&row.extras.tenant);
             text.parse() == Ok(row.job.id)
-                || keys.any(|key| key == text)
                 || String::from_utf8_lossy(row.job.payload.as_bytes()).contains(text)
                 || row
                     .job

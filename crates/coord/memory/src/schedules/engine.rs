@@ -1,10 +1,21 @@
 //! The engine's calls for schedules.
 
-use esker_coord_api::{BoxFuture, CheckedSchedule, Firing, Name, NextTime, Result, ScheduleEngine, channels};
+use esker_coord_api::{
+    BoxFuture, CheckedSchedule, Firing, Name, NextTime, Result, ScheduleEngine, ScheduleQuery,
+    StoredSchedule, channels,
+};
 
 use crate::MemoryEngine;
 
 impl ScheduleEngine for MemoryEngine {
+    fn schedules(&self, query: ScheduleQuery) -> BoxFuture<'_, Result<Vec<StoredSchedule>>> {
+        self.view(|state, _| state.schedules.list(&query))
+    }
+
+    fn now(&self) -> BoxFuture<'_, Result<i64>> {
+        self.view(|_, now| now)
+    }
+
     fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
         self.write(|state, now, wakes| {
             wakes.push(channels::schedules());

@@ -24,14 +24,17 @@ use std::{
 };
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Error, Job, LocalName, Name,
-    NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, EngineEffects, EngineTransaction, Error, Job,
+    LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
+    channels,
 };
 use tokio::sync::oneshot;
 
 use super::lock_manager::{AfterWork, Holder, LockManager, Resource, deadlock};
 use crate::{
+    engine::cancel,
     queues::{Placement, Row},
+    schedules::Schedules,
     state::{Shared, State},
     workflows::steps,
 };
@@ -196,6 +199,15 @@ impl MemoryTransaction {
         Ok(id)
     }
 
+    /// Records a change of the schedules, and returns what it gives at present.
+    fn change_schedules<T>(&mut self, change: impl Fn(&mut Schedules) -> T + Send + 'static) -> Result<T> {
+        let answer = self.view(|state| change(&mut state.schedules))?;
+        self.record(Some(channels::schedules()), move |state| {
+            drop(change(&mut state.schedules))
+        })?;
+        Ok(answer)
+    }
+
     /// Lets the workers claim the locked jobs again.
     fn release_jobs(&self, state: &mut State) {
         self.locked_jobs
@@ -264,6 +276,38 @@ impl EngineEffects for MemoryTransaction {
             }
         });
         Box::pin(ready(recorded.map(|()| acked)))
+    }
+
+    fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let cancel_family = move |state: &mut State, wakes: &mut Vec<Channel>| {
+                let mut family = state.jobs.family(&queue, id);
+                family.retain(|(queue, id)| cancel(&mut state.jobs, queue, *id, wakes));
+                family
+            };
+            let mut wakes = Vec::new();
+            let cancelled = self.view(|state| cancel_family(state, &mut wakes))?;
+
+            let mut state = self.shared.state();
+            let ids = cancelled.iter().map(|(_, id)| *id);
+            self.locked_jobs.extend(ids.filter(|id| state.jobs.hold(*id)));
+            drop(state);
+
+            self.wakes.append(&mut wakes);
+            self.record(None, move |state| drop(cancel_family(state, &mut Vec::new())))?;
+            Ok(cancelled.len() as u64)
+        })
+    }
+
+    fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
+        let now = self.shared.clock.now();
+        Box::pin(ready(
+            self.change_schedules(move |all| all.set(schedule.clone(), now)),
+        ))
+    }
+
+    fn unschedule(&mut self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(ready(self.change_schedules(move |all| all.remove(&name))))
     }
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {

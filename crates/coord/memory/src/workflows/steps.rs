@@ -245,14 +245,13 @@ impl Jobs {
             (StepAction::Spawn(_), None) => {
                 step.children = Some(Default::default());
                 step.begin_order = order;
-                // The reply carries the parent's serial key, which makes jobs with the same key run in order.
-                reply = StepReply::Stored(self.serial_key(call.job));
                 self.note_progress(call.job);
             }
             // Links newly enqueued jobs to the step that has spawned them.
             (StepAction::Adopt(ids), _) => {
                 let child = |id: &i64| (*id, (key.clone(), Child::stored(*id, None, None, None)));
                 self.steps.children.extend(ids.iter().map(child));
+                reply = StepReply::Stored(self.inherited_key(call.job, ids));
             }
             (StepAction::Signal(value) | StepAction::Send(value), _) => {
                 return self.signal(call, value, now);

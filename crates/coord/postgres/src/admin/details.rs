@@ -24,7 +24,7 @@ use tokio_postgres::types::Type;
 
 use crate::{
     Error,
-    queues::job::{self, dead_columns, live_columns, one},
+    queues::job::{self, dead_columns, done_columns, live_columns, one},
     text::{escape, unescape},
 };
 
@@ -37,9 +37,9 @@ const DETAILS: &str = concat!(
     live_columns!(),
     " FROM {schema}.live_job($2) j WHERE j.queue = $1 UNION ALL SELECT ",
     dead_columns!(),
-    " FROM {schema}.dead_job($2) d WHERE d.queue = $1 UNION ALL SELECT id, 'dead', payload, priority, run_at, attempts, max_attempts, \
-     visibility_timeout_s, backoff_base_s, NULL, NULL, NULL, NULL, created_at, NULL, NULL, last_error, NULL, NULL \
-     FROM {schema}.done_jobs WHERE id = $2 AND queue = $1) found"
+    " FROM {schema}.dead_job($2) d WHERE d.queue = $1 UNION ALL SELECT ",
+    done_columns!(),
+    " FROM {schema}.done_jobs d WHERE id = $2 AND queue = $1) found"
 );
 
 pub(crate) async fn details(database: &Database, queue: &Name, id: i64) -> Result<Option<JobDetails>, Error> {
@@ -80,15 +80,12 @@ pub(crate) async fn scan(database: &Database, queue: &Name, list: JobList) -> Re
 /// Counts each list `$3` of each queue `$2` as [`JobScan::of`] does, so that no ids are sent. A row has the time, the
 /// count, the start of the oldest ready job, and whether the list was cut.
 ///
-/// `is_listed` is true for the jobs that count. It leaves out the extra job beyond the limit `$4`. It also compares
-/// `run_at` with the time, because `scan_jobs` does not separate ready from scheduled jobs if they wait for a
-/// serial key or for their tenant's limit.
+/// `is_listed` leaves out the extra job beyond the limit `$4`.
 const COUNT: &str = "SELECT c.now_s, counted.* FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c, \
     unnest($2) WITH ORDINALITY q (name, place), unnest($3) WITH ORDINALITY l (name, place), \
     LATERAL (SELECT count(*) FILTER (WHERE is_listed), \
             min(run_at) FILTER (WHERE is_listed AND l.name = 'ready'), count(*) > $4 \
-        FROM (SELECT s.run_at, s.ordinality <= $4 AND CASE l.name WHEN 'ready' THEN s.run_at <= c.now_s \
-                WHEN 'scheduled' THEN s.run_at > c.now_s ELSE true END AS is_listed \
+        FROM (SELECT s.run_at, s.ordinality <= $4 AS is_listed \
             FROM {schema}.scan_jobs(c.now_s, q.name, l.name, $4 + 1) WITH ORDINALITY s) entries) counted \
     ORDER BY q.place, l.place";
 
@@ -157,7 +154,7 @@ pub(crate) async fn declined(database: &Database, queues: &[Name]) -> Result<Vec
     Ok(jobs.collect())
 }
 
-/// Finds the jobs that have `text` as their id, key or tenant, or in their payload or error. Unless it `is_thorough`,
+/// Finds the jobs that have `text` as their id, or in their payload or error. Unless it `is_thorough`,
 /// it covers only the newest jobs of each table.
 pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {
     let mut found = FoundJobs::default();
@@ -168,12 +165,7 @@ pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -
         .await?)?;
     found.jobs.extend(queue.zip(id));
 
-    // A job can give up its unique key before it ends. Only the table of live jobs has a column for that former key.
-    for (table, former) in [
-        ("jobs", "former_key"),
-        ("dead_jobs", "NULL"),
-        ("done_jobs", "NULL"),
-    ] {
+    for table in ["jobs", "dead_jobs", "done_jobs"] {
         // A quick search ends at the id that has `MAX_SCANNED` newer jobs, if the table has that many.
         let cut = format!("SELECT id FROM {{schema}}.{table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
         let cut = database
@@ -184,8 +176,7 @@ pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -
 
         let select = format!(
             "SELECT queue, id FROM {{schema}}.{table} WHERE id > $3 AND id IS DISTINCT FROM $4 \
-             AND ($1 IN (unique_key, {former}, serial_key, {{schema}}.tenant(options)) OR position($2 IN payload) > 0 \
-                OR strpos(last_error, $1) > 0) ORDER BY id DESC LIMIT {MAX_FOUND}"
+             AND (position($2 IN payload) > 0 OR strpos(last_error, $1) > 0) ORDER BY id DESC LIMIT {MAX_FOUND}"
         );
         let parameters = [
             (&escape(text) as _, Type::TEXT),

@@ -9,24 +9,24 @@ BEGIN
             'parent', (SELECT jsonb_build_object('queue', p.queue, 'id', c.job_id, 'step', c.name)
                 FROM {schema}.job_children c, {schema}.queue_of(c.job_id) AS p (queue) WHERE c.child_id = job AND p.queue IS NOT NULL))
         || coalesce(
-            (SELECT jsonb_build_object('unique_key', coalesce(j.unique_key, j.former_key), 'serial_key', j.serial_key,
-                    'serial_limit', j.serial_limit, 'options', j.options::jsonb, 'in_journal', j.in_journal, 'sleeps_on', j.sleeps_on,
-                    'crash', j.crash,
-                    'serial_holders', CASE WHEN j.state = 'waiting' THEN (ARRAY(SELECT h.id FROM {schema}.jobs h WHERE h.queue = j.queue
-                        AND h.serial_key = j.serial_key AND h.serial_limit = j.serial_limit AND h.state <> 'waiting' ORDER BY h.id + 0)
-                        || ARRAY(SELECT h.id FROM {schema}.dead_jobs h
-                            WHERE h.holds_key AND h.queue = j.queue AND h.serial_key = j.serial_key AND j.serial_limit = 1))[:10] END,
-                    'tenant_holders', CASE WHEN j.state = 'tenant_waiting' THEN (ARRAY(SELECT h.id
-                        FROM unnest('{pending,processing,final_attempt,expired_claim}'::text[]) placed, LATERAL (SELECT p.id FROM {schema}.jobs p
-                            WHERE p.queue = j.queue AND p.state = placed AND p.tenant = j.tenant OFFSET 0) h ORDER BY h.id))[:10] END)
+            (SELECT jsonb_build_object('serial_limit', j.serial_limit, 'options', j.options::jsonb, 'in_journal', j.in_journal,
+                    'sleeps_on', j.sleeps_on, 'crash', j.crash,
+                    'serial_holders', CASE WHEN j.state = 'waiting' THEN (ARRAY(SELECT h.id FROM {schema}.jobs h
+                            WHERE h.serial_key = j.serial_key AND {schema}.key_space(h.queue) = {schema}.key_space(j.queue)
+                                AND h.serial_limit = j.serial_limit AND h.state < 'waiting' ORDER BY h.id + 0)
+                        || ARRAY(SELECT h.id FROM {schema}.dead_jobs h WHERE h.holds_key AND h.serial_key = j.serial_key
+                            AND {schema}.key_space(h.queue) = {schema}.key_space(j.queue) AND j.serial_limit = 1))[:10] END,
+                    'tenant_holders', CASE WHEN j.state = 'tenant_waiting' THEN (ARRAY(SELECT h.id FROM {schema}.jobs h
+                        WHERE h.tenant = j.tenant AND {schema}.key_space(h.queue) = {schema}.key_space(j.queue)
+                            AND h.state < 'tenant_waiting' AND h.tenant_limit = j.tenant_limit ORDER BY h.id + 0))[:10] END)
                 FROM {schema}.jobs j WHERE j.id = job),
-            (SELECT jsonb_build_object('unique_key', d.unique_key, 'serial_key', d.serial_key, 'serial_limit', d.serial_limit,
-                'options', d.options::jsonb, 'in_journal', d.in_journal) FROM {schema}.dead_jobs d WHERE d.id = job),
-            (SELECT jsonb_build_object('unique_key', d.unique_key, 'serial_key', d.serial_key, 'serial_limit', d.serial_limit,
-                'options', d.options::jsonb, 'done_at', d.done_at) FROM {schema}.done_jobs d WHERE d.id = job), '{}'));
+            (SELECT jsonb_build_object('serial_limit', d.serial_limit, 'options', d.options::jsonb, 'in_journal', d.in_journal)
+                FROM {schema}.dead_jobs d WHERE d.id = job),
+            (SELECT jsonb_build_object('serial_limit', d.serial_limit, 'options', d.options::jsonb, 'done_at', d.done_at)
+                FROM {schema}.done_jobs d WHERE d.id = job), '{}'));
 END $$;
 
--- The ids and starts with which a list of jobs begins, from at most `most` entries of each index. Ready and scheduled jobs that wait for a key are mixed.
+-- The ids and starts with which a list of jobs begins, from at most `most` entries of each index.
 CREATE OR REPLACE FUNCTION {schema}.scan_jobs(now_s bigint, queue_name text, list text, most bigint) RETURNS TABLE (id bigint, run_at bigint)
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET plan_cache_mode = force_generic_plan
@@ -58,8 +58,8 @@ BEGIN
             EXIT WHEN level = -9223372036854775807 - 1;
             below := level - 1;
         END LOOP;
-        RETURN QUERY (SELECT j.id, j.run_at FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'waiting' ORDER BY j.serial_key LIMIT most)
-            UNION ALL (SELECT j.id, j.run_at FROM {schema}.jobs j
-                WHERE j.queue = queue_name AND j.state = 'tenant_waiting' AND j.tenant IS NOT NULL ORDER BY j.tenant LIMIT most);
+        RETURN QUERY SELECT w.* FROM unnest('{waiting,tenant_waiting}'::text[]) waiting_state, LATERAL (SELECT j.id, j.run_at FROM {schema}.jobs j
+            WHERE j.queue = queue_name AND j.state = waiting_state AND {schema}.lacks_turn(j) AND j.run_at BETWEEN earliest AND latest
+            ORDER BY j.run_at LIMIT most) w;
     END IF;
 END $$;

@@ -2,24 +2,24 @@
 
 use esker_coord_api::{
     ActivityByQueue, AdminEngine, BoxFuture, DeclinedJob, FoundJobs, HeldSnapshot, Inspection, JobCount,
-    JobDetails, JobList, JobScan, Name, Owners, Result, Tables,
+    JobDetails, JobList, JobListing, JobQuery, JobScan, Name, Owners, Result, Tables,
 };
 
 use crate::{
     PostgresEngine,
-    admin::{details, inspect, snapshots},
+    admin::{details, inspect, listing, snapshots},
     queues::settings,
     worker::maintenance,
 };
 
 impl AdminEngine for PostgresEngine {
     fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
-        // `true` counts the jobs, and `i64::MAX` puts no limit on the number of streams.
+        // `true` counts the jobs, and `i64::MAX` puts no limit on the streams and schedules.
         self.run(move |database| async move { inspect::inspect(&database, true, i64::MAX).await })
     }
 
     fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
-        // The 0 is the number of streams to read.
+        // The 0 is the number of streams and schedules to read.
         self.run(move |database| async move { inspect::inspect(&database, counts_jobs, 0).await })
     }
 
@@ -41,6 +41,10 @@ impl AdminEngine for PostgresEngine {
 
     fn declined_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<DeclinedJob>>> {
         self.run(move |database| async move { details::declined(&database, &queues).await })
+    }
+
+    fn list_jobs(&self, query: JobQuery) -> BoxFuture<'_, Result<JobListing>> {
+        self.run(move |database| async move { listing::list(&database, &query).await })
     }
 
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {

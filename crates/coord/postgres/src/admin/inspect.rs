@@ -39,7 +39,7 @@ pub(crate) const STREAMS: &str = "SELECT s.*, coalesce(c.long_name, c.consumer),
 /// The held locks, in byte order. The columns are the name, the owner, the fence and the seconds until the expiry.
 const LOCKS: &str = "SELECT * FROM {schema}.held_locks($1) ORDER BY name COLLATE \"C\"";
 
-const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM {schema}.schedules ORDER BY name";
+const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM {schema}.schedules ORDER BY name LIMIT $1";
 
 /// The bytes of all tables of the schema, with their indexes.
 const SIZE: &str = "SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
@@ -64,12 +64,12 @@ async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Erro
     Ok(())
 }
 
-/// Inspects one snapshot of the store, and lists at most `max_streams` streams. If `counts_jobs` is false, all numbers
+/// Inspects one snapshot of the store, and lists at most `max_listed` streams, and as many schedules. If `counts_jobs` is false, all numbers
 /// of jobs are 0.
 pub(crate) async fn inspect(
     database: &Database,
     counts_jobs: bool,
-    max_streams: i64,
+    max_listed: i64,
 ) -> Result<Inspection, Error> {
     let now = database.now();
     wake_answered(database, now).await?;
@@ -79,10 +79,10 @@ pub(crate) async fn inspect(
         .query(if counts_jobs { QUEUES } else { NAMES }, &[(&now, Type::INT8)])
         .await?;
     let stream_rows = snapshot
-        .query(STREAMS, &[(&"", Type::TEXT), (&max_streams, Type::INT8)])
+        .query(STREAMS, &[(&"", Type::TEXT), (&max_listed, Type::INT8)])
         .await?;
     let locks = snapshot.query(LOCKS, &[(&now, Type::INT8)]).await?;
-    let schedules = snapshot.query(SCHEDULES, &[]).await?;
+    let schedules = snapshot.query(SCHEDULES, &[(&max_listed, Type::INT8)]).await?;
     let size = snapshot.query(SIZE, &[(&database.schema(), Type::TEXT)]).await?;
     snapshot.commit().await?;
 

@@ -153,7 +153,9 @@ fn delete(kind: ObjectKind) -> &'static str {
              children AS (DELETE FROM {schema}.job_children WHERE {in_queue}), \
              reports AS (DELETE FROM {schema}.job_reports WHERE coalesce({schema}.queue_of(job_id), $1) = $1), \
              keys AS (DELETE FROM {schema}.idempotency_keys WHERE queue = $1), \
-             live AS (DELETE FROM {schema}.jobs WHERE queue = $1), dead AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1), \
+             live AS (DELETE FROM {schema}.jobs j WHERE queue = $1 \
+                RETURNING CASE WHEN coalesce(serial_key, tenant) IS NOT NULL THEN {schema}.leave_key(j)::text END), \
+             dead AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1), \
              done AS (DELETE FROM {schema}.done_jobs WHERE queue = $1) \
              DELETE FROM {schema}.queue_settings WHERE queue = $1"
         }
@@ -167,15 +169,13 @@ fn delete(kind: ObjectKind) -> &'static str {
     }
 }
 
-/// Finishes the copy of a queue, whose jobs may be marked as waiting although they could run.
-///
-/// A job can wait for its *serial key* or its *tenant*, which both limit how many jobs run at once, or it can sleep
-/// until a workflow step has a result. The three `SELECT`s list these in `unsettled_keys`, with `0`, `''` or `NULL` in
-/// the columns that do not apply. When a worker next asks for jobs, the store rechecks each listed item.
-const SETTLE: &str = "INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit, job_id) \
-    SELECT DISTINCT queue, serial_key, serial_limit, NULL::bigint FROM {schema}.jobs WHERE queue = $1 AND serial_key IS NOT NULL \
-    UNION SELECT queue, tenant, 0, NULL FROM {schema}.jobs WHERE queue = $1 AND tenant IS NOT NULL \
-    UNION ALL SELECT queue, '', 0, id FROM {schema}.jobs WHERE queue = $1 AND sleeps_on <> ''";
+/// Finishes the copy of a queue: the commit settles its serial keys and tenants, and the next claim checks its sleeping jobs.
+const SETTLE: &str = "WITH keys AS (INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit) \
+        SELECT queue, serial_key, serial_limit FROM {schema}.jobs WHERE queue = $1 AND serial_key IS NOT NULL \
+        UNION SELECT queue, serial_key, 1 FROM {schema}.dead_jobs WHERE queue = $1 AND holds_key \
+        UNION SELECT queue, tenant, 0 FROM {schema}.jobs WHERE queue = $1 AND tenant IS NOT NULL) \
+    INSERT INTO {schema}.unsettled_keys (queue, serial_key, serial_limit, job_id) \
+    SELECT queue, '', 0, id FROM {schema}.jobs WHERE queue = $1 AND sleeps_on <> ''";
 
 /// Advances all counters past the values that a restore or a fail-over may have lost, so that none is used twice.
 ///

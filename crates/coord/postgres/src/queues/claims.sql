@@ -153,7 +153,7 @@ CREATE OR REPLACE FUNCTION {schema}.claim_many(
     request int, rank bigint, id bigint, state text, payload bytea, priority bigint, run_at bigint,
     attempts bigint, max_attempts bigint, visibility_timeout_s bigint, backoff_base_s bigint,
     dead_letter_retention_s bigint, worker text, claimed_at bigint, claim_expires_at bigint, created_at bigint,
-    expires_at bigint, boundary bigint, last_error text, died_at bigint, trace_context text
+    expires_at bigint, boundary bigint, last_error text, died_at bigint, trace_context text, tenant text, serial_key text, unique_key text
 ) LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET enable_nestloop = off
 AS $$
@@ -229,7 +229,8 @@ BEGIN
             IF cardinality(died) > 0 THEN
                 RETURN QUERY SELECT 0, current_request::bigint, d.id, 'dead'::text, ''::bytea, d.priority, d.run_at, d.attempts,
                         d.max_attempts, d.visibility_timeout_s, d.backoff_base_s, d.dead_letter_retention_s, NULL::text,
-                        NULL::bigint, NULL::bigint, d.created_at, d.expires_at, d.boundary, d.last_error, d.died_at, NULL::text
+                        NULL::bigint, NULL::bigint, d.created_at, d.expires_at, d.boundary, d.last_error, d.died_at, NULL::text,
+                        {schema}.tenant(d.options), d.serial_key, d.unique_key
                     FROM {schema}.dead_jobs d WHERE d.id = ANY (died);
             END IF;
         END IF;
@@ -324,7 +325,7 @@ BEGIN
                     j.payload, j.priority, j.run_at, j.attempts,
                     j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker,
                     j.claimed_at, j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error,
-                    NULL::bigint, j.trace_context;
+                    NULL::bigint, j.trace_context, j.tenant, j.serial_key, j.former_key;
         END IF;
     END LOOP;
 END $$;
@@ -352,7 +353,8 @@ BEGIN
             FOR UPDATE SKIP LOCKED)
         RETURNING j.id, j.state, j.payload, j.priority, j.run_at, j.attempts, j.max_attempts,
             j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker, j.claimed_at, j.claim_expires_at,
-            j.created_at, j.expires_at, j.boundary, j.last_error, NULL::bigint, j.trace_context, j.in_journal INTO claimed;
+            j.created_at, j.expires_at, j.boundary, j.last_error, NULL::bigint, j.trace_context, j.tenant, j.serial_key, j.former_key,
+            j.in_journal INTO claimed;
     IF NOT FOUND THEN
         RETURN NULL;
     ELSIF claimed.in_journal THEN

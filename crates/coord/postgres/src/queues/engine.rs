@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use esker_coord_api::{
-    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
-    Exchange, ExchangeReply, Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine,
-    QueuePoll, QueueSettings, Result, SettingsEdit, StreamEvent,
+    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, Enqueued, Exchange,
+    ExchangeReply, Job, JobExtras, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll, QueueSettings,
+    Result, SettingsEdit, StreamEvent,
 };
 use tokio_postgres::types::Type;
 
@@ -71,12 +71,12 @@ impl QueueEngine for PostgresEngine {
         self.run(move |database| async move { settings::controls(&database).await })
     }
 
-    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
-        self.run(move |database| async move { queues::live(&database, &queue, page).await })
+    fn unused_places(&self, queue: Name) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.run(move |database| async move { queues::places::unused(&database, &queue).await })
     }
 
-    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
-        self.run(move |database| async move { queues::dead(&database, &queue, page).await })
+    fn take_places(&self, queue: Name, holders: Vec<i64>) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { queues::places::take(&database, &queue, &holders).await })
     }
 
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {

@@ -41,8 +41,8 @@ use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
 ///
 /// The subquery around `cardinality` hides an empty list of acknowledgements from the planner. Otherwise a plan without
 /// that branch looks cheaper than the generic one, and the server plans each claim of an idle worker again.
-const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL \
-    FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE (SELECT cardinality($3) > 0) \
+const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, \
+    NULL, NULL, NULL FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE (SELECT cardinality($3) > 0) \
     UNION ALL SELECT * FROM {schema}.claim_many($1, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
 
 // The positions of columns in the rows of `EXCHANGE`. The job's own columns follow `RANK`.
@@ -269,9 +269,19 @@ impl<'a> Requests<'a> {
     }
 }
 
-const POLL: &str = "SELECT ready_at, wait_ms, top_priority FROM {schema}.poll_queues($1, $2)";
-const POLL_BOOKMARKS: &str =
-    "SELECT ready_at, wait_ms, top_priority, bookmark FROM {schema}.poll_bookmarks($1, $2, $3)";
+/// Polls with this function, and adds `behind_tenant_from` for each queue without a ready job.
+macro_rules! poll_with {
+    ($function:literal) => {
+        concat!(
+            "SELECT t.*, p.* FROM {schema}.",
+            $function,
+            " WITH ORDINALITY p LEFT JOIN LATERAL (SELECT * FROM {schema}.behind_tenant_from($1, $2[p.ordinality]) \
+                WHERE (p.wait_ms = 0 AND p.ready_at IS NOT NULL) IS NOT TRUE OFFSET 0) t ON true"
+        )
+    };
+}
+const POLL: &str = poll_with!("poll_queues($1, $2)");
+const POLL_BOOKMARKS: &str = poll_with!("poll_bookmarks($1, $2, $3)");
 
 /// Returns for each queue the highest priority of its ready jobs, or when to poll it again.
 ///
@@ -291,7 +301,7 @@ pub(crate) async fn poll(
         ];
         let rows = database.read(POLL_BOOKMARKS, &parameters).await?;
         for (queue, row) in queues.iter().zip(&rows) {
-            bookmarks.set(queue, row.get(3));
+            bookmarks.set(queue, row.get("bookmark"));
         }
         rows
     } else {
@@ -302,10 +312,11 @@ pub(crate) async fn poll(
         database.read(POLL, &parameters).await?
     };
 
-    Ok(rows
-        .iter()
-        .map(|row| QueuePoll::new(next_time(row.get(0), row.get(1)), row.get(2)))
-        .collect())
+    let read = |row: &Row| {
+        QueuePoll::new(next_time(row.get(2), row.get(3)), row.get(4))
+            .or_behind_tenant(next_time(row.get(0), row.get(1)))
+    };
+    Ok(rows.iter().map(read).collect())
 }
 
 /// The two states of a claimed job are searched apart, because each has an index of its own.

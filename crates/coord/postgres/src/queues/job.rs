@@ -28,7 +28,8 @@ macro_rules! live_columns {
     () => {
         "j.id, j.state, j.payload, j.priority, j.run_at, j.attempts, \
          j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker, j.claimed_at, \
-         j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error, NULL::bigint, j.trace_context"
+         j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error, NULL::bigint, j.trace_context, \
+         j.tenant, j.serial_key, coalesce(j.unique_key, j.former_key)"
     };
 }
 
@@ -37,7 +38,16 @@ macro_rules! dead_columns {
     () => {
         "d.id, 'dead', d.payload, d.priority, d.run_at, d.attempts, d.max_attempts, d.visibility_timeout_s, \
          d.backoff_base_s, d.dead_letter_retention_s, NULL::text, NULL::bigint, NULL::bigint, d.created_at, \
-         d.expires_at, d.boundary, d.last_error, d.died_at, NULL::text"
+         d.expires_at, d.boundary, d.last_error, d.died_at, NULL::text, {schema}.tenant(d.options), d.serial_key, d.unique_key"
+    };
+}
+
+/// The columns that [`read`] needs, of a done job `d`. It reads as dead, because `JobState` has no variant for it.
+macro_rules! done_columns {
+    () => {
+        "d.id, 'dead', d.payload, d.priority, d.run_at, d.attempts, d.max_attempts, d.visibility_timeout_s, d.backoff_base_s, \
+         NULL::bigint, NULL::text, NULL::bigint, NULL::bigint, d.created_at, NULL::bigint, NULL::bigint, d.last_error, NULL::bigint, \
+         NULL::text, {schema}.tenant(d.options), d.serial_key, d.unique_key"
     };
 }
 
@@ -53,6 +63,7 @@ macro_rules! enqueue {
 }
 
 pub(crate) use dead_columns;
+pub(crate) use done_columns;
 pub(crate) use live_columns;
 
 /// Converts the `state` column to the public state. SQL has finer states, which `schema/tables.sql` explains. For
@@ -93,6 +104,9 @@ pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
         last_error: text(16),
         died_at: row.get(from + 17),
         trace_context: row.get(from + 18),
+        tenant: row.get(from + 19),
+        serial_key: row.get(from + 20),
+        unique_key: row.get(from + 21),
     }
 }
 

@@ -22,8 +22,8 @@ const GATES: &str = "SELECT queue, paused, concurrency, rate_jobs, rate_seconds,
     FROM {schema}.queue_settings WHERE queue = $1 OR $1 IS NULL";
 /// Writes a queue's gate. The parameters are in the order of the columns of `GATES`.
 const STORE: &str = "SELECT {schema}.configure(ROW($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11))";
-const PAUSED_SCHEDULES: &str = "SELECT name FROM {schema}.schedules WHERE paused";
-const SCHEDULE_OPTIONS: &str = "SELECT name, options FROM {schema}.schedules";
+const SCHEDULE_OPTIONS: &str =
+    "SELECT name, options FROM {schema}.schedules WHERE options LIKE '%\"declared_by\":[%'";
 
 /// Applies an edit to a queue's settings and their owners under the gate's lock, and returns the new settings.
 pub(crate) async fn edit(
@@ -65,17 +65,11 @@ pub(crate) async fn edit(
     Ok(settings)
 }
 
-/// Reads the settings of all queues, and the names of the paused schedules.
+/// Reads the settings of all queues.
 pub(crate) async fn controls(database: &Database) -> Result<Controls, Error> {
     let mut controls = Controls::default();
     let gates = database.read(GATES, &[(&None::<&str>, Type::TEXT)]).await?;
     controls.queues = gates.iter().map(|row| (row.get(0), read(row).settings)).collect();
-    controls.paused_schedules = database
-        .read(PAUSED_SCHEDULES, &[])
-        .await?
-        .iter()
-        .map(|row| row.get(0))
-        .collect();
     Ok(controls)
 }
 

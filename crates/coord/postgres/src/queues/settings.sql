@@ -75,7 +75,7 @@ BEGIN
     END IF;
     IF gate.fair AND wanted > 0 THEN
         UPDATE {schema}.jobs j SET run_at = now_s, turn = gate.round + 1 WHERE j.id = ANY (ARRAY(SELECT n.id FROM {schema}.jobs n
-            WHERE n.queue = gate.queue AND n.state = 'pending' AND (n.serial_key IS NOT NULL OR n.tenant IS NOT NULL) AND n.turn = 0
+            WHERE n.queue = gate.queue AND n.state = 'pending' AND {schema}.lacks_turn(n)
                 AND n.run_at <= now_s ORDER BY n.run_at, n.id LIMIT 1000 FOR UPDATE SKIP LOCKED));
     END IF;
     RETURN wanted;

@@ -1,10 +1,20 @@
 //! The engine's calls for schedules.
 
-use esker_coord_api::{BoxFuture, CheckedSchedule, Firing, Name, Result, ScheduleEngine};
+use esker_coord_api::{
+    BoxFuture, CheckedSchedule, Firing, Name, Result, ScheduleEngine, ScheduleQuery, StoredSchedule,
+};
 
 use crate::{PostgresEngine, admin::rewind, schedules};
 
 impl ScheduleEngine for PostgresEngine {
+    fn schedules(&self, query: ScheduleQuery) -> BoxFuture<'_, Result<Vec<StoredSchedule>>> {
+        self.run(move |database| async move { schedules::list(&database, &query).await })
+    }
+
+    fn now(&self) -> BoxFuture<'_, Result<i64>> {
+        self.run(move |database| async move { schedules::now(&database).await })
+    }
+
     fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
         self.run(move |database| async move { schedules::pause(&database, &name, paused).await })
     }

@@ -41,6 +41,10 @@ AS $$ SELECT options::json ->> 'keep_done_s' IS NOT NULL $$;
 CREATE OR REPLACE FUNCTION {schema}.first_state(serial_key text, options text) RETURNS text LANGUAGE sql STABLE
 AS $$ SELECT CASE WHEN serial_key IS NOT NULL THEN 'waiting' WHEN {schema}.tenant(options) IS NULL THEN 'pending' ELSE 'tenant_waiting' END $$;
 
+-- The condition of the index `jobs_without_turn`. The planner puts the text of this function into the statement.
+CREATE OR REPLACE FUNCTION {schema}.lacks_turn(job {schema}.jobs) RETURNS boolean LANGUAGE sql IMMUTABLE
+AS $$ SELECT job.state IN ('pending', 'waiting', 'tenant_waiting') AND (job.serial_key IS NOT NULL OR job.tenant IS NOT NULL) AND job.turn = 0 $$;
+
 -- Stores jobs, and returns their ids in order. For a job whose unique key is taken, it is that of the job that has the key.
 -- A null stands for an omitted option.
 CREATE OR REPLACE FUNCTION {schema}.enqueue(
@@ -363,43 +367,6 @@ BEGIN
     RETURN died;
 END $$;
 
--- Returns dead jobs by id. The job with which the payloads have `max_bytes` is the last.
-CREATE OR REPLACE FUNCTION {schema}.read_dead_jobs(queue_name text, after_id bigint, max_jobs bigint, max_bytes bigint)
-RETURNS SETOF {schema}.dead_jobs LANGUAGE plpgsql STABLE
-SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
-AS $$
-DECLARE
-    job {schema}.dead_jobs;
-BEGIN
-    FOR job IN SELECT * FROM {schema}.dead_jobs d
-        WHERE d.queue = queue_name AND d.id > after_id ORDER BY d.id LIMIT max_jobs
-    LOOP
-        RETURN NEXT job;
-        max_bytes := max_bytes - octet_length(job.payload);
-        EXIT WHEN max_bytes <= 0;
-    END LOOP;
-END $$;
-
--- The same for live jobs, of one phase unless that is null (CI-03).
-CREATE OR REPLACE FUNCTION {schema}.read_live_jobs(
-    queue_name text, after_id bigint, max_jobs bigint, max_bytes bigint, given_now bigint, phase text
-) RETURNS SETOF {schema}.jobs LANGUAGE plpgsql
-SET jit = off SET plan_cache_mode = force_custom_plan
-AS $$
-DECLARE
-    now_s bigint := {schema}.clock(given_now);
-    job {schema}.jobs;
-BEGIN
-    FOR job IN SELECT * FROM {schema}.jobs j WHERE j.queue = queue_name AND j.id > after_id AND (phase IS NULL
-            OR phase = CASE WHEN j.token IS NOT NULL THEN 'running' WHEN j.run_at <= now_s THEN 'ready' ELSE 'scheduled' END)
-        ORDER BY j.id LIMIT max_jobs
-    LOOP
-        RETURN NEXT job;
-        max_bytes := max_bytes - octet_length(job.payload);
-        EXIT WHEN max_bytes <= 0;
-    END LOOP;
-END $$;
-
 -- Makes a dead job pending again, or all of a queue if `job` is null. Returns their ids. A job stays dead while another has
 -- its unique key, and if it needs force (CP-23). One that has kept its serial key counts as begun, and goes first (CJ-64).
 -- `among` restricts the jobs to these ascending ids.
@@ -492,8 +459,7 @@ BEGIN
         LEFT JOIN (SELECT j.queue, count(*) FILTER (WHERE j.run_at <= now_s) AS ready,
                 count(*) FILTER (WHERE j.run_at > now_s) AS scheduled,
                 min(j.run_at) FILTER (WHERE j.run_at <= now_s) AS oldest
-            FROM (SELECT k.queue, k.run_at FROM {schema}.jobs k WHERE k.state = 'waiting'
-                UNION ALL SELECT t.queue, t.run_at FROM {schema}.jobs t WHERE t.state = 'tenant_waiting' AND t.tenant IS NOT NULL) j
+            FROM {schema}.jobs j WHERE j.state IN ('waiting', 'tenant_waiting') AND {schema}.lacks_turn(j)
             GROUP BY j.queue) w
             ON w.queue = q.name
         LEFT JOIN (SELECT j.queue, count(*) AS claimed FROM {schema}.jobs j WHERE j.state = 'processing'

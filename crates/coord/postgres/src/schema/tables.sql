@@ -147,6 +147,10 @@ CREATE TABLE {schema}.job_id_marks (
     PRIMARY KEY (id, writer)
 ) WITH (vacuum_truncate = off, toast.vacuum_truncate = off);
 
+-- Serial keys and tenants count among the queues that agree in this (CJ-65).
+CREATE FUNCTION {schema}.key_space(queue_name text) RETURNS text LANGUAGE sql IMMUTABLE
+AS $$ SELECT CASE WHEN starts_with(queue_name, '__alkstore_') OR starts_with(queue_name, 'hook.') THEN queue_name ELSE '' END $$;
+
 -- Jobs that are not dead. The columns of the claim (`token`, `claimed_at`, `claim_expires_at`, `worker`) are null while a job
 -- is pending.
 --
@@ -222,16 +226,16 @@ CREATE INDEX jobs_processing ON {schema}.jobs (queue, claim_expires_at, priority
 CREATE INDEX jobs_final_attempt ON {schema}.jobs (queue, claim_expires_at) WHERE state = 'final_attempt';
 -- The condition keeps the planner from using this index for other searches in a queue.
 CREATE INDEX jobs_written ON {schema}.jobs (queue, written_by) WHERE written_by IS NOT NULL;
--- These have only jobs with keys or tenants. Workers wait for the deadlines of the last, whose end lets others go.
+-- These have only jobs with keys or tenants. A waiting job never has a turn. The states with a place sort before `tenant_waiting`, and
+-- that before `waiting`. The condition `id > 0` is always true, and keeps the planner from using an index for other searches.
 CREATE UNIQUE INDEX jobs_unique ON {schema}.jobs (queue, unique_key) WHERE unique_key IS NOT NULL;
-CREATE INDEX jobs_waiting ON {schema}.jobs (queue, serial_key, serial_limit, run_at, id) WHERE state = 'waiting';
-CREATE INDEX jobs_with_place ON {schema}.jobs (queue, serial_key, serial_limit)
-    WHERE serial_key IS NOT NULL AND state <> 'waiting';
-CREATE INDEX jobs_of_tenant ON {schema}.jobs (queue, state, tenant, run_at, id) WHERE tenant IS NOT NULL;
-CREATE INDEX jobs_without_turn ON {schema}.jobs (queue, run_at, id)
-    WHERE state = 'pending' AND (serial_key IS NOT NULL OR tenant IS NOT NULL) AND turn = 0;
-CREATE INDEX jobs_last_of_key ON {schema}.jobs (queue, claim_expires_at)
-    WHERE state = 'final_attempt' AND (serial_key IS NOT NULL OR tenant IS NOT NULL);
+CREATE INDEX jobs_of_serial_key ON {schema}.jobs (serial_key, {schema}.key_space(queue), serial_limit, state, run_at, id)
+    WHERE serial_key IS NOT NULL;
+CREATE INDEX jobs_of_tenant ON {schema}.jobs (tenant, {schema}.key_space(queue), state, tenant_limit, run_at, id)
+    WHERE tenant IS NOT NULL;
+CREATE INDEX jobs_without_turn ON {schema}.jobs (queue, state, run_at, id)
+    WHERE state IN ('pending', 'waiting', 'tenant_waiting') AND (serial_key IS NOT NULL OR tenant IS NOT NULL) AND turn = 0;
+CREATE INDEX jobs_behind_tenant ON {schema}.jobs (queue, tenant, tenant_limit, run_at, id) WHERE state = 'tenant_waiting' AND id > 0;
 
 -- The row locks for unique keys (see `queues/key_locks.sql`). No row is ever committed.
 CREATE UNLOGGED TABLE {schema}.locked_keys (
@@ -337,7 +341,7 @@ CREATE TABLE {schema}.dead_jobs (
     holds_key boolean
 ) WITH (vacuum_truncate = off, toast.vacuum_truncate = off);
 CREATE INDEX dead_jobs_queue ON {schema}.dead_jobs (queue, id);
-CREATE INDEX dead_jobs_holding ON {schema}.dead_jobs (queue, serial_key) WHERE holds_key;
+CREATE INDEX dead_jobs_holding ON {schema}.dead_jobs (serial_key, queue) WHERE holds_key;
 
 -- The notes about removed jobs (CJ-63). The cause is `cancelled`, `deleted` for a dead or kept job, or `unknown` for all ids up to this.
 CREATE TABLE {schema}.removed_jobs (

@@ -18,8 +18,8 @@
 use std::{borrow::Cow, ops::RangeInclusive};
 
 use esker_coord_api::{
-    BoxFuture, CheckedJob, Claim, EngineEffects, Error, ForeignTransaction, Job, LocalName, Name, NewEvent,
-    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
+    BoxFuture, CheckedJob, CheckedSchedule, Claim, EngineEffects, Error, ForeignTransaction, Job, LocalName,
+    Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
     foreign::{
         StoredEvent, StoredJob, StoredOffset, claims_to_json, events_to_json, from_json, jobs_to_json,
     },
@@ -29,7 +29,7 @@ use esker_db_postgres::Database;
 use crate::{
     Error as EngineError,
     queues::{self, job},
-    single_row,
+    schedules, single_row,
     streams::MAX_BYTES,
     streams::consumers::LOCK_VERSION,
     text::{escape, key, unescape},
@@ -67,6 +67,8 @@ const PUBLISH: &str =
 const PUBLISH_AT_COMMIT: &str =
     with_events!("SELECT {schema}.publish_events_at_commit($1::bigint, $2, e.keys, e.payloads)::text");
 
+const CANCEL: &str = "SELECT {schema}.cancel_job($1::bigint, $2)::text";
+
 const NOTIFY: &str = "SELECT pg_notify($1, $2)::text";
 
 /// Saves the offset `$4` for a consumer, if its previous offset is between `$5` and `$6`. Returns a `StoredOffset`.
@@ -87,10 +89,11 @@ fn get_job_sql() -> String {
     format!(
         "SELECT row_to_json(j)::text FROM (SELECT j.id, j.state, encode(j.payload, 'hex') AS payload, j.priority, j.run_at, \
             j.attempts, j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker, \
-            j.claimed_at, j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error, j.died_at, j.trace_context \
+            j.claimed_at, j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error, j.died_at, j.trace_context, \
+            j.tenant, j.serial_key, j.unique_key \
         FROM ({}) AS j (id, state, payload, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
             backoff_base_s, dead_letter_retention_s, worker, claimed_at, claim_expires_at, created_at, expires_at, boundary, \
-            last_error, died_at, trace_context)) j",
+            last_error, died_at, trace_context, tenant, serial_key, unique_key)) j",
         queues::GET.replace("$2", "$2::bigint")
     )
 }
@@ -203,6 +206,30 @@ impl EngineEffects for Joined<'_> {
             let ranks: Vec<usize> = from_json(self.query(ACK, &parameters).await?)?;
             Ok((1..=claims.len()).map(|rank| ranks.contains(&rank)).collect())
         })
+    }
+
+    fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            from_json(
+                self.query(CANCEL, &[Some(&id.to_string()), Some(queue.as_str())])
+                    .await?,
+            )
+        })
+    }
+
+    fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
+        Box::pin(async move {
+            let given = self.now();
+            let now = from_json(self.query(schedules::NOW, &[given.as_deref()]).await?)?;
+            from_json(
+                self.query(schedules::STORE, &[Some(&schedule.to_json(now))])
+                    .await?,
+            )
+        })
+    }
+
+    fn unschedule(&mut self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { from_json(self.query(schedules::REMOVE, &[Some(name.as_str())]).await?) })
     }
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {

@@ -12,8 +12,8 @@
 use std::{any::Any, collections::BTreeMap, future::Future, ops::RangeInclusive};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent,
-    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, EngineEffects, EngineTransaction, Job, LocalName,
+    Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
 };
 use esker_db_postgres::HeldTransaction;
 use tokio_postgres::{Client, types::Type};
@@ -24,12 +24,13 @@ use crate::{
         self, Claims,
         job::{self, NewJobs, one},
     },
+    schedules,
     streams::consumers::LOCK_VERSION,
     streams::{
         Append, AppendMode, Consumer, GET_OFFSET, LateEvent, SAVE_OFFSET, StreamRead, save_answer, saved,
     },
     text::escape,
-    workflows::steps::StepStatement,
+    workflows::{repair::CANCEL_WITH_CHILDREN, steps::StepStatement},
 };
 
 /// Locks the offset of the consumer `$2` in the stream `$1`. The handle replaces `{schema}` with the schema's name.
@@ -152,6 +153,37 @@ impl EngineEffects for PostgresTransaction {
             let claims = Claims::new(this.held.now(), claims.iter().map(|claim| (&queue, claim)));
             let rows = this.held.query(Claims::ACK, &claims.parameters()).await?;
             Ok(claims.acked(&rows))
+        })
+    }
+
+    fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        self.if_open(move |this| async move {
+            let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
+            let rows = this.held.query(CANCEL_WITH_CHILDREN, &parameters).await?;
+            Ok(one::<i64>(&rows)?.unsigned_abs())
+        })
+    }
+
+    fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.if_open(move |this| async move {
+            let given = this.held.now();
+            let now = this
+                .held
+                .query("SELECT {schema}.clock($1)", &[(&given, Type::INT8)])
+                .await?;
+            let row = schedule.to_json(one(&now)?);
+            let rows = this.held.query(schedules::STORE, &[(&row, Type::TEXT)]).await?;
+            Ok(one::<&str>(&rows)?.parse().ok())
+        })
+    }
+
+    fn unschedule(&mut self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        self.if_open(move |this| async move {
+            let rows = this
+                .held
+                .query(schedules::REMOVE, &[(&name.as_str(), Type::TEXT)])
+                .await?;
+            Ok(one::<&str>(&rows)? == "true")
         })
     }
 

@@ -35,7 +35,8 @@ BEGIN
         DELETE FROM {schema}.stream_events e WHERE e.stream = journal AND e.event_offset = ANY (changes);
     END IF;
     pruned := greatest(cardinality(done), cardinality(dead), cardinality(changes));
-    pruned := greatest(pruned, {schema}.sweep_idempotency_keys(now_s, queue_name, most), {schema}.prune_removals(most));
+    pruned := greatest(pruned, {schema}.sweep_idempotency_keys(now_s, queue_name, most), {schema}.prune_removals(most),
+        {schema}.adopt_keys(queue_name, most));
 END $$;
 
 -- As `redrive` for one job, whose steps change as `StepReset` in Rust says.
@@ -94,4 +95,21 @@ BEGIN
         generation := children;
     END LOOP;
     RETURN cancelled;
+END $$;
+
+-- Cancels a job with the transaction, and returns the number of deleted jobs. With `queue`, the job must be in that queue.
+CREATE OR REPLACE FUNCTION {schema}.cancel_job(
+    id bigint, queue text DEFAULT NULL, keep_children boolean DEFAULT false
+) RETURNS bigint LANGUAGE plpgsql VOLATILE
+AS $$
+DECLARE
+    was_claimed boolean;
+BEGIN
+    queue := coalesce(queue, {schema}.queue_of(id));
+    IF keep_children IS NOT TRUE THEN
+        RETURN CASE WHEN queue IS NULL THEN 0 ELSE {schema}.cancel_with_children(queue, id) END;
+    END IF;
+    was_claimed := {schema}.cancel(queue, id);
+    PERFORM {schema}.wake_own('taken:' || queue) WHERE was_claimed;
+    RETURN (was_claimed IS NOT NULL)::int;
 END $$;

@@ -43,7 +43,7 @@ pub(crate) async fn run_now(database: &Database, queue: &Name, id: i64) -> Resul
     Ok(one(&database.write_waiting(RUN_NOW, &parameters).await?)?)
 }
 
-const CANCEL_WITH_CHILDREN: &str = "SELECT {schema}.cancel_with_children($1, $2)";
+pub(crate) const CANCEL_WITH_CHILDREN: &str = "SELECT {schema}.cancel_with_children($1, $2)";
 
 /// Cancels a job and all its descendants, and returns the number of cancelled jobs.
 pub(crate) async fn cancel_with_children(database: &Database, queue: &Name, id: i64) -> Result<u64, Error> {

@@ -161,7 +161,7 @@ DECLARE
     held record;
 BEGIN
     IF claim IS NOT NULL THEN
-        SELECT j.notes_end, j.serial_key, j.attempts, j.options INTO held FROM {schema}.jobs j
+        SELECT j.notes_end, j.attempts, j.options INTO held FROM {schema}.jobs j
             WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by AND j.claim_expires_at >= now_s FOR UPDATE;
         IF NOT FOUND THEN
             RETURN 'refused';
@@ -181,13 +181,12 @@ BEGIN
             IF held.attempts > 1 AND (held.options::json ->> 'attempts_per_step')::boolean THEN
                 UPDATE {schema}.jobs j SET attempts = 1, state = 'processing' WHERE j.id = job;
             END IF;
-            RETURN 'stored' || CASE WHEN verb = 'spawn' AND held.serial_key IS NOT NULL
-                THEN ':' || encode(convert_to(held.serial_key, 'UTF8'), 'hex') ELSE '' END;
+            RETURN 'stored';
         END IF;
     ELSIF verb = 'adopt' THEN
         INSERT INTO {schema}.job_children (child_id, job_id, name) SELECT unnest(argument::bigint[]), job, step_name;
         UPDATE {schema}.jobs j SET notes_end = true WHERE j.id = ANY (argument::bigint[]);
-        RETURN 'stored';
+        RETURN concat('stored', ':' || encode(convert_to({schema}.inherited_key(job, argument::bigint[]), 'UTF8'), 'hex'));
     ELSIF verb IN ('signal', 'send') THEN
         RETURN CASE WHEN {schema}.signal(now_s, queue_name, job, step_name, decode(argument, 'hex'), verb = 'send') THEN 'stored' ELSE 'refused' END;
     ELSIF verb = 'wait' THEN

@@ -4,9 +4,9 @@ use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_postgres::PostgresEngine;
 use esker_coord_runtime::{
-    BoxFuture, CheckedJob, Claim, Clock, Engine, EngineEffects, Error, ForeignError, ForeignTransaction, Job,
-    LocalName, Name, NewEvent, Payload, QueueOptions, ReadFrom, Result, SavedOffset, Start, StepCall,
-    StepReply, Store, StreamEvent, TransactionEngine as _, foreign::from_json,
+    BoxFuture, CheckedJob, CheckedSchedule, Claim, Clock, Engine, EngineEffects, Error, ForeignError,
+    ForeignTransaction, Job, LocalName, Name, NewEvent, Payload, QueueOptions, ReadFrom, Result, SavedOffset,
+    Start, StepCall, StepReply, Store, StreamEvent, TransactionEngine as _, foreign::from_json,
 };
 use esker_coord_suite::documented;
 use tokio_postgres::{Client, SimpleQueryMessage, types::Type};
@@ -296,6 +296,22 @@ impl EngineEffects for InPlainSql {
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         Box::pin(async move { self.joined().ack(queue, claims).await })
+    }
+
+    fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let id = id.to_string();
+            let arguments = [Some(&*id), Some(queue.as_str())];
+            from_json(self.call("cancel_job($1::bigint, $2)", &arguments).await?)
+        })
+    }
+
+    fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
+        Box::pin(async move { self.joined().schedule(schedule).await })
+    }
+
+    fn unschedule(&mut self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { from_json(self.call("remove_schedule($1)", &[Some(name.as_str())]).await?) })
     }
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {

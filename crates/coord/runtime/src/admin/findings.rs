@@ -1,7 +1,8 @@
 //! What the commands and the dashboard find wrong with a store or a queue.
 
 use crate::{
-    HeldSnapshot, JobDetails, JobList, LaggingCounter, Phase, Queue, Reason, Result, Step, Store, engine,
+    HeldSnapshot, JobDetails, JobList, JobQuery, LaggingCounter, Phase, Queue, Reason, Result, Step, Store,
+    engine,
 };
 
 /// Returns the lagging counters of a store. With `repair`, it also moves them forward.
@@ -51,14 +52,19 @@ pub async fn job_reasons(
 ) -> Result<Vec<Reason>> {
     let mut reasons = details.reasons(steps, of_queue);
     for reason in reasons.iter_mut().filter(|reason| reason.kind == "serial_key") {
-        if let ([holder], Some(key)) = (&reason.jobs[..], &details.facts.serial_key)
-            && queue
-                .get_job(*holder)
-                .await?
-                .is_some_and(|job| job.died_at.is_some())
-        {
+        let ([holder], Some(key)) = (&reason.jobs[..], &details.job.serial_key) else {
+            continue;
+        };
+        let dead = JobQuery::default().key(key).state(Phase::Dead).uncounted();
+        let found = queue.engine.list_jobs(dead.after(holder + 1).limit(1)).await?;
+        if let Some(dead) = found.jobs.first().filter(|dead| dead.id == *holder) {
+            let whose = if dead.queue == details.job.queue {
+                "the".to_owned()
+            } else {
+                format!("`{}`'s", dead.queue)
+            };
             reason.text =
-                format!("The serial key {key:?} is blocked until you redrive or delete the dead job");
+                format!("The serial key {key:?} is blocked until you redrive or delete {whose} dead job");
         }
     }
     Ok(reasons)

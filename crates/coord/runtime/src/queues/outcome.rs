@@ -6,9 +6,10 @@ use esker_db_api::sleep;
 use serde_json::Value;
 
 use crate::{
-    AbsenceReason, ChangedTo, Error, ErrorRecord, FailedAttempt, JobList, Payload, Phase, Queue, RESULT_STEP,
-    Result, ResultWait, channels,
+    AbsenceReason, ChangedTo, Engine, Error, ErrorRecord, FailedAttempt, JobDetails, JobList, Name, Payload,
+    Phase, Queue, RESULT_STEP, Result, ResultWait, channels,
     wakes::wait::{Woken, WorkWaiter},
+    worker::attempt::result_waits::with_current_job,
     workflows::reading::read_all,
 };
 
@@ -38,8 +39,55 @@ pub enum StoredOutcome {
     Dead(String),
 }
 
-/// Returns how a job has ended, or `None` while it lives. Fails with [`Error::NoResult`] if the store does not know.
-pub async fn stored_outcome(queue: &Queue, id: i64) -> Result<Option<StoredOutcome>> {
+/// The queue and the id of a job whose handler waits for another job.
+type Waiter<'q> = (&'q Name, i64);
+
+/// Fails if a job cannot start before the end of the one that waits for it, or of an ancestor of that (CJ-66).
+async fn refuse_circular_wait(
+    engine: &dyn Engine,
+    awaited: &JobDetails,
+    (queue, id): Waiter<'_>,
+) -> Result<()> {
+    let JobDetails { job, facts } = awaited;
+    let circular = |holds: String| {
+        let reason = format!("it cannot start while the job that waits for it holds {holds}");
+        Err(Error::no_result(job.id, reason))
+    };
+
+    if let Some(tenant) = &job.tenant
+        && facts.tenant_holders.as_deref() == Some(&[id])
+    {
+        return circular(format!(
+            "the only place of the tenant {tenant:?}; use `spawn` and `join`, which free the place while they wait"
+        ));
+    }
+
+    let (Some(key), Some([holder])) = (&job.serial_key, facts.serial_holders.as_deref()) else {
+        return Ok(());
+    };
+    let mut ancestor = Some((queue.clone(), id));
+    while let Some((queue, id)) = ancestor {
+        if id == *holder {
+            return circular(format!(
+                "the serial key {key:?}, itself or through an ancestor; give it another key, or do not wait for it"
+            ));
+        }
+        let parent = engine
+            .job_details(queue, id)
+            .await?
+            .and_then(|found| found.facts.parent);
+        ancestor = parent.map(|parent| (Name::trusted(parent.queue), parent.id));
+    }
+    Ok(())
+}
+
+/// Returns how a job has ended, or `None` while it lives. Fails with [`Error::NoResult`] if the store does not know, or if the
+/// job waits for the `waiter`.
+pub async fn stored_outcome(
+    queue: &Queue,
+    id: i64,
+    waiter: Option<Waiter<'_>>,
+) -> Result<Option<StoredOutcome>> {
     if let Some(details) = queue.engine.job_details(queue.name.clone(), id).await? {
         match details.list() {
             JobList::In(Phase::Dead) => {
@@ -48,7 +96,12 @@ pub async fn stored_outcome(queue: &Queue, id: i64) -> Result<Option<StoredOutco
                 )));
             }
             JobList::Done => {}
-            JobList::In(_) => return Ok(None),
+            JobList::In(_) => {
+                if let Some(waiter) = waiter {
+                    refuse_circular_wait(&*queue.engine, &details, waiter).await?;
+                }
+                return Ok(None);
+            }
         }
         // The job may have been deleted since.
         if let Some(steps) = read_all(&*queue.engine, &queue.name, id).await? {
@@ -80,17 +133,20 @@ impl Queue {
     /// Waits for a job to end in any process, and returns its result (CJ-63). Returns immediately if the job has ended.
     ///
     /// Results are kept for a day, or for the queue's [`keep_done`](crate::SettingsChange::keep_done). After that, and if a result
-    /// is too large to be kept, this returns [`Error::NoResult`].
+    /// is too large to be kept, this returns [`Error::NoResult`]. So it does in a handler whose own job holds the serial key
+    /// or the tenant's place that the awaited job needs (CJ-66).
     pub async fn outcome(&self, job: i64) -> Result<JobOutcome> {
         // If the caller is a job's handler, its worker must know that this slot waits.
         let _wait = ResultWait::begin_here(&self.name, job);
-        if let Some(outcome) = self.outcome_in_journal(job).await? {
+        let waiter = with_current_job(|waiter| (waiter.queue.clone(), waiter.id));
+        let waiter = waiter.as_ref().map(|(queue, id)| (queue, *id));
+        if let Some(outcome) = self.outcome_in_journal(job, waiter).await? {
             return Ok(outcome);
         }
 
         let mut pause = FIRST_PAUSE;
         loop {
-            match stored_outcome(self, job).await? {
+            match stored_outcome(self, job, waiter).await? {
                 Some(StoredOutcome::Done(result)) => {
                     return Ok(JobOutcome::Done(
                         result.as_ref().map(Payload::decode).transpose()?,
@@ -105,7 +161,7 @@ impl Queue {
     }
 
     /// Follows a job through the journal, whose wake tells of its end (CJ-15). Returns `None` if the job is not in it.
-    async fn outcome_in_journal(&self, job: i64) -> Result<Option<JobOutcome>> {
+    async fn outcome_in_journal(&self, job: i64, waiter: Option<Waiter<'_>>) -> Result<Option<JobOutcome>> {
         // Listen before the first read, so that the job cannot end unnoticed in between.
         let wakes = self.engine.listen(channels::ended(job)).await?;
         let mut waiting = WorkWaiter::new(self.engine.clone(), wakes);
@@ -128,6 +184,11 @@ impl Queue {
                 ChangedTo::Cancelled => return Ok(Some(JobOutcome::Cancelled)),
                 ChangedTo::Dead => return Ok(Some(JobOutcome::Dead(last.error.clone().unwrap_or_default()))),
                 ChangedTo::Pending | ChangedTo::Processing => {}
+            }
+            if let Some(waiter) = waiter
+                && let Some(details) = self.engine.job_details(self.name.clone(), job).await?
+            {
+                refuse_circular_wait(&*self.engine, &details, waiter).await?;
             }
 
             if waiting.wait(None).await == Woken::Closed {

@@ -10,9 +10,8 @@ use esker_db_api::{Instant, random};
 use serde::de::DeserializeOwned;
 
 use crate::{
-    Admission, CheckedJob, Claim, ClaimEnd, Claimed, DeadPage, Effects, Engine, Exchange, Job, LocalName,
-    Name, NewJob, QueueOptions, Result, StepReset, WakeReceiver, backoff, ceil_seconds, channels,
-    clamp_limit, positive,
+    Admission, CheckedJob, Claim, ClaimEnd, Claimed, Effects, Engine, Exchange, Job, LocalName, Name, NewJob,
+    QueueOptions, Result, StepReset, WakeReceiver, backoff, ceil_seconds, channels, clamp_limit, positive,
 };
 
 /// A handle to a queue, with the options for new jobs. Cloning is cheap.
@@ -133,6 +132,11 @@ impl Queue {
         Ok(self.cancel_with_children(id).await? > 0)
     }
 
+    /// Like [`cancel`](Self::cancel), inside a transaction of this store or one that it has joined (CT-07).
+    pub async fn cancel_in(&self, effects: &mut Effects<'_>, id: i64) -> Result<bool> {
+        Ok(effects.engine().cancel(self.name.clone(), id).await? > 0)
+    }
+
     /// Like [`cancel`](Self::cancel), but the job's children go on.
     pub async fn cancel_without_children(&self, id: i64) -> Result<bool> {
         self.engine.cancel(self.name.clone(), id).await
@@ -176,14 +180,6 @@ impl Queue {
         self.engine.wake_here(&channels::queue(&self.name));
     }
 
-    /// Returns a page of dead jobs, ordered by id (CI-02).
-    pub async fn dead_jobs(&self, page: DeadPage) -> Result<Vec<Job>> {
-        if page.limit <= 0 {
-            return Ok(Vec::new());
-        }
-        self.engine.dead_jobs(self.name.clone(), page).await
-    }
-
     /// Makes a dead job pending again, and returns whether it did (CI-02). Its attempts are reset, it can be claimed
     /// immediately, and it never expires. It stays dead while another job has its unique key.
     ///
@@ -209,6 +205,11 @@ impl Queue {
     /// This is one transaction. For many jobs, use [`purge_in_slices`](Self::purge_in_slices).
     pub async fn purge_dead(&self) -> Result<u64> {
         self.engine.purge_dead(self.name.clone()).await
+    }
+
+    /// Deletes one dead job, and returns whether the queue had it (CI-02). That frees its serial key.
+    pub async fn delete_dead(&self, id: i64) -> Result<bool> {
+        self.engine.delete_dead(self.name.clone(), id).await
     }
 }
 

@@ -1,6 +1,9 @@
 //! Reads and changes the settings of queues, and pauses schedules (CQ-11, CD-04).
 
-use crate::{Controls, Name, Queue, QueueSettings, Result, SettingsChange, SettingsEdit, Store};
+use crate::{
+    Controls, Name, Queue, QueueSettings, Result, ScheduleQuery, SettingsChange, SettingsEdit, Store,
+    all_schedules,
+};
 
 impl Queue {
     /// Changes the queue's settings for all processes, and returns them (CQ-11). They bind every claim that starts
@@ -53,6 +56,9 @@ impl Store {
 
     /// Returns the settings of all queues, and the paused schedules.
     pub async fn controls(&self) -> Result<Controls> {
-        self.0.controls().await
+        let mut controls = self.0.controls().await?;
+        let paused = all_schedules(self, ScheduleQuery::default().paused(true)).await?;
+        controls.paused_schedules = paused.into_iter().map(|schedule| schedule.name).collect();
+        Ok(controls)
     }
 }

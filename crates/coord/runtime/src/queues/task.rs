@@ -11,8 +11,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Attempt, Effects, Enqueued, JobError, NewJob, Payload, Queue, QueueOptions, Result, Schedule, Store,
-    WorkOptions, WorkReport, schedule_task,
+    Attempt, Effects, Enqueued, JobError, Name, NewJob, Payload, Queue, QueueOptions, Result, Schedule,
+    Store, WorkOptions, WorkReport, schedule_task,
+    schedules::schedule::{taken_name, task_schedule},
 };
 
 /// A typed job. The value is the payload, encoded as JSON, and the type declares the queue and its options.
@@ -166,9 +167,33 @@ impl<T: Task> Tasks<T> {
 
     /// Creates or updates the named schedule, which enqueues this job at the times in `spec`. See [`Store::schedule`].
     /// Fails if another task has a schedule with this name (CD-09).
+    ///
+    /// Each job gets the [options](Task::options) that the task's workers have declared last (CD-12).
     pub async fn schedule(&self, name: &str, spec: &str, task: impl Borrow<T>) -> Result<Schedule> {
         let job = self.job_of(task)?;
         schedule_task(&self.queue, name, spec, job).await
+    }
+
+    /// Like [`schedule`](Self::schedule), inside a transaction as for [`enqueue_in`](Self::enqueue_in) (CD-10). Returns the
+    /// schedule's next time, in unix seconds.
+    pub async fn schedule_in(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &str,
+        spec: &str,
+        task: impl Borrow<T>,
+    ) -> Result<i64> {
+        let schedule = task_schedule(&self.queue, name, spec, self.job_of(task)?)?;
+        effects
+            .engine()
+            .schedule(schedule)
+            .await?
+            .ok_or_else(|| taken_name(name))
+    }
+
+    /// Cancels a job of this task inside a transaction. See [`Queue::cancel_in`].
+    pub async fn cancel_in(&self, effects: &mut Effects<'_>, id: i64) -> Result<bool> {
+        self.queue.cancel_in(effects, id).await
     }
 
     /// Claims jobs and runs `handler` for each until `stop` is cancelled, like [`Queue::work`].
@@ -229,6 +254,12 @@ impl Attempt {
         }
         self.retries_undecodable.store(T::retry_undecodable(), Relaxed);
         self.payload_as().map_err(|error| JobError::retry(error.report()))
+    }
+}
+
+impl<T> AsRef<Name> for Tasks<T> {
+    fn as_ref(&self) -> &Name {
+        &self.queue.name
     }
 }
 

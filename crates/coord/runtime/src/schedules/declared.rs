@@ -17,8 +17,8 @@ use futures_util::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    CheckedSchedule, Error, Name, Owners, Result, ScheduleOptions, Store, UNNAMED, WORKER_TTL_S, add_owner,
-    channels,
+    CheckedSchedule, Error, Name, Owners, Result, ScheduleOptions, ScheduleQuery, Store, UNNAMED,
+    WORKER_TTL_S, add_owner, channels,
     worker::presence::{Presence, RENEWAL_INTERVAL, declared_schedules},
 };
 
@@ -109,7 +109,7 @@ impl DeclaredSchedules {
         if self.dropped.is_empty() {
             return Ok(());
         }
-        // This first look only saves reading all schedules.
+        // This first look only saves reading the owners.
         let in_use = declared_schedules(&self.store).await?;
         if self.dropped.iter().all(|name| in_use.contains(name)) {
             return Ok(());
@@ -210,7 +210,11 @@ pub async fn run_all_schedules(store: &Store, stop: &CancellationToken) -> Resul
 
 async fn wait_for_first_schedule(store: &Store) -> Result<()> {
     let mut wakes = store.0.listen(channels::schedules()).await?;
-    while store.0.owners().await?.schedules.is_empty() {
+    while store
+        .schedules(ScheduleQuery::default().limit(1))
+        .await?
+        .is_empty()
+    {
         if let Either::Left((None, _)) =
             select(pin!(wakes.recv()), pin!(sleep(FIRST_SCHEDULE_INTERVAL))).await
         {

@@ -1,6 +1,6 @@
 //! The handle of a schedule, and the call that stores one (CD-01, CD-03).
 
-use crate::{CheckedSchedule, Error, Name, NewJob, Queue, Result, Store};
+use crate::{CheckedSchedule, Error, Name, NewJob, Queue, QueueOptions, Result, Store};
 
 /// A handle to a schedule, returned by [`Store::schedule`]. Dropping it has no effect on the schedule.
 #[derive(Clone)]
@@ -52,20 +52,37 @@ impl Queue {
 impl Store {
     pub(crate) async fn store_schedule(&self, schedule: CheckedSchedule) -> Result<Schedule> {
         let name = schedule.name.clone();
-        let Some(next) = self.0.schedule(schedule).await? else {
-            let reason = format!(
-                "another task has a schedule with the name {:?}; choose another, or remove that one",
-                name.as_str()
-            );
-            return Err(Error::option("the schedule's name", reason));
-        };
+        let next = self.0.schedule(schedule).await?;
+        let next = next.ok_or_else(|| taken_name(name.as_str()))?;
         Ok(Schedule::new(self.clone(), name, next))
     }
 }
 
+/// The error for a name that another queue's schedule has (CD-09).
+pub(crate) fn taken_name(name: &str) -> Error {
+    let reason =
+        format!("another task has a schedule with the name {name:?}; choose another, or remove that one");
+    Error::option("the schedule's name", reason)
+}
+
+/// Validates a task's run-time schedule. It stores only the job's own options, so that the task's present ones fill in the
+/// rest at each boundary (CD-12).
+pub(crate) fn task_schedule(queue: &Queue, name: &str, spec: &str, job: NewJob) -> Result<CheckedSchedule> {
+    let queue = queue.name.clone();
+    let omitted = QueueOptions::default_of(&queue);
+    Ok(CheckedSchedule {
+        may_change_queue: false,
+        ..CheckedSchedule::new(name, spec, queue, omitted, job)?
+    })
+}
+
 /// Like [`Queue::schedule`], but fails if the name is that of another queue's schedule (CD-09).
 pub async fn schedule_task(queue: &Queue, name: &str, spec: &str, job: NewJob) -> Result<Schedule> {
-    let mut schedule = queue.check_schedule(name, spec, job)?;
-    schedule.may_change_queue = false;
-    queue.store_schedule(schedule).await
+    queue.store_schedule(task_schedule(queue, name, spec, job)?).await
+}
+
+/// Returns what [`schedule_task`] would store, for a program that passes it to `store_schedule` in SQL (CD-10).
+pub async fn prepare_task_schedule(queue: &Queue, name: &str, spec: &str, job: NewJob) -> Result<String> {
+    let schedule = task_schedule(queue, name, spec, job)?;
+    Ok(schedule.to_json(queue.engine.now().await?))
 }

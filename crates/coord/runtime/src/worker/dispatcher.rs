@@ -20,6 +20,7 @@ mod maintenance;
 mod slots;
 mod stalls;
 mod standby;
+mod unused_places;
 
 use std::{pin::pin, sync::Arc};
 

@@ -5,14 +5,14 @@ use std::{any::Any, ops::RangeInclusive, sync::Arc, time::Duration};
 use esker_coord_runtime::{
     AbsenceReason, Activity, ActivityByQueue, AdminEngine, BlockedKeys, BoxFuture, BulkAction, Channel,
     CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerChange, ConsumerDeletion, ConsumerQuery,
-    ConsumerStatus, Controls, Crash, DeadPage, DeclinedJob, Engine, EngineEffects, EngineTransaction,
-    Enqueued, Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection,
-    ItemSize, Job, JobCount, JobDetails, JobExtras, JobList, JobPage, JobScan, JobSlice, KeyKind, LocalName,
+    ConsumerStatus, Controls, Crash, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued,
+    Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job,
+    JobCount, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, KeyKind, LocalName,
     LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine,
-    QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, SettingsEdit, SliceCounts,
-    SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer, StoredFailure, StreamEngine,
-    StreamEvent, StreamInspection, Tables, TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine,
-    WorkflowEngine, engine,
+    QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, ScheduleQuery, SettingsEdit,
+    SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer, StoredFailure,
+    StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables, TransactionEngine, WakeEngine,
+    WakeReceiver, WorkerEngine, WorkflowEngine, engine,
 };
 
 use super::{Effect, FaultyEngine, transaction::FaultyTransaction};
@@ -111,11 +111,11 @@ impl QueueEngine for FaultyEngine {
         job_changes(queue: Name, job: i64, after: i64) -> Vec<StreamEvent>;
         report(queue: Name, claim: Claim, report: String) -> bool;
         next_ready(queue: Name) -> Option<NextTime>;
-        dead_jobs(queue: Name, page: DeadPage) -> Vec<Job>;
         redrive_all(queue: Name) -> u64;
         purge_dead(queue: Name) -> u64;
         controls() -> Controls;
-        live_jobs(queue: Name, page: JobPage) -> Vec<Job>;
+        unused_places(queue: Name) -> Vec<i64>;
+        take_places(queue: Name, holders: Vec<i64>) -> bool;
         enqueue(queue: Name, jobs: Vec<CheckedJob>) -> Vec<i64>;
         enqueue_or_find(queue: Name, job: CheckedJob) -> Enqueued;
         find_by_key(queue: Name, kind: KeyKind, key: String) -> Option<i64>;
@@ -227,6 +227,8 @@ impl LockEngine for FaultyEngine {
 
 impl ScheduleEngine for FaultyEngine {
     forward! {
+        schedules(query: ScheduleQuery) -> Vec<StoredSchedule>;
+        now() -> i64;
         unschedule(name: Name) -> bool;
         fire_schedules(lock: Name, fence: i64) -> Firing;
         pause_schedule(name: Name, paused: bool) -> bool;
@@ -306,6 +308,7 @@ impl AdminEngine for FaultyEngine {
         scan_jobs(queue: Name, list: JobList) -> JobScan;
         count_jobs(queues: Vec<Name>) -> Vec<JobCount>;
         declined_jobs(queues: Vec<Name>) -> Vec<DeclinedJob>;
+        list_jobs(query: JobQuery) -> JobListing;
         search_jobs(text: String, is_thorough: bool) -> FoundJobs;
         recent_activity(queues: Vec<Name>, minutes: i64) -> ActivityByQueue;
         oldest_snapshot() -> Option<HeldSnapshot>;

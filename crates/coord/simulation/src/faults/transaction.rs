@@ -3,8 +3,8 @@
 use std::{any::Any, ops::RangeInclusive, sync::Arc};
 
 use esker_coord_runtime::{
-    BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent,
-    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, EngineEffects, EngineTransaction, Job, LocalName,
+    Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
 };
 
 use super::{Effect, Layer};
@@ -40,6 +40,9 @@ macro_rules! forward {
 impl EngineEffects for FaultyTransaction {
     forward! {
         enqueue(queue: Name, jobs: Vec<CheckedJob>) -> Vec<i64>;
+        cancel(queue: Name, id: i64) -> u64;
+        schedule(schedule: CheckedSchedule) -> Option<i64>;
+        unschedule(name: Name) -> bool;
         publish(stream: Name, events: Vec<NewEvent>) -> Vec<i64>;
         notify(channel: Name, payload: Payload) -> ();
         get_offset(stream: Name, consumer: LocalName) -> i64;

@@ -24,15 +24,15 @@ use crate::{
 };
 
 /// Selects a done job in the columns of a dead one, so that `read_dead` can read it.
-const DONE: &str = "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, NULL, created_at, \
-     NULL, NULL, last_error, payload, NULL FROM esker_done_jobs WHERE id = ?1 AND queue_id = ?2";
+pub(crate) const DONE: &str = "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, NULL, created_at, \
+     NULL, NULL, last_error, payload, NULL, tenant, serial_key, unique_key, done_at FROM esker_done_jobs WHERE id = ?1 AND queue_id = ?2";
 
 /// Selects the [`JobFacts`] of the job `?1` as one JSON object. `?2` is the current time. `$own` has the JSON members
 /// that differ between the tables, and `$from` is the table.
 macro_rules! facts {
     ($own:literal, $from:literal) => {
         concat!(
-            "SELECT json_object('now', ?2, 'serial_key', serial_key, 'serial_limit', serial_limit, 'options', json(options), \
+            "SELECT json_object('now', ?2, 'serial_limit', serial_limit, 'options', json(options), \
              'progress', (SELECT progress FROM esker_job_reports WHERE job_id = ?1), \
              'parent', json((SELECT json_object('queue', q.name, 'id', c.job_id, 'step', c.name) FROM esker_job_children c \
              CROSS JOIN esker_queues q ON q.id = ",
@@ -46,28 +46,26 @@ macro_rules! facts {
     };
 }
 /// The facts of a live job. For a waiting job, the "holders" are up to ten jobs that have the slots which it needs.
-/// `former_key` is a unique key that the job gave up when it started. `json(iif(…))` turns an integer into a JSON
-/// boolean. The unary `+` keeps SQLite from choosing an index for the order.
+/// `json(iif(…))` turns an integer into a JSON boolean. The unary `+` keeps SQLite from choosing an index for the order.
 const LIVE_FACTS: &str = facts!(
-    "'unique_key', ifnull(unique_key, former_key), 'in_journal', json(iif(in_journal, 'true', 'false')), 'sleeps_on', sleeps_on, \
-     'crash', crash, \
-     'serial_holders', json(iif(waits, (SELECT json_group_array(job_id) FROM (SELECT +job_id AS job_id FROM esker_job_keys WHERE queue_id = k.queue_id \
-        AND serial_key = k.serial_key AND serial_limit = k.serial_limit AND waits = 0 \
-        UNION ALL SELECT d.id FROM esker_dead_jobs d WHERE d.holds_key AND d.queue_id = k.queue_id AND d.serial_key = k.serial_key \
-        AND k.serial_limit = 1 ORDER BY 1 LIMIT 10)), NULL)), \
+    "'in_journal', json(iif(in_journal, 'true', 'false')), 'sleeps_on', sleeps_on, 'crash', crash, \
+     'serial_holders', json(iif(waits, (SELECT json_group_array(job_id) FROM (SELECT job_id FROM esker_serial_holders \
+        WHERE serial_key = k.serial_key AND key_space = k.key_space AND serial_limit = k.serial_limit \
+        ORDER BY +job_id LIMIT 10)), NULL)), \
      'tenant_holders', json(iif(tenant_waits, (SELECT json_group_array(job_id) FROM (SELECT job_id FROM esker_job_keys \
-        WHERE queue_id = k.queue_id AND tenant_waits = 0 AND tenant = k.tenant ORDER BY +job_id LIMIT 10)), NULL))",
+        WHERE tenant = k.tenant AND key_space = k.key_space AND tenant_limit = k.tenant_limit AND tenant_waits = 0 \
+        ORDER BY +job_id LIMIT 10)), NULL))",
     "esker_jobs LEFT JOIN esker_job_keys k ON job_id = id"
 );
 const DEAD_FACTS: &str = facts!(
-    "'unique_key', unique_key, 'in_journal', json(iif(in_journal, 'true', 'false'))",
+    "'in_journal', json(iif(in_journal, 'true', 'false'))",
     "esker_dead_jobs"
 );
-const DONE_FACTS: &str = facts!("'unique_key', unique_key, 'done_at', done_at", "esker_done_jobs");
+const DONE_FACTS: &str = facts!("'done_at', done_at", "esker_done_jobs");
 
 // These select the id and the start time of the jobs in a list. Dead and done jobs have 0 as their start time.
 // `?1` is the queue. `DUE` (ready) and `NOT_DUE` (scheduled) read the priority `?2` at the time `?3`, and omit the jobs
-// that wait for a slot, which `BEHIND_KEY` and `BEHIND_TENANT` select.
+// that wait for a slot, which `WAITING` selects between the start times `?2` and `?3`.
 pub(crate) const DUE: &str = concat!(
     "SELECT id, run_at FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
@@ -78,23 +76,18 @@ pub(crate) const NOT_DUE: &str = concat!(
     claimable!(),
     " AND priority = ?2 AND run_at > ?3 AND token IS NULL"
 );
-pub(crate) const BEHIND_KEY: &str = "SELECT job_id, run_at FROM esker_job_keys INDEXED BY esker_job_keys_serial \
-     WHERE queue_id = ?1 AND serial_key IS NOT NULL AND waits = 1";
-pub(crate) const BEHIND_TENANT: &str = "SELECT job_id, run_at FROM esker_job_keys INDEXED BY esker_job_keys_tenant WHERE queue_id = ?1 AND tenant_waits = 1";
+pub(crate) const WAITING: &str = "SELECT job_id, run_at FROM esker_job_keys INDEXED BY esker_job_keys_waiting \
+     WHERE queue_id = ?1 AND (waits = 1 OR tenant_waits = 1) AND waits IN (0, 1) AND run_at BETWEEN ?2 AND ?3";
 pub(crate) const RUNNING: &str = "SELECT id, run_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND claim_expires_at IS NOT NULL";
 pub(crate) const ALL_DEAD: &str = "SELECT id, 0 FROM esker_dead_jobs WHERE queue_id = ?1 ORDER BY id";
 pub(crate) const ALL_DONE: &str =
     "SELECT id, 0 FROM esker_done_jobs WHERE queue_id = ?1 ORDER BY done_at DESC, id DESC";
 
-/// The tables that a search reads, each with the expression for its payload and the join that adds its keys.
-const SEARCHED: [(&str, &str, &str); 3] = [
-    (
-        "esker_jobs",
-        live_payload!(),
-        "LEFT JOIN esker_job_keys ON job_id = esker_jobs.id",
-    ),
-    ("esker_dead_jobs", "payload", ""),
-    ("esker_done_jobs", "payload", ""),
+/// The tables that a search reads, each with the expression for its payload.
+const SEARCHED: [(&str, &str); 3] = [
+    ("esker_jobs", live_payload!()),
+    ("esker_dead_jobs", "payload"),
+    ("esker_done_jobs", "payload"),
 ];
 /// Selects the queue's name and the id of the job `?1`, in whichever table that job is.
 const QUEUE_OF: &str = concat!(
@@ -136,8 +129,23 @@ pub(crate) fn details(
 
 /// Reads the jobs of a list. It reads at most one more than `MAX_SCANNED`, which shows that the list is longer.
 pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> Result<JobScan, Error> {
+    Ok(JobScan::of(
+        list,
+        entries(conn, queue, list, MAX_SCANNED + 1, now)?,
+        now,
+    ))
+}
+
+/// Reads the ids and start times of up to `most` jobs of a list.
+pub(crate) fn entries(
+    conn: &Connection,
+    queue: &Name,
+    list: JobList,
+    most: usize,
+    now: i64,
+) -> Result<Vec<(i64, i64)>, Error> {
     let Some(id) = find_queue(conn, queue)? else {
-        return Ok(JobScan::default());
+        return Ok(Vec::new());
     };
 
     let mut entries: Vec<(i64, i64)> = Vec::new();
@@ -145,10 +153,10 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
     let mut read = |sql: &str, values: &[i64]| {
         let mut select = conn.prepare_cached(sql)?;
         let found = select.query_map(rusqlite::params_from_iter(values), |row| row.try_into())?;
-        for entry in found.take(MAX_SCANNED + 1 - entries.len()) {
+        for entry in found.take(most - entries.len()) {
             entries.push(entry?);
         }
-        Ok::<_, rusqlite::Error>(entries.len() <= MAX_SCANNED)
+        Ok::<_, rusqlite::Error>(entries.len() < most)
     };
 
     match list {
@@ -163,15 +171,17 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
             {
                 next = claims::next_priority(conn, id, priority)?;
             }
-            // Jobs that wait for a slot may be ready or scheduled. `JobScan::of` tells them apart by their start
-            // times.
-            read(BEHIND_KEY, &[id])? && read(BEHIND_TENANT, &[id])?
+            let (earliest, latest) = match phase {
+                Phase::Ready => (i64::MIN, now),
+                _ => (now.saturating_add(1), i64::MAX),
+            };
+            read(WAITING, &[id, earliest, latest])?
         }
         JobList::In(Phase::Running) => read(RUNNING, &[id])?,
         JobList::In(_) => read(ALL_DEAD, &[id])?,
         JobList::Done => read(ALL_DONE, &[id])?,
     };
-    Ok(JobScan::of(list, entries, now))
+    Ok(entries)
 }
 
 /// Returns the size of each list of each queue, as far as `scan` reads it.
@@ -220,7 +230,7 @@ pub(crate) fn declined(conn: &Connection, queues: &[Name], now: i64) -> Result<V
     Ok(jobs)
 }
 
-/// Finds the jobs that have `text` as their id, key or tenant, or within their payload or error. Unless it
+/// Finds the jobs that have `text` as their id, or within their payload or error. Unless it
 /// `is_thorough`, the search covers only the newest `MAX_SCANNED` jobs of each table.
 pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {
     let mut found = FoundJobs::default();
@@ -230,7 +240,7 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
         .jobs
         .extend(conn.query_one(QUEUE_OF, [id], |row| row.try_into()).optional()?);
 
-    for (table, payload, join) in SEARCHED {
+    for (table, payload) in SEARCHED {
         // `cut` is the id of the newest job that the search leaves out.
         let cut = format!("SELECT id FROM {table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
         let cut: Option<i64> = conn
@@ -239,11 +249,9 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
             .filter(|_| !is_thorough);
         found.is_cut |= cut.is_some();
 
-        // Only live jobs, whose table has the join, have a former key.
-        let former = if join.is_empty() { "NULL" } else { "former_key" };
         let mut select = conn.prepare(&format!(
-            "SELECT (SELECT name FROM esker_queues WHERE id = {table}.queue_id), id FROM {table} {join} WHERE id > ?2 AND id IS NOT ?3 \
-             AND (?1 IN (unique_key, {former}, serial_key, options ->> 'tenant') OR instr({payload}, CAST(?1 AS BLOB)) OR instr(last_error, ?1)) \
+            "SELECT (SELECT name FROM esker_queues WHERE id = {table}.queue_id), id FROM {table} WHERE id > ?2 AND id IS NOT ?3 \
+             AND (instr({payload}, CAST(?1 AS BLOB)) OR instr(last_error, ?1)) \
              ORDER BY id DESC LIMIT {MAX_FOUND}"
         ))?;
         for job in select.query_map(params![text, cut.unwrap_or(0), id], |row| row.try_into())? {

@@ -2,12 +2,12 @@
 
 use esker_coord_api::{
     ActivityByQueue, AdminEngine, BoxFuture, DeclinedJob, FoundJobs, HeldSnapshot, Inspection, JobCount,
-    JobDetails, JobList, JobScan, Name, Owners, Result, Tables,
+    JobDetails, JobList, JobListing, JobQuery, JobScan, Name, Owners, Result, Tables,
 };
 
 use crate::{
     SqliteEngine,
-    admin::{details, inspect},
+    admin::{details, inspect, listing},
     queues::settings,
     worker::maintenance,
 };
@@ -45,6 +45,10 @@ impl AdminEngine for SqliteEngine {
 
     fn declined_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<DeclinedJob>>> {
         self.read_at(move |snapshot, now| details::declined(snapshot.connection(), &queues, now))
+    }
+
+    fn list_jobs(&self, query: JobQuery) -> BoxFuture<'_, Result<JobListing>> {
+        self.read_at(move |snapshot, now| listing::list(snapshot.connection(), &query, now))
     }
 
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {

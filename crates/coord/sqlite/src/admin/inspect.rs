@@ -45,14 +45,10 @@ pub(crate) const OLDEST: &str = concat!(
     claimable!(),
     " AND priority = ?2 AND run_at <= ?3 AND claim_expires_at IS NULL ORDER BY run_at LIMIT 1"
 );
-/// Of the jobs that wait for a slot of their serial key: the number that are due, the number that are not, and the
+/// Of the jobs that wait for a slot of their serial key or tenant: the number that are due, the number that are not, and the
 /// earliest start time.
 pub(crate) const WAITING: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
-     min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_serial \
-     WHERE queue_id = ?1 AND serial_key IS NOT NULL AND waits = 1";
-/// The same for a slot of their tenant.
-pub(crate) const BEHIND_TENANT: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
-     min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_tenant WHERE queue_id = ?1 AND tenant_waits = 1";
+     min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_waiting WHERE queue_id = ?1 AND (waits = 1 OR tenant_waits = 1)";
 /// The jobs that have a claim, even an expired one.
 pub(crate) const RUNNING: &str = "SELECT count(*) FROM esker_jobs INDEXED BY esker_jobs_claimed \
      WHERE queue_id = ?1 AND claim_expires_at IS NOT NULL";
@@ -87,11 +83,12 @@ pub(crate) const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM esker
 pub(crate) fn inspect(conn: &Connection, now: i64) -> Result<Inspection, Error> {
     Ok(Inspection {
         streams: streams(conn, "", u32::MAX)?,
+        schedules: schedules(conn)?,
         ..outline(conn, true, now)?
     })
 }
 
-/// Like `inspect`, without the streams. If `counts_jobs` is `false`, the queues have only their names.
+/// Like `inspect`, without the streams and schedules. If `counts_jobs` is `false`, the queues have only their names.
 pub(crate) fn outline(conn: &Connection, counts_jobs: bool, now: i64) -> Result<Inspection, Error> {
     Ok(Inspection {
         queues: if counts_jobs {
@@ -100,7 +97,6 @@ pub(crate) fn outline(conn: &Connection, counts_jobs: bool, now: i64) -> Result<
             queue_names(conn)?
         },
         locks: locks(conn, now)?,
-        schedules: schedules(conn)?,
         ..Inspection::default()
     })
 }
@@ -151,17 +147,15 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
         queue.scheduled -= scheduled;
 
         // Jobs that wait for a slot are not in the index of claimable jobs, so add them.
-        for waiting in [WAITING, BEHIND_TENANT] {
-            let (ready, scheduled, since): (u64, u64, Option<i64>) = conn
-                .prepare_cached(waiting)?
-                .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
-            queue.ready += ready;
-            queue.scheduled += scheduled;
-            oldest = oldest
-                .into_iter()
-                .chain(since.filter(|since| *since <= now))
-                .min();
-        }
+        let (ready, scheduled, since): (u64, u64, Option<i64>) = conn
+            .prepare_cached(WAITING)?
+            .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
+        queue.ready += ready;
+        queue.scheduled += scheduled;
+        oldest = oldest
+            .into_iter()
+            .chain(since.filter(|since| *since <= now))
+            .min();
 
         queue.oldest_ready_s = oldest.map(|since| now.saturating_sub(since));
         queue.running = count(conn, RUNNING, [id])?;

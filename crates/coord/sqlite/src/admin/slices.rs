@@ -62,7 +62,7 @@ const JOB_SIZE: &str = "SELECT ?1, ifnull(sum(is_part), 0), ifnull(sum(bytes), 0
 const KEY_LIMIT: &str = "SELECT max(ifnull(serial_limit, 0), ifnull(tenant_limit, 0)) \
      FROM esker_job_keys WHERE job_id = ?1 \
      UNION ALL SELECT max(ifnull(serial_limit, 0), ifnull(options ->> 'tenant_limit', 0)) \
-     FROM esker_dead_jobs WHERE id = ?1 AND coalesce(unique_key, serial_key, options ->> 'tenant') NOT NULL";
+     FROM esker_dead_jobs WHERE id = ?1 AND coalesce(unique_key, serial_key, tenant) NOT NULL";
 /// The least cost, in rows, of a job with a key. The triggers for keys make it costly, whatever its limit is.
 const MIN_ROWS_FOR_KEYS: u64 = 100;
 /// The greatest such cost. A higher limit is seldom reached, and would give each job a commit of its own.

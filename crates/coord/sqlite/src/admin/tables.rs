@@ -145,18 +145,18 @@ fn inserts(table: Table) -> &'static [&'static str] {
             "UPDATE esker_jobs SET in_journal = :in_journal WHERE id = :id AND :in_journal",
             "INSERT INTO esker_job_payloads SELECT :id, :payload WHERE length(:payload) > {inline}",
             "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, serial_limit, run_at, waits, \
-                former_key, has_turn, tenant, tenant_limit, tenant_waits) \
+                former_key, has_turn, tenant, tenant_limit, tenant_waits, key_space) \
              SELECT :id, {queue}, :unique_key, :key_until_done, :serial_key, :serial_limit, :run_at, :state = 'waiting', \
                 :former_key, :turn <> 0, :options ->> 'tenant', :options ->> 'tenant_limit', \
-                iif(:options ->> 'tenant' IS NULL OR :state = 'waiting', NULL, :state = 'tenant_waiting') \
-             WHERE coalesce(:unique_key, :serial_key, :former_key, :options ->> 'tenant') IS NOT NULL",
+                iif(:options ->> 'tenant' IS NULL OR :state = 'waiting', NULL, :state = 'tenant_waiting'), key_space \
+             FROM esker_queues WHERE name = :object AND coalesce(:unique_key, :serial_key, :former_key, :options ->> 'tenant') IS NOT NULL",
         ],
-        Table::DeadJobs => {
-            &["INSERT INTO esker_dead_jobs (queue_id, {columns}) VALUES ({queue}, {:columns})"]
-        }
-        Table::DoneJobs => {
-            &["INSERT INTO esker_done_jobs (queue_id, {columns}) VALUES ({queue}, {:columns})"]
-        }
+        Table::DeadJobs => &[
+            "INSERT INTO esker_dead_jobs (queue_id, tenant, {columns}) VALUES ({queue}, :options ->> 'tenant', {:columns})",
+        ],
+        Table::DoneJobs => &[
+            "INSERT INTO esker_done_jobs (queue_id, tenant, {columns}) VALUES ({queue}, :options ->> 'tenant', {:columns})",
+        ],
         Table::Steps => &["INSERT INTO esker_job_steps ({columns}) VALUES ({:columns})"],
         Table::Children => &["INSERT INTO esker_job_children ({columns}) VALUES ({:columns})"],
         // A report is a job's progress. The random column is the order in which a trigger sweeps the reports of jobs
@@ -195,9 +195,14 @@ fn deletes(kind: ObjectKind) -> &'static [&'static str] {
             // This also deletes the leftover reports of jobs that no longer exist.
             "DELETE FROM esker_job_reports WHERE {in_queue} OR job_id NOT IN (SELECT id FROM esker_job_progress)",
             "DELETE FROM esker_job_payloads WHERE {in_queue}",
-            // This update, and that of `in_journal`, keep the triggers from reacting to the deletions.
-            "UPDATE esker_job_keys SET tenant_waits = NULL WHERE queue_id = {queue} AND tenant_waits IS NOT NULL",
+            // The jobs leave their lines together, so that their places go straight to other queues.
+            "UPDATE esker_job_keys SET waits = 2, tenant_waits = NULL WHERE queue_id = {queue}",
+            "INSERT INTO esker_settle_key SELECT DISTINCT key_space, serial_key, serial_limit FROM esker_job_keys \
+             WHERE queue_id = {queue} AND serial_key IS NOT NULL",
+            "INSERT INTO esker_settle_tenant SELECT DISTINCT key_space, tenant, tenant_limit FROM esker_job_keys \
+             WHERE queue_id = {queue} AND tenant IS NOT NULL",
             "DELETE FROM esker_job_keys WHERE queue_id = {queue}",
+            // This keeps the journal's trigger from reacting to the deletions.
             "UPDATE esker_jobs SET in_journal = NULL WHERE in_journal AND queue_id = {queue}",
             "DELETE FROM esker_jobs WHERE queue_id = {queue}",
             "DELETE FROM esker_dead_jobs WHERE queue_id = {queue}",
@@ -218,9 +223,10 @@ fn deletes(kind: ObjectKind) -> &'static [&'static str] {
 /// Gives the free slots of serial keys and tenants to waiting jobs, and wakes the sleeping jobs whose steps have
 /// values.
 const SETTLE: [&str; 3] = [
-    "INSERT INTO esker_settle_key SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_job_keys \
-     WHERE queue_id = {queue} AND serial_key IS NOT NULL",
-    "INSERT INTO esker_settle_tenant SELECT DISTINCT queue_id, tenant FROM esker_job_keys \
+    "INSERT INTO esker_settle_key SELECT key_space, serial_key, serial_limit FROM esker_job_keys \
+     WHERE queue_id = {queue} AND serial_key IS NOT NULL UNION SELECT key_space, serial_key, 1 \
+     FROM esker_dead_jobs JOIN esker_queues q ON q.id = queue_id WHERE name = :object AND holds_key",
+    "INSERT INTO esker_settle_tenant SELECT DISTINCT key_space, tenant, tenant_limit FROM esker_job_keys \
      WHERE queue_id = {queue} AND tenant_waits IS NOT NULL",
     "INSERT INTO esker_wake_job SELECT id, name, :now FROM esker_jobs JOIN esker_job_steps ON job_id = id \
      WHERE queue_id = {queue} AND sleeps_on <> ''",

@@ -24,12 +24,8 @@ BEGIN
     DELETE FROM esker_jobs WHERE id = NEW.id;
     DELETE FROM esker_job_payloads WHERE job_id = NEW.id;
     UPDATE esker_job_keys SET waits = 2 WHERE job_id = NEW.id;
-    INSERT INTO esker_settle_key SELECT queue_id, serial_key, serial_limit FROM esker_job_keys
+    INSERT INTO esker_settle_key SELECT key_space, serial_key, serial_limit FROM esker_job_keys
         WHERE job_id = NEW.id AND serial_key IS NOT NULL;
-    -- Workers may wait for the next job with the serial key or the tenant.
-    INSERT INTO esker_wakes (origin, channel) SELECT 0, '__alkstore_queue:' || q.name
-        FROM esker_job_keys k JOIN esker_queues q ON q.id = k.queue_id
-        WHERE k.job_id = NEW.id AND ifnull(k.serial_key, k.tenant) IS NOT NULL;
     DELETE FROM esker_job_keys WHERE job_id = NEW.id;
 END;
 
@@ -38,9 +34,9 @@ CREATE VIEW esker_keep_done (id, done_at) AS SELECT NULL, NULL WHERE false;
 CREATE TRIGGER esker_keep_done_insert INSTEAD OF INSERT ON esker_keep_done
 BEGIN
     INSERT INTO esker_done_jobs (id, queue_id, done_at, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s,
-            created_at, last_error, unique_key, serial_key, serial_limit, options, payload)
+            created_at, last_error, unique_key, serial_key, serial_limit, tenant, options, payload)
         SELECT id, j.queue_id, NEW.done_at, priority, j.run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s,
-            created_at, last_error, ifnull(unique_key, former_key), serial_key, serial_limit, options,
+            created_at, last_error, ifnull(unique_key, former_key), serial_key, serial_limit, tenant, options,
             ifnull(payload, (SELECT payload FROM esker_job_payloads WHERE job_id = NEW.id))
         FROM esker_jobs j LEFT JOIN esker_job_keys ON job_id = id WHERE id = NEW.id;
 END;

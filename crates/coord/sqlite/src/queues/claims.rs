@@ -35,7 +35,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
     jobs::{self, find_queue, live_jobs, live_jobs_without_payload, payload_bytes, read_crash, read_live},
-    settings,
+    places, settings,
     state::{State, claimable, state, unclaimed},
 };
 use crate::{Error, admin::rewind};
@@ -414,15 +414,26 @@ fn urgency(conn: &Connection, queue: i64, now: i64) -> rusqlite::Result<Option<i
 
 /// Tells a dispatcher (a worker that serves several queues) how urgent a queue is, or when to poll it again (CQ-20).
 pub(crate) fn poll(conn: &Connection, queue: &Name, now: i64) -> Result<QueuePoll, Error> {
-    if let Some(id) = find_queue(conn, queue)?
-        && let Some(priority) = urgency(conn, id, now)?
-    {
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(QueuePoll::Idle(None));
+    };
+    if let Some(priority) = urgency(conn, id, now)? {
         return Ok(QueuePoll::Ready { priority, now });
     }
-    Ok(QueuePoll::new(
-        next_work(conn, queue, now)?.map(|at| NextTime::new(at, now)),
-        None,
-    ))
+
+    let waiting: Option<i64> = conn
+        .prepare_cached(places::FIRST_WAITING)?
+        .query_one([id], |row| row.get(0))
+        .optional()?;
+    let behind_tenant = match waiting {
+        Some(run_at) => allowed(conn, id, Some(run_at.max(now)), now)?,
+        None => None,
+    };
+    let time = |at| NextTime::new(at, now);
+    Ok(
+        QueuePoll::new(next_work(conn, queue, now)?.map(time), None)
+            .or_behind_tenant(behind_tenant.map(time)),
+    )
 }
 
 /// The time at which a claim will next find a job (CQ-07).

@@ -11,15 +11,12 @@
 
 use std::ops::RangeInclusive;
 
-use esker_coord_api::{Budget, DeadPage, Job, Name, StepReset, channels, clamp_limit};
+use esker_coord_api::{Job, Name, StepReset, channels};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
     has_begun,
-    jobs::{
-        MAX_INLINE_BYTES, dead_jobs, find_queue, live_jobs_without_payload, move_if_dead, payload_bytes,
-        read_dead, read_live, take_key,
-    },
+    jobs::{MAX_INLINE_BYTES, find_queue, live_jobs_without_payload, move_if_dead, read_live, take_key},
     state::{State, state},
 };
 use crate::{Error, Savepoint, workflows::steps};
@@ -36,13 +33,12 @@ pub(crate) const OUT_OF_ATTEMPTS: &str = live_jobs_without_payload!(
 );
 /// Deletes the dead jobs whose retention has ended by the time `?2`.
 pub(crate) const DELETE_OLD: &str = "DELETE FROM esker_dead_jobs WHERE queue_id = ?1 AND delete_at <= ?2";
-pub(crate) const PAGE: &str = dead_jobs!("WHERE queue_id = ?1 AND id > ?2 ORDER BY id");
 /// Copies the dead jobs with ids from `?2` to `?3` to the live ones, with the start time `?4`. Payloads larger than
 /// `?5` bytes are left to `REDRIVE_PAYLOADS`.
 pub(crate) const REDRIVE: &str = concat!(
     "INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
      backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, in_journal, options, payload) \
-     SELECT id, queue_id, iif(ifnull(serial_key, options ->> 'tenant') IS NULL, ",
+     SELECT id, queue_id, iif(ifnull(serial_key, tenant) IS NULL, ",
     state!(Pending),
     ", ",
     state!(Waiting),
@@ -58,13 +54,15 @@ pub(crate) const REDRIVE_PAYLOADS: &str = "INSERT INTO esker_job_payloads (job_i
 /// A job with a serial key first waits for a slot of that key (`waits`). It competes for a slot of its tenant only
 /// afterwards, so `tenant_waits` is 1 only for a job that has a tenant and no serial key.
 pub(crate) const REDRIVE_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
-     serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits) \
-     SELECT id, queue_id, unique_key, key_until_done, serial_key, serial_limit, ?4, serial_key IS NOT NULL, options ->> 'tenant', \
-     options ->> 'tenant_limit', iif(options ->> 'tenant' IS NOT NULL AND serial_key IS NULL, 1, NULL) FROM esker_dead_jobs \
-     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND coalesce(serial_key, unique_key, options ->> 'tenant') IS NOT NULL";
+     serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits, key_space) \
+     SELECT id, queue_id, unique_key, key_until_done, serial_key, serial_limit, ?4, serial_key IS NOT NULL, tenant, \
+     options ->> 'tenant_limit', iif(tenant IS NOT NULL AND serial_key IS NULL, 1, NULL), \
+     (SELECT key_space FROM esker_queues WHERE id = ?1) FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND coalesce(serial_key, unique_key, tenant) IS NOT NULL";
 /// Settles each tenant of the dead jobs with ids from `?2` to `?3`.
-const SETTLE_TENANTS: &str = "INSERT INTO esker_settle_tenant SELECT DISTINCT queue_id, options ->> 'tenant' FROM esker_dead_jobs \
-     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND options ->> 'tenant' IS NOT NULL";
+const SETTLE_TENANTS: &str = "INSERT INTO esker_settle_tenant \
+     SELECT DISTINCT (SELECT key_space FROM esker_queues WHERE id = ?1), tenant, options ->> 'tenant_limit' FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND +tenant IS NOT NULL";
 /// Selects the first dead job with an id from `?2` to `?3` that may have to stay dead: it has a unique key, or needs force (CP-23).
 const NEXT_IN_DOUBT: &str = "SELECT id, unique_key, holds_key IS TRUE, job_id IS NOT NULL FROM esker_dead_jobs \
      LEFT JOIN esker_job_steps ON job_id = id AND name = '(compensated)' \
@@ -77,9 +75,9 @@ const RESUME_HOLDERS: [&str; 2] = [
      WHERE job_id IN (SELECT id FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND +holds_key)",
 ];
 /// Settles each serial key of the dead jobs with ids from `?2` to `?3`.
-pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
-     SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_dead_jobs \
-     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND serial_key IS NOT NULL";
+pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key \
+     SELECT DISTINCT (SELECT key_space FROM esker_queues WHERE id = ?1), serial_key, serial_limit FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND +serial_key IS NOT NULL";
 /// Marks the redriven job `?1` as *begun*, because it has saved steps. A new job with the same unique key cannot
 /// replace or postpone a job that has begun.
 ///
@@ -127,20 +125,6 @@ pub(crate) fn sweep_expired(conn: &Connection, queue: &Name, now: i64) -> Result
 
     conn.prepare_cached(DELETE_OLD)?.execute([queue_id, now])?;
     Ok(moved)
-}
-
-/// A page of the dead jobs, by id.
-pub(crate) fn page(conn: &Connection, queue: &Name, page: DeadPage) -> Result<Vec<Job>, Error> {
-    let Some(queue_id) = find_queue(conn, queue)? else {
-        return Ok(Vec::new());
-    };
-
-    let mut find = conn.prepare_cached(PAGE)?;
-    let jobs = find.query_map([queue_id, page.after], |row| read_dead(row, queue))?;
-    let mut budget = Budget::new(clamp_limit(page.limit));
-    Ok(budget
-        .take(jobs, payload_bytes)
-        .collect::<rusqlite::Result<_>>()?)
 }
 
 /// Makes the dead jobs with these ids pending, and returns their number. They are ready now, have all their attempts again

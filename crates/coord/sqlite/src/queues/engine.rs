@@ -1,15 +1,15 @@
 //! The engine's calls for queues and their claims.
 
 use esker_coord_api::{
-    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, DeadPage, Enqueued,
-    Exchange, ExchangeReply, Job, JobExtras, JobPage, KeyKind, LocalName, Name, NextTime, QueueEngine,
-    QueuePoll, QueueSettings, Result, SettingsEdit, StreamEvent, channels,
+    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, Enqueued, Exchange,
+    ExchangeReply, Job, JobExtras, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll, QueueSettings,
+    Result, SettingsEdit, StreamEvent, channels,
 };
 
 use crate::{
     SqliteEngine,
     admin::rewind,
-    queues::{self, claims, dead, exchange, idempotency, journal, keyed, settings},
+    queues::{self, Children, claims, dead, exchange, idempotency, journal, keyed, places, settings},
     workflows::repair,
 };
 
@@ -23,7 +23,9 @@ impl QueueEngine for SqliteEngine {
     }
 
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| queues::cancel(tx, &queue, id, now))
+        self.write_at(
+            move |tx, now| Ok(queues::cancel(tx.connection(), &queue, id, Children::Keep, now)? > 0),
+        )
     }
 
     fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
@@ -66,12 +68,12 @@ impl QueueEngine for SqliteEngine {
         self.read_at(|snapshot, _| settings::controls(snapshot.connection()))
     }
 
-    fn live_jobs(&self, queue: Name, page: JobPage) -> BoxFuture<'_, Result<Vec<Job>>> {
-        self.read_at(move |snapshot, now| queues::list(snapshot.connection(), &queue, page, now))
+    fn unused_places(&self, queue: Name) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.read_at(move |snapshot, now| places::unused(snapshot.connection(), &queue, now))
     }
 
-    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
-        self.read_at(move |snapshot, _| dead::page(snapshot.connection(), &queue, page))
+    fn take_places(&self, queue: Name, holders: Vec<i64>) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| places::take(tx.connection(), &queue, &holders, now))
     }
 
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {

@@ -123,14 +123,16 @@ BEGIN
             (SELECT ifnull(NEW.run_at, CAST(NEW.created_at + ifnull(NEW.delay, 0) AS INTEGER)) AS run_at)
         WHERE q.name = NEW.queue AND standing_id IS NULL;
     INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, serial_limit, run_at, waits,
-            tenant, tenant_limit, tenant_waits)
+            tenant, tenant_limit, tenant_waits, key_space)
         SELECT id, queue_id, NEW.unique_key, ifnull(NEW.on_repeat, 'skip') = 'skip_until_done', NEW.serial_key,
             ifnull(NEW.serial_limit, 1), run_at, NEW.serial_key IS NOT NULL,
-            NEW.tenant, NEW.tenant_limit, iif(NEW.tenant IS NOT NULL AND NEW.serial_key IS NULL, 1, NULL)
+            NEW.tenant, NEW.tenant_limit, iif(NEW.tenant IS NOT NULL AND NEW.serial_key IS NULL, 1, NULL),
+            (SELECT key_space FROM esker_queues q WHERE q.id = queue_id)
         FROM esker_jobs WHERE id = (SELECT last_id FROM esker_job_ids WHERE standing_id IS NULL)
             AND coalesce(NEW.unique_key, NEW.serial_key, NEW.tenant) IS NOT NULL;
-    INSERT INTO esker_settle_tenant SELECT id, NEW.tenant FROM esker_queues WHERE NEW.tenant IS NOT NULL AND name = NEW.queue;
-    INSERT INTO esker_settle_key SELECT id, NEW.serial_key, ifnull(NEW.serial_limit, 1) FROM esker_queues
+    INSERT INTO esker_settle_tenant SELECT key_space, NEW.tenant, NEW.tenant_limit FROM esker_queues
+        WHERE NEW.tenant IS NOT NULL AND name = NEW.queue;
+    INSERT INTO esker_settle_key SELECT key_space, NEW.serial_key, ifnull(NEW.serial_limit, 1) FROM esker_queues
         WHERE name = NEW.queue AND NEW.serial_key IS NOT NULL;
     INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_queue:' || NEW.queue);
 END;

@@ -22,7 +22,7 @@ use esker_coord_api::{
     CheckedJob, Claim, Crash, Job, JobOptions, JobState, LocalName, Name, Payload, QueueOptions,
     death_reason, is_claimable, last_attempt_error, last_error,
 };
-use rusqlite::{Connection, OptionalExtension, Row, params};
+use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
 
 use super::{
     idempotency,
@@ -61,7 +61,9 @@ macro_rules! select_live {
             "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
              dead_letter_retention_s, created_at, expires_at, boundary, last_error, ",
             $payload,
-            ", worker, claimed_at, claim_expires_at, trace_context, crash FROM esker_jobs ",
+            ", worker, claimed_at, claim_expires_at, trace_context, crash, \
+             (SELECT json_array(tenant, serial_key, ifnull(unique_key, former_key)) FROM esker_job_keys WHERE job_id = esker_jobs.id) \
+             FROM esker_jobs ",
             $($rest)+
         )
     };
@@ -76,13 +78,12 @@ macro_rules! dead_jobs {
     ($rest:literal) => {
         concat!(
             "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
-             dead_letter_retention_s, created_at, expires_at, boundary, last_error, payload, died_at \
-             FROM esker_dead_jobs ",
+             dead_letter_retention_s, created_at, expires_at, boundary, last_error, payload, died_at, \
+             tenant, serial_key, unique_key FROM esker_dead_jobs ",
             $rest
         )
     };
 }
-pub(crate) use dead_jobs;
 
 /// The id of the queue of a live, dead or done job. The argument is the job's id.
 macro_rules! queue_id_of {
@@ -118,9 +119,11 @@ pub(crate) const INSERT: &str = concat!(
 );
 /// A new job waits for its serial key if it has one, and otherwise for its tenant.
 const INSERT_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
-     serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits) \
-     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?5 IS NOT NULL, ?8, ?9, iif(?8 IS NOT NULL AND ?5 IS NULL, 1, NULL))";
-const SETTLE_TENANT: &str = "INSERT INTO esker_settle_tenant VALUES (?1, ?2)";
+     serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits, key_space) \
+     SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?5 IS NOT NULL, ?8, ?9, iif(?8 IS NOT NULL AND ?5 IS NULL, 1, NULL), key_space \
+     FROM esker_queues WHERE id = ?2";
+const SETTLE_TENANT: &str =
+    "INSERT INTO esker_settle_tenant SELECT key_space, ?2, ?3 FROM esker_queues WHERE id = ?1";
 const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1)";
 const DELETE_KEYS: &str = "DELETE FROM esker_job_keys WHERE job_id = ?1";
 /// Requests a unique key. `on_repeat` says what to do if another job holds the key.
@@ -131,10 +134,10 @@ const STANDING: &str = "SELECT standing_id FROM esker_job_ids";
 /// A job's serial key with its limit, and whether the job has a tenant.
 const SERIAL: &str =
     "SELECT serial_key, serial_limit, tenant IS NOT NULL FROM esker_job_keys WHERE job_id = ?1";
-const SETTLE_JOB: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
-     SELECT queue_id, serial_key, serial_limit FROM esker_job_keys WHERE job_id = ?1 AND serial_key IS NOT NULL";
+const SETTLE_JOB: &str = "INSERT INTO esker_settle_key \
+     SELECT key_space, serial_key, serial_limit FROM esker_job_keys WHERE job_id = ?1 AND serial_key IS NOT NULL";
 pub(crate) const SETTLE: &str =
-    "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) VALUES (?1, ?2, ?3)";
+    "INSERT INTO esker_settle_key SELECT key_space, ?2, ?3 FROM esker_queues WHERE id = ?1";
 pub(crate) const INSERT_PAYLOAD: &str = "INSERT INTO esker_job_payloads (job_id, payload) VALUES (?1, ?2)";
 /// For [`features_in_use`].
 pub(crate) const FEATURES_IN_USE: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_payloads), EXISTS (SELECT 1 FROM esker_job_keys), \
@@ -151,10 +154,10 @@ pub(crate) const DEAD: &str = dead_jobs!("WHERE id = ?1 AND queue_id = ?2");
 pub(crate) const INSERT_DEAD: &str = concat!(
     "INSERT INTO esker_dead_jobs (id, queue_id, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
      backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, last_error, died_at, delete_at, \
-     serial_key, serial_limit, unique_key, key_until_done, in_journal, options, holds_key, payload) \
+     serial_key, serial_limit, tenant, unique_key, key_until_done, in_journal, options, holds_key, payload) \
      SELECT id, esker_jobs.queue_id, priority, esker_jobs.run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
      dead_letter_retention_s, created_at, expires_at, boundary, ?2, ?3, ?4, \
-     serial_key, serial_limit, ifnull(unique_key, former_key), key_until_done, in_journal, options, \
+     serial_key, serial_limit, tenant, ifnull(unique_key, former_key), key_until_done, in_journal, options, \
      nullif(serial_key IS NOT NULL AND serial_limit = 1 AND ifnull(expires_at > ?3, true), false), ",
     live_payload!(),
     " FROM esker_jobs LEFT JOIN esker_job_keys ON job_id = id WHERE id = ?1"
@@ -266,10 +269,12 @@ pub(crate) fn insert(
     for (key, limit) in serials {
         settle(conn, queue, key, limit)?;
     }
-    let tenants: BTreeSet<&String> = jobs.iter().filter_map(|job| job.extras.tenant.as_ref()).collect();
-    for tenant in tenants {
+    let tenants = jobs
+        .iter()
+        .filter_map(|job| job.extras.tenant.as_ref().zip(job.extras.tenant_limit));
+    for (tenant, limit) in BTreeSet::from_iter(tenants) {
         conn.prepare_cached(SETTLE_TENANT)?
-            .execute(params![queue, tenant])?;
+            .execute(params![queue, tenant, limit])?;
     }
     Ok(ids)
 }
@@ -362,18 +367,6 @@ fn inline<'p>(conn: &Connection, id: i64, payload: &'p Payload) -> rusqlite::Res
     Ok(None)
 }
 
-/// Deletes a live job with its payload and keys, and tells its parent job, if any. `how` is `"dead"` or `"cancelled"`.
-/// Returns whether the queue had the job.
-pub(crate) fn delete(conn: &Connection, queue: i64, id: i64, how: &str, now: i64) -> rusqlite::Result<bool> {
-    let deleted = conn.prepare_cached(DELETE)?.execute([id, queue])? > 0;
-    if deleted {
-        conn.prepare_cached(DELETE_PAYLOAD)?.execute([id])?;
-        leave_keys(conn, queue, id)?;
-        steps::end(conn, id, how, now)?;
-    }
-    Ok(deleted)
-}
-
 /// Moves a live job to the dead ones (CQ-05).
 pub(crate) fn move_to_dead(
     conn: &Connection,
@@ -388,8 +381,10 @@ pub(crate) fn move_to_dead(
         .map(|retention| now.saturating_add(retention));
     conn.prepare_cached(INSERT_DEAD)?
         .execute(params![job.id, error, now, delete_at])?;
-    delete(conn, queue, job.id, "dead", now)?;
-    Ok(())
+    conn.prepare_cached(DELETE)?.execute([job.id, queue])?;
+    conn.prepare_cached(DELETE_PAYLOAD)?.execute([job.id])?;
+    leave_keys(conn, queue, job.id)?;
+    steps::end(conn, job.id, "dead", now)
 }
 
 /// Moves a live job to the dead ones if it has expired or has used its last attempt. If it did, returns the job's error.
@@ -466,7 +461,18 @@ pub(crate) fn find_claimed(
 /// Reads a row of `live_jobs!` or `live_jobs_without_payload!`.
 pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     let worker: Option<String> = row.get(13)?;
+    let keys = row
+        .get_ref(18)?
+        .as_str_or_null()?
+        .map(serde_json::from_str)
+        .transpose();
+    let (tenant, serial_key, unique_key) = keys
+        .map_err(|error| rusqlite::Error::FromSqlConversionFailure(18, Type::Text, error.into()))?
+        .unwrap_or_default();
     Ok(Job {
+        tenant,
+        serial_key,
+        unique_key,
         state: match worker {
             Some(_) => JobState::Processing,
             None => JobState::Pending,
@@ -488,6 +494,9 @@ pub(crate) fn read_crash(row: &Row<'_>) -> rusqlite::Result<Option<Crash>> {
 pub(crate) fn read_dead(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     Ok(Job {
         died_at: row.get(13)?,
+        tenant: row.get(14)?,
+        serial_key: row.get(15)?,
+        unique_key: row.get(16)?,
         ..common(row, queue)?
     })
 }
@@ -523,5 +532,8 @@ fn common(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
         last_error: row.get(11)?,
         died_at: None,
         trace_context: None,
+        tenant: None,
+        serial_key: None,
+        unique_key: None,
     })
 }

@@ -18,10 +18,10 @@ BEGIN
     UPDATE esker_jobs SET run_at = NEW.run_at, expires_at = NEW.expires_at, turn = 0
         WHERE NEW.on_repeat = 'postpone' AND token IS NULL AND sleeps_on IS NULL AND id = (SELECT job_id FROM esker_job_keys
             WHERE queue_id = NEW.queue_id AND unique_key = NEW.unique_key);
-    INSERT INTO esker_settle_key SELECT queue_id, serial_key, serial_limit FROM esker_job_keys
+    INSERT INTO esker_settle_key SELECT key_space, serial_key, serial_limit FROM esker_job_keys
         WHERE NEW.on_repeat IN ('replace', 'postpone') AND queue_id = NEW.queue_id AND unique_key = NEW.unique_key
             AND serial_key IS NOT NULL;
-    INSERT INTO esker_settle_tenant SELECT queue_id, tenant FROM esker_job_keys
+    INSERT INTO esker_settle_tenant SELECT key_space, tenant, tenant_limit FROM esker_job_keys
         WHERE NEW.on_repeat = 'postpone' AND queue_id = NEW.queue_id AND unique_key = NEW.unique_key AND tenant IS NOT NULL;
     DELETE FROM esker_job_payloads WHERE job_id = (SELECT job_id FROM esker_job_keys
         WHERE queue_id = NEW.queue_id AND unique_key = NEW.unique_key AND waits = 2);
@@ -41,28 +41,33 @@ END;
 
 -- Decides which jobs with a serial key can be claimed: the first ones, as many as may run at the same time. The others have the
 -- state `waiting`. A job that was started, or has got its turn, keeps its place until it ends, and so may a dead one (CJ-64).
-CREATE VIEW esker_settle_key (queue_id, serial_key, serial_limit) AS SELECT NULL, NULL, NULL WHERE false;
+CREATE VIEW esker_settle_key (key_space, serial_key, serial_limit) AS SELECT NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_settle_key_insert INSTEAD OF INSERT ON esker_settle_key
 BEGIN
-    -- A job that has not begun makes room for one that comes before it.
+    -- A job that has not begun makes room for one that comes before it. A copy can also bring more jobs than places.
     UPDATE esker_job_keys SET waits = 1
-        WHERE queue_id = NEW.queue_id AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 0
-            AND (run_at, job_id) > (SELECT run_at, job_id FROM esker_job_keys WHERE queue_id = NEW.queue_id
-                AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 1
-                ORDER BY run_at, job_id LIMIT 1)
+        WHERE serial_key = NEW.serial_key AND key_space = NEW.key_space AND serial_limit = NEW.serial_limit AND waits = 0
+            AND ((run_at, job_id) > (SELECT run_at, job_id FROM esker_job_keys WHERE serial_key = NEW.serial_key
+                    AND key_space = NEW.key_space AND serial_limit = NEW.serial_limit AND waits = 1
+                    ORDER BY run_at, job_id LIMIT 1)
+                OR NEW.serial_limit < (SELECT count(*) FROM esker_serial_holders
+                    WHERE serial_key = NEW.serial_key AND key_space = NEW.key_space AND serial_limit = NEW.serial_limit))
             AND (SELECT attempts = 0 AND turn = 0 AND sleeps_on IS NULL FROM esker_jobs WHERE id = job_id);
-    UPDATE esker_job_keys SET waits = 0 WHERE job_id IN (SELECT job_id FROM esker_job_keys WHERE queue_id = NEW.queue_id
-        AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 1 ORDER BY run_at, job_id
-        LIMIT max(0, NEW.serial_limit - (SELECT count(*) FROM esker_job_keys WHERE queue_id = NEW.queue_id
-            AND serial_key = NEW.serial_key AND serial_limit = NEW.serial_limit AND waits = 0)
-            - EXISTS (SELECT 1 FROM esker_dead_jobs
-                WHERE holds_key AND queue_id = NEW.queue_id AND serial_key = NEW.serial_key AND NEW.serial_limit = 1)));
+    UPDATE esker_job_keys SET waits = 0 WHERE job_id IN (SELECT job_id FROM esker_job_keys WHERE serial_key = NEW.serial_key
+        AND key_space = NEW.key_space AND serial_limit = NEW.serial_limit AND waits = 1 ORDER BY run_at, job_id
+        LIMIT max(0, NEW.serial_limit - (SELECT count(*) FROM esker_serial_holders
+            WHERE serial_key = NEW.serial_key AND key_space = NEW.key_space AND serial_limit = NEW.serial_limit)));
 END;
+
+-- The live and dead jobs that have the places of serial keys.
+CREATE VIEW esker_serial_holders (job_id, key_space, serial_key, serial_limit) AS
+    SELECT job_id, key_space, serial_key, serial_limit FROM esker_job_keys WHERE waits = 0
+    UNION ALL SELECT d.id, key_space, serial_key, serial_limit FROM esker_dead_jobs d INDEXED BY esker_dead_jobs_holding
+        CROSS JOIN esker_queues q ON q.id = queue_id WHERE holds_key;
 
 CREATE TRIGGER esker_dead_jobs_leave_key AFTER DELETE ON esker_dead_jobs WHEN OLD.holds_key
 BEGIN
-    INSERT INTO esker_settle_key VALUES (OLD.queue_id, OLD.serial_key, 1);
-    INSERT INTO esker_wakes (origin, channel) SELECT 0, '__alkstore_queue:' || name FROM esker_queues WHERE id = OLD.queue_id;
+    INSERT INTO esker_settle_key SELECT key_space, OLD.serial_key, 1 FROM esker_queues WHERE id = OLD.queue_id;
 END;
 
 -- A job gains or loses the place of its serial key. Only with that place does it ask for one of its tenant.
@@ -70,5 +75,7 @@ CREATE TRIGGER esker_job_keys_move AFTER UPDATE OF waits ON esker_job_keys WHEN 
 BEGIN
     UPDATE esker_jobs SET state = iif(NEW.waits OR NEW.tenant IS NOT NULL, 'waiting', 'pending') WHERE id = NEW.job_id;
     UPDATE esker_job_keys SET tenant_waits = iif(NEW.waits, NULL, 1) WHERE NEW.tenant IS NOT NULL AND job_id = NEW.job_id;
-    INSERT INTO esker_settle_tenant SELECT NEW.queue_id, NEW.tenant WHERE NEW.tenant IS NOT NULL;
+    INSERT INTO esker_settle_tenant SELECT NEW.key_space, NEW.tenant, NEW.tenant_limit WHERE NEW.tenant IS NOT NULL;
+    INSERT INTO esker_wakes (origin, channel)
+        SELECT 0, '__alkstore_queue:' || name FROM esker_queues WHERE NOT NEW.waits AND id = NEW.queue_id;
 END;

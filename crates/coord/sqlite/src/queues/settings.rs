@@ -22,7 +22,6 @@ pub(crate) const FIND: &str = "SELECT gate FROM esker_queue_settings WHERE queue
 /// Patches the stored JSON, so that the settings' owners are kept.
 const STORE: &str = "INSERT INTO esker_queue_settings VALUES (?1, json_patch('{}', ?2)) ON CONFLICT DO UPDATE SET gate = json_patch(gate, ?2)";
 const ALL: &str = "SELECT gate, name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
-const PAUSED_SCHEDULES: &str = "SELECT name FROM esker_schedules WHERE paused";
 /// Returns the gate, and separately its member `settings`, which has the owners. `Gate` has no field for them.
 const FIND_WITH_OWNERS: &str =
     "SELECT gate, gate -> 'settings' FROM esker_queue_settings WHERE queue_id = ?1";
@@ -32,7 +31,8 @@ const ALL_WITH_OWNERS: &str =
 const STORE_OWNERS: &str = "UPDATE esker_queue_settings \
      SET gate = json_patch(json_remove(gate, '$.settings.owners', '$.settings.overridden', '$.settings.job_options'), \
      json_object('settings', json(?2))) WHERE queue_id = ?1";
-const SCHEDULE_OPTIONS: &str = "SELECT name, options FROM esker_schedules";
+const SCHEDULE_OPTIONS: &str = "SELECT name, options FROM esker_schedules INDEXED BY esker_schedules_declared \
+     WHERE options GLOB '*\"declared_by\":[[]*'";
 /// Returns the number of a queue's claims that have not expired at the time `?2`, and their earliest deadline.
 pub(crate) const VALID_CLAIMS: &str = concat!(
     "SELECT count(*), min(claim_expires_at) FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state IN (",
@@ -94,17 +94,12 @@ pub(crate) fn edit(
     Ok(gate.settings)
 }
 
-/// Returns the settings of all queues, and the names of the paused schedules.
+/// Returns the settings of all queues.
 pub(crate) fn controls(conn: &Connection) -> Result<Controls, Error> {
     let mut controls = Controls::default();
     let mut queues = conn.prepare_cached(ALL)?;
-    let mut schedules = conn.prepare_cached(PAUSED_SCHEDULES)?;
-
     controls.queues = queues
         .query_map([], |row| Ok((row.get(1)?, read(row)?.settings)))?
-        .collect::<Result<_, _>>()?;
-    controls.paused_schedules = schedules
-        .query_map([], |row| row.get(0))?
         .collect::<Result<_, _>>()?;
     Ok(controls)
 }

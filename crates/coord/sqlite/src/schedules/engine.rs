@@ -1,10 +1,20 @@
 //! The engine's calls for schedules.
 
-use esker_coord_api::{BoxFuture, CheckedSchedule, Firing, Name, Result, ScheduleEngine};
+use esker_coord_api::{
+    BoxFuture, CheckedSchedule, Firing, Name, Result, ScheduleEngine, ScheduleQuery, StoredSchedule,
+};
 
 use crate::{SqliteEngine, admin::rewind, schedules};
 
 impl ScheduleEngine for SqliteEngine {
+    fn schedules(&self, query: ScheduleQuery) -> BoxFuture<'_, Result<Vec<StoredSchedule>>> {
+        self.read_at(move |snapshot, _| schedules::list(snapshot.connection(), &query))
+    }
+
+    fn now(&self) -> BoxFuture<'_, Result<i64>> {
+        self.read_at(|_, now| Ok(now))
+    }
+
     fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
         self.write_at(move |tx, now| schedules::pause(tx, &name, paused, now))
     }

@@ -51,7 +51,9 @@ CREATE TABLE esker_queues (
     id INTEGER PRIMARY KEY,
     name TEXT NOT NULL UNIQUE,
     -- 1 if new jobs are in the queue's journal.
-    keeps_journal INTEGER
+    keeps_journal INTEGER,
+    -- Serial keys and tenants count among the queues that agree in this (CJ-65).
+    key_space INTEGER GENERATED ALWAYS AS (iif(name GLOB '__alkstore_*' OR name GLOB 'hook.*', id, 0))
 ) STRICT;
 
 CREATE TABLE esker_queue_settings (
@@ -87,10 +89,12 @@ CREATE TABLE esker_job_ids (
     -- The existing job that the last enqueue in SQL has repeated, by its unique key or its idempotency key.
     standing_id INTEGER,
     -- The id up to which esker_removed_jobs lacks notes, after an upgrade, a copy or a restore (CJ-63).
-    unknown_up_to INTEGER NOT NULL DEFAULT 0
+    unknown_up_to INTEGER NOT NULL DEFAULT 0,
+    -- The number of jobs that the last insert into esker_cancel_job has deleted.
+    cancelled INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 -- The file may have jumped before it got these tables (DB-23).
-INSERT INTO esker_job_ids SELECT jumped_to, NULL, jumped_to FROM esker_history;
+INSERT INTO esker_job_ids SELECT jumped_to, NULL, jumped_to, 0 FROM esker_history;
 
 -- The jobs of the last insert into esker_enqueue_jobs (CJ-25).
 CREATE TABLE esker_batch_ids (
@@ -169,13 +173,20 @@ CREATE TABLE esker_job_keys (
     tenant_limit INTEGER,
     -- 1 while the job lacks a place of its tenant, and 0 while it has one. Null without a tenant, and while the job
     -- waits for its serial key.
-    tenant_waits INTEGER
+    tenant_waits INTEGER,
+    -- That of the queue.
+    key_space INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 CREATE UNIQUE INDEX esker_job_keys_unique ON esker_job_keys (queue_id, unique_key) WHERE unique_key IS NOT NULL;
-CREATE INDEX esker_job_keys_serial ON esker_job_keys (queue_id, serial_key, serial_limit, waits, run_at)
+CREATE INDEX esker_job_keys_serial ON esker_job_keys (serial_key, key_space, serial_limit, waits, run_at)
     WHERE serial_key IS NOT NULL;
-CREATE INDEX esker_job_keys_tenant ON esker_job_keys (queue_id, tenant_waits, tenant, run_at)
+CREATE INDEX esker_job_keys_tenant ON esker_job_keys (tenant, key_space, tenant_limit, tenant_waits, run_at)
     WHERE tenant_waits IS NOT NULL;
+CREATE INDEX esker_job_keys_waiting ON esker_job_keys (queue_id, waits, run_at) WHERE waits = 1 OR tenant_waits = 1;
+CREATE INDEX esker_job_keys_behind_tenant ON esker_job_keys (queue_id, tenant, tenant_limit, run_at) WHERE tenant_waits = 1;
+CREATE INDEX esker_job_keys_by_tenant ON esker_job_keys (tenant) WHERE tenant IS NOT NULL;
+CREATE INDEX esker_job_keys_by_unique ON esker_job_keys (ifnull(unique_key, former_key))
+    WHERE ifnull(unique_key, former_key) IS NOT NULL;
 CREATE INDEX esker_job_keys_without_turn ON esker_job_keys (queue_id, run_at)
     WHERE ifnull(serial_key, tenant) IS NOT NULL AND waits = 0 AND has_turn = 0 AND tenant_waits IS NOT 1;
 
@@ -239,10 +250,14 @@ CREATE TABLE esker_dead_jobs (
     key_until_done INTEGER,
     options TEXT,
     -- 1 if the job blocks its serial key (CJ-64).
-    holds_key INTEGER
+    holds_key INTEGER,
+    tenant TEXT
 ) STRICT;
 CREATE INDEX esker_dead_jobs_queue ON esker_dead_jobs (queue_id);
-CREATE INDEX esker_dead_jobs_holding ON esker_dead_jobs (queue_id, serial_key) WHERE holds_key;
+CREATE INDEX esker_dead_jobs_holding ON esker_dead_jobs (serial_key, queue_id) WHERE holds_key;
+CREATE INDEX esker_dead_jobs_by_tenant ON esker_dead_jobs (tenant) WHERE tenant IS NOT NULL;
+CREATE INDEX esker_dead_jobs_by_serial ON esker_dead_jobs (serial_key) WHERE serial_key IS NOT NULL;
+CREATE INDEX esker_dead_jobs_by_unique ON esker_dead_jobs (unique_key) WHERE unique_key IS NOT NULL;
 CREATE INDEX esker_dead_jobs_retention ON esker_dead_jobs (queue_id, delete_at) WHERE delete_at IS NOT NULL;
 CREATE INDEX esker_dead_jobs_age ON esker_dead_jobs (queue_id, died_at) WHERE delete_at IS NULL;
 
@@ -269,9 +284,13 @@ CREATE TABLE esker_done_jobs (
     serial_key TEXT,
     serial_limit INTEGER,
     options TEXT,
-    payload BLOB NOT NULL
+    payload BLOB NOT NULL,
+    tenant TEXT
 ) STRICT;
 CREATE INDEX esker_done_jobs_age ON esker_done_jobs (queue_id, done_at);
+CREATE INDEX esker_done_jobs_by_tenant ON esker_done_jobs (tenant) WHERE tenant IS NOT NULL;
+CREATE INDEX esker_done_jobs_by_serial ON esker_done_jobs (serial_key) WHERE serial_key IS NOT NULL;
+CREATE INDEX esker_done_jobs_by_unique ON esker_done_jobs (unique_key) WHERE unique_key IS NOT NULL;
 
 -- Workflows
 
@@ -350,7 +369,9 @@ CREATE TABLE esker_schedules (
     paused INTEGER NOT NULL DEFAULT 0,
     options TEXT
 ) STRICT;
-CREATE INDEX esker_schedules_next ON esker_schedules (next_at);
+CREATE INDEX esker_schedules_next ON esker_schedules (next_at) WHERE NOT paused;
+CREATE INDEX esker_schedules_queue ON esker_schedules (queue, name);
+CREATE INDEX esker_schedules_declared ON esker_schedules (name) WHERE options GLOB '*"declared_by":[[]*';
 
 CREATE TABLE esker_secrets (
     name TEXT PRIMARY KEY,

@@ -14,14 +14,16 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, Budget, CheckedJob, Claim, Clock, EngineEffects, Error, ForeignTransaction, Job, JobState,
-    LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
+    BoxFuture, Budget, CheckedJob, CheckedSchedule, Claim, Clock, EngineEffects, Error, ForeignTransaction,
+    Job, JobState, LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply,
+    StreamEvent,
     foreign::{StoredEvent, StoredJob, events_to_json, from_json, jobs_to_json, text_from_hex},
 };
 use esker_db_sqlite::Database;
 
 use crate::{
-    queues::jobs::live_payload,
+    queues::{CANCEL, jobs::live_payload},
+    schedules,
     streams::{SAVE, event_key},
     workflows::steps,
 };
@@ -49,6 +51,7 @@ const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
 const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
      WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2) \
      AND token = ?3 AND worker = ?4 AND claim_expires_at >= CAST(?5 AS INTEGER) RETURNING 'done'";
+const CANCELLED: &str = "SELECT CAST(jobs AS TEXT) FROM esker_cancelled_count";
 /// Appends the events of the JSON array `?2` to the stream `?1` at the time `?3`, in order.
 const PUBLISH: &str = "INSERT INTO esker_publish_event (stream, payload, key, created_at) \
      SELECT ?1, unhex(value ->> 'payload'), CAST(unhex(value ->> 'key') AS TEXT), CAST(?3 AS INTEGER) \
@@ -100,12 +103,15 @@ macro_rules! job {
 const LIVE_JOB: &str = job!(
     live_payload!(),
     "'state', iif(worker IS NULL, 'pending', 'processing'), 'worker', iif(worker IS NULL, NULL, hex(worker)), \
-     'claimed_at', claimed_at, 'claim_expires_at', claim_expires_at, 'trace_context', trace_context",
+     'claimed_at', claimed_at, 'claim_expires_at', claim_expires_at, 'trace_context', trace_context, \
+     'tenant', (SELECT tenant FROM esker_job_keys WHERE job_id = id), \
+     'serial_key', (SELECT serial_key FROM esker_job_keys WHERE job_id = id), \
+     'unique_key', (SELECT ifnull(unique_key, former_key) FROM esker_job_keys WHERE job_id = id)",
     "esker_jobs"
 );
 const DEAD_JOB: &str = job!(
     "payload",
-    "'state', 'dead', 'died_at', died_at",
+    "'state', 'dead', 'died_at', died_at, 'tenant', tenant, 'serial_key', serial_key, 'unique_key', unique_key",
     "esker_dead_jobs"
 );
 
@@ -197,6 +203,30 @@ impl EngineEffects for Joined<'_> {
             }
             Ok(acked)
         })
+    }
+
+    fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let [id, now] = [id, self.clock.now()].map(|number| number.to_string());
+            self.query(CANCEL, &[&id, queue.as_str(), "0", &now]).await?;
+            from_json(self.query(CANCELLED, &[]).await?)
+        })
+    }
+
+    fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
+        Box::pin(async move {
+            self.query(LOCK, &[]).await?;
+            let row = schedule.to_json(self.clock.now());
+            if self.query(schedules::IS_TAKEN, &[&row]).await?.is_some() {
+                return Ok(None);
+            }
+            self.query(schedules::STORE, &[&row]).await?;
+            from_json(self.query(schedules::NEXT_AT, &[schedule.name.as_str()]).await?)
+        })
+    }
+
+    fn unschedule(&mut self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { Ok(self.query(schedules::REMOVE, &[name.as_str()]).await?.is_some()) })
     }
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {

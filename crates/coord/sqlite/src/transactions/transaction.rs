@@ -11,13 +11,14 @@
 use std::{any::Any, ops::RangeInclusive};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, Claim, Clock, EngineEffects, EngineTransaction, Job, LocalName, Name,
-    NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Clock, EngineEffects, EngineTransaction, Job,
+    LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
+    channels,
 };
 use esker_db_sqlite::{HeldTransaction, Savepoint};
 
 use super::effects::{CallerError, with_caller_error};
-use crate::{Error, queues, streams, workflows::steps};
+use crate::{Error, queues, schedules, streams, workflows::steps};
 
 /// The transaction of a [`SqliteEngine`](crate::SqliteEngine). Every other write to the file waits until it
 /// ends, so keep it short (CT-05). [`SqliteEngine::write`](crate::SqliteEngine::write) does not make others
@@ -71,6 +72,20 @@ impl EngineEffects for SqliteTransaction {
     /// Completes the jobs that a worker has claimed.
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
+    }
+
+    fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        self.write_at(move |tx, now| {
+            queues::cancel(tx.connection(), &queue, id, queues::Children::Cancel, now)
+        })
+    }
+
+    fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.write_at(move |tx, now| schedules::schedule(tx, &schedule, now))
+    }
+
+    fn unschedule(&mut self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, _| schedules::unschedule(tx, &name))
     }
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {

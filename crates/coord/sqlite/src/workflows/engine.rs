@@ -6,8 +6,8 @@ use esker_coord_api::{
 
 use crate::{
     SqliteEngine,
-    queues::dead,
-    workflows::{repair, steps},
+    queues::{self, Children, dead},
+    workflows::steps,
 };
 
 impl WorkflowEngine for SqliteEngine {
@@ -51,6 +51,6 @@ impl WorkflowEngine for SqliteEngine {
     }
 
     fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
-        self.write_alone_at(move |tx, now| repair::cancel_with_children(tx, queue, id, now))
+        self.write_alone_at(move |tx, now| queues::cancel(tx.connection(), &queue, id, Children::Cancel, now))
     }
 }

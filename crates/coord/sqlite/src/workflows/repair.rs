@@ -1,7 +1,6 @@
-//! What an operator does about a job that is stuck (CP-12, CI-05).
+//! What an operator does about a job that is stuck (CI-05).
 //!
-//! A job *sleeps* while it waits for some of its steps, such as timers. Its *children* are the jobs that it has
-//! spawned.
+//! A job *sleeps* while it waits for some of its steps, such as timers.
 //!
 //! A worker *claims* a job to run it, and `token` is null while nobody has. Jobs with the same *serial key* run in
 //! order, and those of one *tenant* share a concurrency limit. `tx.wake` tells a queue's workers to look for jobs.
@@ -9,8 +8,8 @@
 use esker_coord_api::{Name, channels};
 
 use crate::{
-    Error, Savepoint, queues,
-    queues::jobs::{find_queue, queue_id_of, rejoin_tenant, settle_job},
+    Error, Savepoint,
+    queues::jobs::{find_queue, rejoin_tenant, settle_job},
 };
 
 /// Makes an unclaimed job due now, if its start time is later.
@@ -22,15 +21,6 @@ const MOVE_KEYS: &str = "UPDATE esker_job_keys SET run_at = min(run_at, ?2) WHER
 /// feed.
 const END_SLEEPS: &str = "UPDATE esker_job_steps SET deadline = min(deadline, ?2) WHERE job_id = ?1 AND timer = 'sleep' \
      AND (SELECT instr(char(10) || sleeps_on || char(10), char(10) || name || char(10)) FROM esker_jobs WHERE id = ?1)";
-/// The queue name and the id of each stored child of the job `?1`, if that job is in the queue `?2`. `queue_id_of!` is
-/// the SQL expression for the queue of a job.
-const CHILDREN: &str = concat!(
-    "SELECT q.name, child_id FROM esker_job_children CROSS JOIN esker_queues q ON q.id = ",
-    queue_id_of!("child_id"),
-    " WHERE job_id = ?1 AND ",
-    queue_id_of!("?1"),
-    " = ?2"
-);
 
 /// Makes a scheduled or sleeping job due now. Returns `false` if the queue has no such job.
 pub(crate) fn run_now(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) -> Result<bool, Error> {
@@ -48,31 +38,4 @@ pub(crate) fn run_now(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) -
 
     tx.wake(&channels::queue(queue));
     Ok(true)
-}
-
-/// Cancels a job and all its descendants, and returns the number of cancelled jobs.
-pub(crate) fn cancel_with_children(
-    tx: &mut Savepoint<'_>,
-    queue: Name,
-    id: i64,
-    now: i64,
-) -> Result<u64, Error> {
-    let mut unvisited = vec![(queue, id)];
-    let mut cancelled = 0;
-    while let Some((queue, id)) = unvisited.pop() {
-        let conn = tx.connection();
-        // Find the children first, because cancelling the job deletes the rows that link it to them.
-        let mut find = conn.prepare_cached(CHILDREN)?;
-        let children = find.query_map((id, find_queue(conn, &queue)?), |row| {
-            <(String, i64)>::try_from(row)
-        })?;
-        for child in children {
-            let (queue, id) = child?;
-            unvisited.push((Name::trusted(queue), id));
-        }
-        drop(find);
-
-        cancelled += u64::from(queues::cancel(tx, &queue, id, now)?);
-    }
-    Ok(cancelled)
 }

@@ -81,9 +81,14 @@ const READ: &str = concat!(
 );
 const INSERT: &str = "INSERT INTO esker_add_step \
      VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now', ?1 ->> 'order', ?1 ->> 'is_answer')";
-/// Like `STORED`, but adds the job's serial key to the reply, if the job has one. That key limits how many of the
-/// jobs that share it run at once.
-const SERIAL_KEY: &str = "SELECT 'stored:' || hex(serial_key) FROM esker_job_keys WHERE job_id = ?1 ->> 'job' AND serial_key IS NOT NULL";
+/// Like `STORED`, if a new child has the serial key of the job or of an ancestor, and adds that key to the reply.
+const INHERITED_KEY: &str = "WITH RECURSIVE ancestors (id) AS (SELECT ?1 ->> 'job' \
+        UNION ALL SELECT job_id FROM ancestors CROSS JOIN esker_job_children ON child_id = id) \
+     SELECT 'stored:' || hex(serial_key) FROM json_each(?1, '$.children') CROSS JOIN esker_job_keys ON job_id = value \
+     WHERE serial_key IS NOT NULL AND (serial_key, key_space) IN ( \
+        SELECT serial_key, key_space FROM ancestors CROSS JOIN esker_job_keys ON job_id = id \
+        UNION ALL SELECT serial_key, key_space FROM ancestors CROSS JOIN esker_dead_jobs USING (id) \
+            CROSS JOIN esker_queues q ON q.id = queue_id) LIMIT 1";
 /// Always returns a row, which reports success.
 const STORED: &str = "SELECT 'stored' WHERE ?1 IS NOT NULL";
 /// Records new jobs as the children of the step.
@@ -201,9 +206,8 @@ const CHILDREN: &str = "SELECT count(*) FILTER (WHERE ended = 'done'), count(*) 
 pub(crate) fn statements(call: &StepCall) -> &'static [&'static str] {
     match call.action {
         StepAction::Read => &[READ],
-        StepAction::Save(..) => &[LOCK, NEEDS_CLAIM, READ, INSERT, STORED],
-        StepAction::Spawn(_) => &[LOCK, NEEDS_CLAIM, READ, INSERT, SERIAL_KEY, STORED],
-        StepAction::Adopt(_) => &[ADOPT, STORED],
+        StepAction::Save(..) | StepAction::Spawn(_) => &[LOCK, NEEDS_CLAIM, READ, INSERT, STORED],
+        StepAction::Adopt(_) => &[ADOPT, INHERITED_KEY, STORED],
         StepAction::Signal(_) => &[LOCK, IS_TOO_LATE, SIGNAL, STORED],
         StepAction::Wait(..) => &[LOCK, NEEDS_CLAIM, SET_DEADLINE, STORE_ANSWER, NUMBER_ANSWER, READ],
         StepAction::Sleep(_) => &[

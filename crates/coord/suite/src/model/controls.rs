@@ -1,12 +1,13 @@
 //! The steps of a history that use queue settings, snoozes, and the steps of jobs.
 
 use esker_coord_runtime::{
-    Claim, ClaimEnd, Crash, Engine, JobExtras, JobPage, Name, Phase, Result, SettingsChange, SettingsEdit,
-    StepAction, StepCall, StepReply, StepReset, Timer, WorkflowEngine as _,
+    Claim, ClaimEnd, Crash, Engine, JobExtras, JobList, JobListing, JobQuery, Name, QueueEngine as _, Result,
+    SettingsChange, SettingsEdit, StepAction, StepCall, StepReply, StepReset, Timer, WorkflowEngine as _,
 };
 use esker_testing::random::Random;
 
 use super::{
+    read::in_queue,
     run::{Run, both, equal},
     same::{Verdict, answered, same},
     step::{NewJobStep, QUEUES, SCHEDULES},
@@ -20,7 +21,9 @@ use crate::{
 pub(crate) enum Control {
     Configure(&'static str, SettingsChange),
     PauseSchedule(&'static str, bool),
-    List(&'static str, Option<Phase>),
+    List(JobQuery),
+    /// Takes the first place that other queues leave unused.
+    TakePlace(&'static str),
     /// Acts with a claim, counted from the newest, on the step with a name.
     Act(usize, &'static str, Act),
 }
@@ -47,10 +50,29 @@ pub(crate) enum Act {
     Spawn(&'static str, Vec<NewJobStep>),
 }
 
+fn any_query(random: &mut Random, queue: &str) -> JobQuery {
+    let mut query = if random.once_in(2) {
+        in_queue(queue)
+    } else {
+        JobQuery::default()
+    };
+    query.tenant = random
+        .pick(&[None, None, Some("t"), Some("T")])
+        .map(str::to_owned);
+    query.key = random
+        .pick(&[None, None, None, Some("s"), Some("k")])
+        .map(str::to_owned);
+    query.is_oldest_first = random.once_in(2);
+    for _ in 0..random.below(3) {
+        query = query.state(random.pick(&JobList::ALL));
+    }
+    query.limit(random.pick(&[0, 2, 100]))
+}
+
 impl Control {
     pub(crate) fn generate(random: &mut Random) -> Self {
         let (queue, change) = (random.pick(&QUEUES), SettingsChange::new());
-        let act = match random.below(30) {
+        let act = match random.below(35) {
             0..5 => {
                 let limits = [
                     change.concurrency(2),
@@ -71,17 +93,8 @@ impl Control {
                 return Self::Configure(queue, random.pick(&[limits, flags].concat()));
             }
             5 => return Self::PauseSchedule(random.pick(&SCHEDULES), random.once_in(2)),
-            6 => {
-                return Self::List(
-                    queue,
-                    random.pick(&[
-                        None,
-                        Some(Phase::Ready),
-                        Some(Phase::Scheduled),
-                        Some(Phase::Running),
-                    ]),
-                );
-            }
+            6 | 30 | 31 => return Self::List(any_query(random, queue)),
+            32..35 => return Self::TakePlace(queue),
             7..9 => Act::Snooze(random.pick(&[1, 20, i64::MAX])),
             9 => Act::Read,
             10 => Act::Save(random.pick(&[1, 2])),
@@ -120,10 +133,36 @@ impl Run {
                 .edit_settings(name(queue), SettingsEdit::Configure(*change)))?,
             Control::PauseSchedule(schedule, paused) => equal!("paused", self, handle, |side| side
                 .pause_schedule(name(schedule), *paused))?,
-            Control::List(queue, phase) => {
-                let (engine, memory) = both!(self, handle, |side| side
-                    .live_jobs(name(queue), JobPage::default().phase(*phase)));
-                self.ids.same_jobs("listed", engine, &memory)?;
+            Control::List(query) => {
+                let (engine, memory) = both!(self, handle, |side| side.list_jobs(query.clone()));
+                let rest = |found: &JobListing| {
+                    let facts = found
+                        .jobs
+                        .iter()
+                        .map(|job| (job.state, job.done_at, job.progress.clone()));
+                    (facts.collect::<Vec<_>>(), found.counts, found.next.is_some())
+                };
+                same("the listing", &rest(&engine), &rest(&memory))?;
+                let jobs = |found: JobListing| {
+                    found
+                        .jobs
+                        .into_iter()
+                        .map(|listed| listed.job)
+                        .collect::<Vec<_>>()
+                };
+                self.ids.same_jobs("listed", jobs(engine), &jobs(memory))?;
+            }
+            Control::TakePlace(queue) => {
+                let (engine, memory) = both!(self, handle, |side| side.unused_places(name(queue)));
+                same("the number of unused places", &engine.len(), &memory.len())?;
+                let first = |holders: Vec<i64>| Vec::from_iter(holders.into_iter().min());
+                let engine = self.engine(handle).take_places(name(queue), first(engine)).await;
+                let memory = self.memory.take_places(name(queue), first(memory)).await;
+                same(
+                    "taken",
+                    &answered("the engine", engine)?,
+                    &answered("memory", memory)?,
+                )?;
             }
             Control::Act(back, step, act) => {
                 let Some(held) = self.held(*back) else {

@@ -1,7 +1,7 @@
 //! Reading and comparing the stored data of both sides.
 
 use esker_coord_runtime::{
-    DeadPage, Engine, JobChange, NextTime, QueueEngine as _, ReadFrom, Result, StreamEvent,
+    Engine, Job, JobChange, JobQuery, NextTime, Phase, QueueEngine as _, ReadFrom, Result, StreamEvent,
 };
 
 use super::{
@@ -10,6 +10,18 @@ use super::{
     step::{CONSUMERS, QUEUES, STREAMS},
 };
 use crate::world::{local, name};
+
+pub(super) fn in_queue(queue: &str) -> JobQuery {
+    let mut query = JobQuery::default();
+    query.queue = Some(name(queue));
+    query
+}
+
+async fn dead_page(engine: &dyn Engine, queue: &str, after: i64, limit: i64) -> Result<Vec<Job>> {
+    let query = in_queue(queue).state(Phase::Dead).oldest_first();
+    let found = engine.list_jobs(query.after(after).limit(limit)).await?;
+    Ok(found.jobs.into_iter().map(|listed| listed.job).collect())
+}
 
 impl Run {
     pub(crate) async fn same_job(
@@ -43,9 +55,8 @@ impl Run {
         after: (i64, i64),
         limit: i64,
     ) -> Verdict {
-        let page = |after| DeadPage { after, limit };
-        let engine = self.engine(handle).dead_jobs(name(queue), page(after.0)).await;
-        let memory = self.memory.dead_jobs(name(queue), page(after.1)).await;
+        let engine = dead_page(self.engine(handle), queue, after.0, limit).await;
+        let memory = dead_page(&self.memory, queue, after.1, limit).await;
         self.ids.same_jobs(
             "dead",
             answered("the engine", engine)?,
@@ -59,11 +70,7 @@ impl Run {
         let mut after = (i64::MIN, i64::MIN);
         loop {
             self.same_dead(handle, queue, after, PAGE).await?;
-            let page = DeadPage {
-                after: after.1,
-                limit: PAGE,
-            };
-            let dead = answered("memory", self.memory.dead_jobs(name(queue), page).await)?;
+            let dead = answered("memory", dead_page(&self.memory, queue, after.1, PAGE).await)?;
             let Some(last) = dead.last() else {
                 return Ok(());
             };

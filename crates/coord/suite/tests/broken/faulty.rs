@@ -9,11 +9,11 @@ use std::{
 
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_coord_runtime::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, ClaimEnd, Claimed, Clock, Crash, DeadPage,
-    Engine, EngineEffects, EngineTransaction, Exchange, ExchangeReply, Firing, Job, LocalName, LockAttempt,
-    LockEngine as _, Name, NewEvent, NextTime, Payload, QueueEngine as _, ReadFrom, Result, SavedOffset,
-    ScheduleEngine as _, StepCall, StepReply, Store, StreamEngine as _, StreamEvent, TransactionEngine as _,
-    WakeEngine as _, WorkflowEngine as _,
+    AdminEngine as _, BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, ClaimEnd, Claimed, Clock,
+    Crash, Engine, EngineEffects, EngineTransaction, Exchange, ExchangeReply, Firing, Job, JobListing,
+    JobQuery, LocalName, LockAttempt, LockEngine as _, Name, NewEvent, NextTime, Payload, QueueEngine as _,
+    ReadFrom, Result, SavedOffset, ScheduleEngine as _, StepCall, StepReply, Store, StreamEngine as _,
+    StreamEvent, TransactionEngine as _, WakeEngine as _, WorkflowEngine as _,
 };
 use esker_coord_suite::{Wrapped, Wrapper};
 
@@ -58,7 +58,7 @@ pub(crate) trait Fault: Send + Sync + 'static {
     fn next(next: Option<NextTime>, _clock: &Clock) -> Option<NextTime> {
         next
     }
-    fn page(page: DeadPage) -> DeadPage {
+    fn page(page: JobQuery) -> JobQuery {
         page
     }
     fn offset(_saved: &[(Name, LocalName, i64)], _stream: &Name, _consumer: &LocalName, offset: i64) -> i64 {
@@ -232,8 +232,8 @@ impl<F: Fault> Wrapper for Inner<F> {
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
         Box::pin(async move { Ok(F::next(self.memory.next_ready(queue).await?, &self.clock)) })
     }
-    fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
-        self.memory.dead_jobs(queue, F::page(page))
+    fn list_jobs(&self, query: JobQuery) -> BoxFuture<'_, Result<JobListing>> {
+        self.memory.list_jobs(F::page(query))
     }
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {
         Box::pin(F::try_lock(&self.memory, name, owner, ttl))
@@ -286,6 +286,15 @@ struct Leaky(Box<dyn EngineTransaction>, MemoryEngine);
 impl EngineEffects for Leaky {
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         self.0.step(call)
+    }
+    fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        self.0.cancel(queue, id)
+    }
+    fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.0.schedule(schedule)
+    }
+    fn unschedule(&mut self, name: Name) -> BoxFuture<'_, Result<bool>> {
+        self.0.unschedule(name)
     }
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.0.enqueue(queue, jobs)

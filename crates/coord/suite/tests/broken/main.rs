@@ -9,7 +9,7 @@ use std::{
 
 use esker_coord_memory::MemoryEngine;
 use esker_coord_runtime::{
-    CheckedJob, CheckedSchedule, Claim, ClaimEnd, Claimed, Clock, DeadPage, Firing, LocalName, LockAttempt,
+    CheckedJob, CheckedSchedule, Claim, ClaimEnd, Claimed, Clock, Firing, JobQuery, LocalName, LockAttempt,
     LockEngine as _, Name, NewEvent, NextTime, QueueEngine as _, ReadFrom, Result, ScheduleEngine as _,
 };
 use esker_coord_suite::{block_on, run, run_model};
@@ -223,10 +223,12 @@ fn a_next_time_that_looks_at_what_is_ready_only_is_found() {
 
 struct InclusivePage;
 impl Fault for InclusivePage {
-    fn page(page: DeadPage) -> DeadPage {
-        DeadPage {
-            after: page.after.saturating_sub(1),
-            ..page
+    fn page(page: JobQuery) -> JobQuery {
+        let before = page.ids().start().saturating_sub(2);
+        if page.is_oldest_first {
+            page.after(before)
+        } else {
+            page
         }
     }
 }

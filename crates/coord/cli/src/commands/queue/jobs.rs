@@ -3,8 +3,8 @@
 //! A *pending* job is `scheduled` until its start time, and then `ready`. A job ends as *done*, or as *dead* if it has
 //! failed permanently.
 
-use esker_coord::{Clock, Job, JobPage, JobState, Phase, Store};
-use esker_coord_runtime::{JobList, engine_of};
+use esker_coord::{Job, JobCounts, JobList, JobQuery, JobState, ListedJob, Phase, Store};
+use esker_coord_runtime::engine;
 use esker_support::text::elide;
 use serde_json::{Value, json};
 
@@ -14,17 +14,29 @@ use crate::{
     payloads, table,
 };
 
-/// A page of a queue's jobs.
+/// The most jobs that are read at once.
+const PAGE: i64 = 1000;
+
+/// A page of jobs.
 #[derive(Debug, clap::Args)]
 pub(super) struct PageArgs {
-    /// The queue
-    queue: String,
+    /// The queue [default: all]
+    queue: Option<String>,
+    /// Show only the jobs of this tenant
+    #[arg(long)]
+    tenant: Option<String>,
+    /// Show only the jobs with this serial key or unique key
+    #[arg(long)]
+    key: Option<String>,
     /// Show only jobs after this id
-    #[arg(long, value_name = "ID", default_value_t = 0)]
-    after: i64,
+    #[arg(long, value_name = "ID")]
+    after: Option<i64>,
     /// Maximum number of jobs
     #[arg(long, value_name = "N", default_value_t = 100)]
     limit: i64,
+    /// Print the number of jobs in each state instead
+    #[arg(long, conflicts_with_all = ["after", "limit"])]
+    count: bool,
 }
 
 /// Parses the value of `--state`.
@@ -36,117 +48,165 @@ pub(super) fn list_named(name: &str) -> Result<JobList, &'static str> {
     })
 }
 
-/// Lists the newest done jobs. `--after` continues with older ones.
-async fn list_done(store: &Store, args: PageArgs, json: bool) -> anyhow::Result<()> {
-    let queue = store.inspected_queue(&args.queue)?;
-    let (engine, name) = engine_of(&queue);
-
-    // The scan has only ids, up to a limit. `is_cut` is set if there may be more.
-    let scan = engine.scan_jobs(name.clone(), JobList::Done).await?;
-    let ids = scan.after(JobList::Done, args.after);
-    let limit = usize::try_from(args.limit).unwrap_or(0);
-
-    let mut all = Vec::new();
-    let mut rows = table::new(["id", "done", "attempts"]);
-    for id in ids.iter().take(limit) {
-        // The job may have been deleted since the scan.
-        let Some(details) = engine.job_details(name.clone(), *id).await? else {
-            continue;
-        };
-        let attempts = format!("{}/{}", details.job.attempts, details.job.options.max_attempts);
-        rows.add_row([
-            id.to_string(),
-            table::time(details.facts.done_at.unwrap_or(0)),
-            attempts,
-        ]);
-        all.extend(json.then(|| super::show::details_to_json(&details)));
-    }
-
-    if scan.ids.is_empty() {
-        ensure_queue_exists(store, &args.queue).await?;
-        if queue.settings().await?.keep_done_s.is_none() {
-            eprintln!(
-                "the queue keeps only done jobs with a result or steps; see `esker queue configure --keep-done`"
-            );
-        }
-    } else if scan.is_cut && limit >= ids.len() {
-        eprintln!(
-            "only the newest {} done jobs are listed",
-            table::number(scan.ids.len() as u64)
-        );
-    }
-
-    output::result(json, format_args!("{:#}", json!(all)), rows.trim_fmt())?;
-    Ok(())
-}
-
-/// Lists the jobs in the `wanted` state, or with `None` all that are pending or running. It reads them page by page,
-/// because their payloads can be large.
+/// Lists the jobs in the `wanted` state, or with `None` all that are pending or running. Done jobs come newest first. It reads
+/// them page by page, because their payloads can be large.
 pub(super) async fn list(
     store: &Store,
     args: PageArgs,
     wanted: Option<JobList>,
     json: bool,
 ) -> anyhow::Result<()> {
-    let phase = match wanted {
-        Some(JobList::In(phase)) => Some(phase),
-        Some(_) => return list_done(store, args, json).await,
-        None => None,
-    };
+    let queue = args
+        .queue
+        .as_deref()
+        .map(|name| store.inspected_queue(name))
+        .transpose()?;
+    let mut query = JobQuery::default();
+    query = queue.iter().fold(query, JobQuery::queue);
+    query = args.tenant.as_deref().into_iter().fold(query, JobQuery::tenant);
+    query = args.key.as_deref().into_iter().fold(query, JobQuery::key);
+    query = wanted.into_iter().fold(query, JobQuery::state);
 
-    let queue = store.inspected_queue(&args.queue)?;
-    let mut page = JobPage::default()
-        .phase(phase)
-        .after(args.after)
-        .limit(args.limit);
+    if args.count {
+        let counts = store.jobs(query.limit(0)).await?.counts;
+        // An empty list may be due to a mistyped name, which is an error.
+        if let Some(name) = args.queue.as_ref().filter(|_| counts == JobCounts::default()) {
+            ensure_queue_exists(store, name).await?;
+        }
+        return print_counts(counts, json);
+    }
 
-    let is_dead = phase == Some(Phase::Dead);
-    let headings: &[&str] = if is_dead {
-        &["id", "died", "attempts", "error"]
-    } else {
-        &["id", "state", "run at", "attempts", "error"]
-    };
-    let mut rows = table::new(headings);
-    table::left(&mut rows, [headings.len() - 1]);
+    if wanted.is_none() {
+        query = query
+            .state(Phase::Ready)
+            .state(Phase::Scheduled)
+            .state(Phase::Running);
+    }
+    query.is_oldest_first = wanted != Some(JobList::Done);
+    let is_empty = print_jobs(store, &args, query.uncounted(), wanted, json).await? == 0;
 
-    let now = Clock::system().now();
+    if let Some(queue) = queue.filter(|_| is_empty && wanted == Some(JobList::Done))
+        && queue.settings().await?.keep_done_s.is_none()
+    {
+        eprintln!(
+            "the queue keeps only done jobs with a result or steps; see `esker queue configure --keep-done`"
+        );
+    }
+    Ok(())
+}
+
+fn print_counts(counts: JobCounts, json: bool) -> anyhow::Result<()> {
+    let mut rows = table::new(["ready", "scheduled", "running", "dead", "done"]);
+    rows.add_row(
+        [
+            counts.ready,
+            counts.scheduled,
+            counts.running,
+            counts.dead,
+            counts.done,
+        ]
+        .map(table::number),
+    );
+    output::result(json, json!(counts), rows.trim_fmt())?;
+    if counts.is_cut {
+        eprintln!("there may be more: counting stops at 10,000 live, dead and done jobs each");
+    }
+    Ok(())
+}
+
+/// Returns the number of jobs that it has printed.
+async fn print_jobs(
+    store: &Store,
+    args: &PageArgs,
+    query: JobQuery,
+    wanted: Option<JobList>,
+    json: bool,
+) -> anyhow::Result<i64> {
+    let mut cells = Vec::new();
     let mut listed = 0;
-    loop {
-        let jobs = queue.jobs(page).await?;
-        let Some(last) = jobs.last() else { break };
-        page.after = last.id;
-        // `limit` is the number of jobs still to list. At 0, the next page is empty.
-        page.limit -= i64::try_from(jobs.len())?;
-
-        for job in &jobs {
-            if json {
+    let mut after = args.after.filter(|id| *id != 0);
+    while listed < args.limit {
+        let page = query.clone().after(after).limit(PAGE.min(args.limit - listed));
+        let found = store.jobs(page).await?;
+        for job in &found.jobs {
+            if !json {
+                cells.push(cells_of(job, args.queue.is_none(), wanted));
+            } else if let Some(value) = listed_to_json(store, job).await? {
                 // Each job is printed at once, so the brackets and commas of the array are written by hand.
-                let before = if listed == 0 { '[' } else { ',' };
-                output::line(format_args!("{before}{:#}", to_json(job)))?;
+                output::line(format_args!("{}{value:#}", if listed == 0 { '[' } else { ',' }))?;
             } else {
-                let cells = [
-                    Some(job.id.to_string()),
-                    (!is_dead).then(|| phase.unwrap_or(Phase::of(job, now)).as_str().to_owned()),
-                    Some(table::time(job.died_at.unwrap_or(job.run_at))),
-                    Some(format!("{}/{}", job.attempts, job.options.max_attempts)),
-                    Some(shortened(job.last_error.as_deref().unwrap_or(""))),
-                ];
-                rows.add_row(cells.into_iter().flatten());
+                continue;
             }
             listed += 1;
         }
+        let Some(next) = found.next else { break };
+        after = Some(next);
     }
 
-    // An empty list may be due to a mistyped name, which is an error.
-    if listed == 0 {
-        ensure_queue_exists(store, &args.queue).await?;
+    if let Some(name) = args.queue.as_ref().filter(|_| listed == 0) {
+        ensure_queue_exists(store, name).await?;
     }
     match (json, listed) {
-        (false, _) => output::line(rows.trim_fmt())?,
+        (false, _) => output::line(table_of(&cells, args.queue.is_none(), wanted))?,
         (true, 0) => output::line("[]")?,
         (true, _) => output::line(']')?,
     }
-    Ok(())
+    Ok(listed)
+}
+
+/// A done job has further facts. Returns `None` if it was deleted since it was listed.
+async fn listed_to_json(store: &Store, job: &ListedJob) -> anyhow::Result<Option<Value>> {
+    if job.state != JobList::Done {
+        return Ok(Some(to_json(job)));
+    }
+    let details = engine(store).job_details(job.queue.clone(), job.id).await?;
+    Ok(details.as_ref().map(super::show::details_to_json))
+}
+
+/// The columns of a list. Those of the tenant and the keys appear only if a job has a value.
+fn headings(names_queue: bool, wanted: Option<JobList>) -> Vec<&'static str> {
+    let own: &[_] = match wanted {
+        Some(JobList::Done) => &["done", "attempts"],
+        Some(JobList::In(Phase::Dead)) => &["died", "attempts", "error"],
+        _ => &["state", "run at", "attempts", "error"],
+    };
+    [&["id"], names_queue.then_some("queue").as_slice(), &OPTIONAL, own].concat()
+}
+
+const OPTIONAL: [&str; 3] = ["tenant", "serial key", "unique key"];
+
+fn cells_of(job: &ListedJob, names_queue: bool, wanted: Option<JobList>) -> Vec<String> {
+    let text = |text: &Option<String>| shortened(text.as_deref().unwrap_or_default());
+    let cell = |heading| match heading {
+        "id" => job.id.to_string(),
+        "queue" => printable(job.queue.as_str()),
+        "tenant" => text(&job.tenant),
+        "serial key" => text(&job.serial_key),
+        "unique key" => text(&job.unique_key),
+        "state" => job.state.as_str().to_owned(),
+        "attempts" => format!("{}/{}", job.attempts, job.options.max_attempts),
+        "error" => text(&job.last_error),
+        _ => table::time(job.done_at.or(job.died_at).unwrap_or(job.run_at)),
+    };
+    headings(names_queue, wanted).into_iter().map(cell).collect()
+}
+
+fn table_of(cells: &[Vec<String>], names_queue: bool, wanted: Option<JobList>) -> String {
+    let mut columns: Vec<_> = headings(names_queue, wanted).into_iter().enumerate().collect();
+    columns.retain(|(index, heading)| {
+        !OPTIONAL.contains(heading) || cells.iter().any(|row| !row[*index].is_empty())
+    });
+
+    let mut rows = table::new(columns.iter().map(|(_, heading)| *heading));
+    let is_text = |heading: &&str| OPTIONAL.contains(heading) || ["queue", "error"].contains(heading);
+    table::left(
+        &mut rows,
+        (0..columns.len()).filter(|column| is_text(&columns[*column].1)),
+    );
+    for row in cells {
+        rows.add_row(columns.iter().map(|(index, _)| &row[*index]));
+    }
+    rows.trim_fmt()
 }
 
 /// Shortens an error for a row of a list. It keeps both ends, because a program's output often ends with the cause.
@@ -185,5 +245,8 @@ pub(super) fn to_json(job: &Job) -> Value {
         "boundary": job.boundary,
         "last_error": job.last_error,
         "died_at": job.died_at,
+        "tenant": job.tenant,
+        "serial_key": job.serial_key,
+        "unique_key": job.unique_key,
     })
 }

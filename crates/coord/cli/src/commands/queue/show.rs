@@ -96,7 +96,7 @@ fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> 
                 .as_ref()
                 .map(|parent| format!("job {} in {}, step {}", parent.id, parent.queue, parent.step)),
         ),
-        ("unique key", facts.unique_key.clone()),
+        ("unique key", job.unique_key.clone()),
         ("idempotency", options.idempotency_key),
         ("serial key", details.describe_serial_key()),
         ("tenant", details.describe_tenant()),
@@ -215,12 +215,10 @@ pub(super) fn details_to_json(details: &JobDetails) -> Value {
     for (name, value) in [
         ("state", json!(state_of(details))),
         ("done_at", json!(facts.done_at)),
-        ("unique_key", json!(facts.unique_key)),
         ("idempotency_key", json!(options.idempotency_key)),
-        ("serial_key", json!(facts.serial_key)),
         (
             "serial_limit",
-            json!(facts.serial_key.as_ref().and(facts.serial_limit)),
+            json!(details.job.serial_key.as_ref().and(facts.serial_limit)),
         ),
         ("tenant", json!(options.tenant)),
         ("tenant_limit", json!(options.tenant_limit)),

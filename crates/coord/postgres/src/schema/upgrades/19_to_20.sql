@@ -1,5 +1,8 @@
 -- From 0.1.4 to 0.2.0.
 
+-- An open transaction that has enqueued a job reads further tables at its commit, so this lock comes first (DB-69).
+LOCK TABLE {schema}.jobs;
+
 DELETE FROM {schema}.schema WHERE component = 'coord newest';
 
 ALTER TABLE {schema}.consumers ADD version bigint NOT NULL DEFAULT 1, ADD paused boolean NOT NULL DEFAULT false;
@@ -31,7 +34,7 @@ DROP FUNCTION IF EXISTS {schema}.revive;
 
 -- The jobs that are dead already block no serial key, and the ends of earlier jobs are unknown.
 ALTER TABLE {schema}.dead_jobs ADD IF NOT EXISTS holds_key boolean;
-CREATE INDEX IF NOT EXISTS dead_jobs_holding ON {schema}.dead_jobs (queue, serial_key) WHERE holds_key;
+CREATE INDEX IF NOT EXISTS dead_jobs_holding ON {schema}.dead_jobs (serial_key, queue) WHERE holds_key;
 CREATE TABLE IF NOT EXISTS {schema}.removed_jobs (
     cause text COLLATE "C" NOT NULL,
     job_id bigint NOT NULL,
@@ -88,3 +91,40 @@ BEGIN
     EXECUTE format('SELECT setval(%L, %s)', '{schema}.job_id_timeline', (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef
         JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE adrelid = '{schema}.locks'::regclass AND attname = 'timeline'));
 END $$;
+
+-- Serial keys and tenants span the queues (CJ-67).
+DROP FUNCTION IF EXISTS {schema}.read_live_jobs, {schema}.read_dead_jobs;
+DROP INDEX IF EXISTS {schema}.jobs_waiting, {schema}.jobs_with_place, {schema}.jobs_of_tenant, {schema}.jobs_without_turn,
+    {schema}.jobs_last_of_key;
+CREATE FUNCTION {schema}.key_space(queue_name text) RETURNS text LANGUAGE sql IMMUTABLE
+AS $$ SELECT CASE WHEN starts_with(queue_name, '__alkstore_') OR starts_with(queue_name, 'hook.') THEN queue_name ELSE '' END $$;
+
+-- A child would wait for the ancestor that waits for it, so it keeps its key for its own queue.
+WITH RECURSIVE descendants (id, serial_key, key_space) AS (
+    SELECT child_id, serial_key, {schema}.key_space(queue) FROM {schema}.jobs JOIN {schema}.job_children ON job_id = id
+        WHERE serial_key IS NOT NULL
+    UNION SELECT child_id, serial_key, key_space FROM descendants JOIN {schema}.job_children ON job_id = id)
+UPDATE {schema}.jobs j SET serial_key = j.queue || ' ' || j.serial_key FROM descendants d
+    WHERE (j.id, j.serial_key, {schema}.key_space(j.queue)) = (d.id, d.serial_key, d.key_space);
+
+-- Jobs that have begun keep their places. The others line up by their start.
+UPDATE {schema}.jobs j SET state = CASE WHEN waits THEN 'waiting' WHEN j.tenant IS NULL THEN 'pending' ELSE 'tenant_waiting' END
+    FROM (SELECT id, is_new AND serial_limit < row_number() OVER (
+            PARTITION BY serial_key, {schema}.key_space(queue), serial_limit ORDER BY is_new, run_at, id) AS waits
+        FROM (SELECT id, queue, serial_key, serial_limit, run_at, state = 'waiting' OR attempts = 0 AND turn = 0 AND sleeps_on IS NULL AS is_new
+            FROM {schema}.jobs WHERE serial_key IS NOT NULL) k) lined
+    WHERE j.id = lined.id AND waits <> (j.state = 'waiting');
+UPDATE {schema}.jobs j SET state = CASE WHEN waits THEN 'tenant_waiting' ELSE 'pending' END
+    FROM (SELECT id, is_free AND tenant_limit < row_number() OVER (
+            PARTITION BY tenant, {schema}.key_space(queue), tenant_limit ORDER BY is_free, run_at, id) AS waits
+        FROM (SELECT id, queue, tenant, tenant_limit, run_at, token IS NULL AND turn = 0 AS is_free
+            FROM {schema}.jobs WHERE tenant IS NOT NULL AND state <> 'waiting') k) lined
+    WHERE j.id = lined.id AND waits <> (j.state = 'tenant_waiting');
+
+CREATE INDEX jobs_of_serial_key ON {schema}.jobs (serial_key, {schema}.key_space(queue), serial_limit, state, run_at, id)
+    WHERE serial_key IS NOT NULL;
+CREATE INDEX jobs_of_tenant ON {schema}.jobs (tenant, {schema}.key_space(queue), state, tenant_limit, run_at, id)
+    WHERE tenant IS NOT NULL;
+CREATE INDEX jobs_without_turn ON {schema}.jobs (queue, state, run_at, id)
+    WHERE state IN ('pending', 'waiting', 'tenant_waiting') AND (serial_key IS NOT NULL OR tenant IS NOT NULL) AND turn = 0;
+CREATE INDEX jobs_behind_tenant ON {schema}.jobs (queue, tenant, tenant_limit, run_at, id) WHERE state = 'tenant_waiting' AND id > 0;

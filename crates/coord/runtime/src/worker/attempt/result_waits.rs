@@ -20,7 +20,7 @@ pub(crate) fn with_current_job<T>(call: impl FnOnce(&Attempt) -> T) -> Option<T>
     CURRENT_JOB.try_with(|job| call(job)).ok()
 }
 
-/// The open waits of a dispatcher's handlers for jobs in its own queues.
+/// The open waits of a dispatcher's handlers.
 pub(crate) struct ResultWaits {
     /// The queues that the dispatcher serves.
     queues: Vec<Name>,
@@ -45,16 +45,15 @@ pub struct ResultWait {
 }
 
 impl ResultWait {
-    /// Notes that a handler waits. Returns `None` if the awaited job does not compete for its slot.
+    /// Notes that a handler waits. Returns `None` unless a dispatcher runs it.
     pub fn begin(waiting: &Attempt, queue: &str, id: i64) -> Option<Self> {
         let waits = waiting.result_waits.get()?;
-        let queue = waits.queues.iter().find(|served| served.as_str() == queue)?;
 
         let mut open = waits.lock();
         open.last_number += 1;
         let key = (waiting.id, open.last_number);
         open.awaited
-            .insert(key, (queue.clone(), id, Arc::downgrade(&waiting.shared())));
+            .insert(key, (Name::trusted(queue), id, Arc::downgrade(&waiting.shared())));
         waits.has_begun.notify_one();
 
         Some(Self {
@@ -98,6 +97,11 @@ impl ResultWaits {
             .iter()
             .map(|((job, _), (queue, id, _))| (*job, (queue.clone(), *id)))
             .collect()
+    }
+
+    /// True if the jobs of a queue need the dispatcher's slots.
+    pub(crate) fn serves(&self, queue: &Name) -> bool {
+        self.queues.contains(queue)
     }
 
     /// Returns the run of a job, if that still waits.

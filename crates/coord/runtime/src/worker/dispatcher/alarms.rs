@@ -13,7 +13,7 @@ use std::{
 use esker_db_api::sleep;
 use futures_util::{
     FutureExt as _, StreamExt as _,
-    future::{AbortHandle, Abortable, abortable, try_join_all},
+    future::{AbortHandle, Abortable, abortable, select, try_join_all},
     stream::{self, BoxStream, FuturesUnordered, SelectAll},
 };
 
@@ -84,6 +84,12 @@ impl Alarms {
     /// Sets a queue's timer in real time.
     pub(super) fn set_after(&mut self, queue: usize, pause: Duration) {
         self.set(queue, sleep(pause).boxed());
+    }
+
+    /// Sets a queue's timer to a time of the store's clock, or to the end of a pause if that comes first.
+    pub(super) fn set_within(&mut self, queue: usize, time: Option<NextTime>, pause: Duration) {
+        let first = select(wait::until(&*self.engine, time), sleep(pause).boxed());
+        self.set(queue, first.map(drop).boxed());
     }
 
     /// Replaces a queue's timer.

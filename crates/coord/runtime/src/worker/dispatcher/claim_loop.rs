@@ -64,6 +64,7 @@ use super::{
     maintenance,
     slots::Slots,
     standby::{Deferral, Standby},
+    unused_places::{PATIENCE, UnusedPlaces},
 };
 use crate::{
     Admission, BoxFuture, ClaimReply, ClaimRequest, Error, Exchange, JobHandle, NextTime, Outcome, QueuePoll,
@@ -182,6 +183,7 @@ struct QueueHistory {
     /// True if only the safety interval has made the queue a candidate. If a claim then gets a job, that job's wake was
     /// lost, which the engine counts (CW-05).
     lacks_wake: bool,
+    unused_places: UnusedPlaces,
 }
 
 /// A job that a claim has met, and that must run alone.
@@ -368,9 +370,25 @@ impl ClaimLoop<'_> {
             let polls = self.dispatcher.engine.poll_queues(names).await?;
             self.standby.round_trip = asked.elapsed();
 
-            for (queue, poll) in queues.into_iter().zip(polls) {
-                self.planner.queues[queue] = self.note_poll(queue, poll);
+            for (queue, poll) in queues.iter().zip(&polls) {
+                self.planner.queues[*queue] = self.note_poll(*queue, *poll);
             }
+            for (queue, poll) in queues.into_iter().zip(polls) {
+                if let QueuePoll::BehindTenant(_) = poll {
+                    self.take_unused_places(queue).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a queue a candidate if it gets places that other queues have left unused.
+    async fn take_unused_places(&mut self, queue: usize) -> Result<()> {
+        let Dispatcher { engine, queues, .. } = self.dispatcher;
+        let most = self.free_slots(queue);
+        let places = &mut self.histories[queue].unused_places;
+        if places.take(&**engine, &queues[queue].name, most).await? {
+            self.wake(queue, Readiness::Woken);
         }
         Ok(())
     }
@@ -394,7 +412,7 @@ impl ClaimLoop<'_> {
                 let is_locked = empty_claim.is_some_and(|wanted| priority >= wanted);
                 Readiness::Ready(if is_locked { i64::MIN } else { priority })
             }
-            QueuePoll::Idle(time) => {
+            QueuePoll::Idle(time) | QueuePoll::BehindTenant(time) => {
                 history.contention.reset();
                 // A long wait may result from a clock that was set back. Check that once for each due time.
                 let distant = time.filter(|time| time.wait > LONG_WAIT).map(|time| time.at);
@@ -404,7 +422,10 @@ impl ClaimLoop<'_> {
                         .check_clock(self.dispatcher.queues[queue].name.clone());
                 }
 
-                self.alarms.set_at(queue, time);
+                match poll {
+                    QueuePoll::BehindTenant(_) => self.alarms.set_within(queue, time, PATIENCE),
+                    _ => self.alarms.set_at(queue, time),
+                }
                 self.standby.note_idle(queue, time, self.slots.running());
                 Readiness::Idle
             }

@@ -76,8 +76,8 @@ impl Attempt {
     /// Enqueues jobs as children of this one, unless an earlier run has done so under this name (CP-05).
     /// [`join`](Self::join) waits for them.
     ///
-    /// A child can be in any queue. It must not have a unique key or an idempotency key. In this job's queue,
-    /// it must not have this job's serial key either.
+    /// A child can be in any queue. It must not have a unique key or an idempotency key, nor the serial key
+    /// of this job or of one of its ancestors.
     pub async fn spawn(
         &self,
         name: &str,
@@ -176,25 +176,20 @@ impl Attempt {
         jobs: Vec<CheckedJob>,
     ) -> Result<bool, JobError> {
         let spawn = StepAction::Spawn(self.handle.claim.clone());
-        let StepReply::Stored(parent_key) = self.write_in(effects, name, spawn).await? else {
+        let StepReply::Stored(_) = self.write_in(effects, name, spawn).await? else {
             return Ok(false);
         };
 
-        // `parent_key` is this job's serial key. Jobs of one queue with the same serial key run in order.
-        if parent_key.is_some()
-            && queue.name == self.queue
-            && jobs.iter().any(|job| job.keys.serial_key == parent_key)
-        {
-            return Err(JobError::fail(
-                "a child must not have its parent's serial key, because each would wait for the other",
-            ));
-        }
-
         if !jobs.is_empty() {
-            // `Adopt` makes the enqueued jobs the children of the step.
+            // `Adopt` makes the enqueued jobs the children of the step. Only then are their declared keys known.
             let ids = effects.engine().enqueue(queue.name.clone(), jobs).await?;
             let adopt = self.step_call(name, StepAction::Adopt(ids));
-            held(effects.engine().step(adopt).await?)?;
+            if let StepReply::Stored(Some(key)) = held(effects.engine().step(adopt).await?)? {
+                return Err(JobError::fail(format!(
+                    "a child must not have the serial key {key:?} of its parent or another ancestor, because each would wait \
+                     for the other; give the child another key, or none"
+                )));
+            }
         }
         Ok(true)
     }

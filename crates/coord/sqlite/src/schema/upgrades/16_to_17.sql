@@ -25,7 +25,7 @@ UPDATE esker_queue_settings SET gate = json_patch(gate, json_object('settings', 
 
 -- The jobs that are dead already block no serial key, and the ends of earlier jobs are unknown.
 ALTER TABLE esker_dead_jobs ADD holds_key INTEGER;
-CREATE INDEX esker_dead_jobs_holding ON esker_dead_jobs (queue_id, serial_key) WHERE holds_key;
+CREATE INDEX esker_dead_jobs_holding ON esker_dead_jobs (serial_key, queue_id) WHERE holds_key;
 ALTER TABLE esker_job_ids ADD unknown_up_to INTEGER NOT NULL DEFAULT 0;
 UPDATE esker_job_ids SET unknown_up_to = last_id;
 CREATE TABLE esker_removed_jobs (
@@ -59,3 +59,62 @@ INSERT OR IGNORE INTO esker_idempotency_keys
         FROM esker_idempotency_keys k LEFT JOIN esker_jobs j ON j.id = k.job_id LEFT JOIN esker_job_payloads p ON p.job_id = k.job_id
             LEFT JOIN esker_dead_jobs dead ON dead.id = k.job_id LEFT JOIN esker_done_jobs done ON done.id = k.job_id)
     WHERE text GLOB '{"task":"*","args":[[]*"kwargs":{*';
+
+-- Jobs are listed by their tenants and keys, and can be cancelled in SQL.
+ALTER TABLE esker_job_ids ADD cancelled INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE esker_dead_jobs ADD tenant TEXT;
+ALTER TABLE esker_done_jobs ADD tenant TEXT;
+UPDATE esker_dead_jobs SET tenant = json_extract(options, '$.tenant') WHERE options GLOB '*"tenant"*';
+UPDATE esker_done_jobs SET tenant = json_extract(options, '$.tenant') WHERE options GLOB '*"tenant"*';
+CREATE INDEX esker_dead_jobs_by_tenant ON esker_dead_jobs (tenant) WHERE tenant IS NOT NULL;
+CREATE INDEX esker_dead_jobs_by_serial ON esker_dead_jobs (serial_key) WHERE serial_key IS NOT NULL;
+CREATE INDEX esker_dead_jobs_by_unique ON esker_dead_jobs (unique_key) WHERE unique_key IS NOT NULL;
+CREATE INDEX esker_done_jobs_by_tenant ON esker_done_jobs (tenant) WHERE tenant IS NOT NULL;
+CREATE INDEX esker_done_jobs_by_serial ON esker_done_jobs (serial_key) WHERE serial_key IS NOT NULL;
+CREATE INDEX esker_done_jobs_by_unique ON esker_done_jobs (unique_key) WHERE unique_key IS NOT NULL;
+DROP INDEX esker_schedules_next;
+CREATE INDEX esker_schedules_next ON esker_schedules (next_at) WHERE NOT paused;
+CREATE INDEX esker_schedules_queue ON esker_schedules (queue, name);
+CREATE INDEX esker_schedules_declared ON esker_schedules (name) WHERE options GLOB '*"declared_by":[[]*';
+
+-- Serial keys and tenants span the queues (CJ-67).
+DROP TRIGGER IF EXISTS esker_job_keys_move;
+DROP TRIGGER IF EXISTS esker_job_keys_move_in_tenant;
+ALTER TABLE esker_queues ADD key_space INTEGER GENERATED ALWAYS AS (iif(name GLOB '__alkstore_*' OR name GLOB 'hook.*', id, 0));
+ALTER TABLE esker_job_keys ADD key_space INTEGER NOT NULL DEFAULT 0;
+UPDATE esker_job_keys SET key_space = queue_id WHERE queue_id IN (SELECT id FROM esker_queues WHERE key_space <> 0);
+DROP INDEX esker_job_keys_serial;
+DROP INDEX esker_job_keys_tenant;
+CREATE INDEX esker_job_keys_serial ON esker_job_keys (serial_key, key_space, serial_limit, waits, run_at)
+    WHERE serial_key IS NOT NULL;
+CREATE INDEX esker_job_keys_tenant ON esker_job_keys (tenant, key_space, tenant_limit, tenant_waits, run_at)
+    WHERE tenant_waits IS NOT NULL;
+CREATE INDEX esker_job_keys_waiting ON esker_job_keys (queue_id, waits, run_at) WHERE waits = 1 OR tenant_waits = 1;
+CREATE INDEX esker_job_keys_behind_tenant ON esker_job_keys (queue_id, tenant, tenant_limit, run_at) WHERE tenant_waits = 1;
+CREATE INDEX esker_job_keys_by_tenant ON esker_job_keys (tenant) WHERE tenant IS NOT NULL;
+CREATE INDEX esker_job_keys_by_unique ON esker_job_keys (ifnull(unique_key, former_key))
+    WHERE ifnull(unique_key, former_key) IS NOT NULL;
+
+-- A child would wait for the ancestor that waits for it, so it keeps its key for its own queue.
+WITH RECURSIVE descendants (id, serial_key, key_space) AS (
+    SELECT child_id, serial_key, key_space FROM esker_job_keys JOIN esker_job_children USING (job_id) WHERE serial_key IS NOT NULL
+    UNION SELECT child_id, serial_key, key_space FROM descendants JOIN esker_job_children ON job_id = id)
+UPDATE esker_job_keys SET serial_key = (SELECT name FROM esker_queues WHERE id = queue_id) || ' ' || serial_key
+    WHERE (job_id, serial_key, key_space) IN descendants;
+
+-- Jobs that have begun keep their places. The others line up by their start.
+UPDATE esker_job_keys SET waits = lined.waits
+    FROM (SELECT job_id, is_new AND serial_limit < row_number() OVER (
+            PARTITION BY serial_key, key_space, serial_limit ORDER BY is_new, run_at, job_id) AS waits
+        FROM (SELECT k.*, waits OR attempts = 0 AND turn = 0 AND sleeps_on IS NULL AS is_new
+            FROM esker_job_keys k JOIN esker_jobs ON id = job_id WHERE serial_key IS NOT NULL)) lined
+    WHERE esker_job_keys.job_id = lined.job_id;
+UPDATE esker_job_keys SET tenant_waits = NULL WHERE waits;
+UPDATE esker_job_keys SET tenant_waits = lined.waits
+    FROM (SELECT job_id, is_free AND tenant_limit < row_number() OVER (
+            PARTITION BY tenant, key_space, tenant_limit ORDER BY is_free, run_at, job_id) AS waits
+        FROM (SELECT k.*, token IS NULL AND turn = 0 AS is_free
+            FROM esker_job_keys k JOIN esker_jobs ON id = job_id WHERE tenant IS NOT NULL AND NOT waits)) lined
+    WHERE esker_job_keys.job_id = lined.job_id;
+UPDATE esker_jobs SET state = iif(waits OR tenant_waits, 'waiting', 'pending') FROM esker_job_keys
+    WHERE job_id = id AND state IN ('pending', 'waiting');

@@ -1,0 +1,104 @@
+//! The search in all queues (CI-04): for all jobs of a tenant or a key, and for a text in the newest jobs.
+
+use axum::http::StatusCode;
+use esker_coord_runtime::{JobCounts, JobQuery, MAX_FOUND, Name, Store, engine, queue_reasons};
+use maud::{Markup, html};
+
+use crate::{
+    job,
+    page::{Problem, Query, View, number, search_form},
+    queue::{PER_PAGE, jobs_table, row},
+};
+
+/// The results for a text. The query's `by` and `after` select a later page of a tenant's or key's jobs, and `all` makes the
+/// search for the text cover all jobs.
+pub(crate) async fn show(store: &Store, text: &str, query: &Query) -> Result<View, Problem> {
+    let link = |fields: &[(&str, &str)]| {
+        let mut link = form_urlencoded::Serializer::for_suffix("?".to_owned(), 1);
+        link.append_pair("search", text).extend_pairs(fields).finish()
+    };
+    let only = query.get("by");
+
+    let mut sections = Vec::new();
+    let page = JobQuery::default()
+        .after(query.number("after")?)
+        .limit(i64::try_from(PER_PAGE).unwrap_or(i64::MAX));
+    for (by, selection) in [("tenant", page.clone().tenant(text)), ("key", page.key(text))] {
+        if Name::check_key(text).is_err() || only.is_some_and(|only| only != by) {
+            continue;
+        }
+        let found = store.jobs(selection).await?;
+        if found.jobs.is_empty() && only.is_none() {
+            continue;
+        }
+        let jobs = found.jobs.iter().map(|job| (job.queue.to_string(), job.id));
+        sections.push(html! {
+            h2 { "With this " (by) }
+            p.small { (describe(found.counts)) }
+            (jobs_table(&rows(store, jobs.collect()).await?, "No more jobs."))
+            @if let Some(next) = found.next {
+                div.bar { a href=(link(&[("by", by), ("after", &next.to_string())])) { "Older jobs" } }
+            }
+        });
+    }
+
+    if only.is_none() {
+        let found = engine(store)
+            .search_jobs(text.to_owned(), query.get("all").is_some())
+            .await?;
+        let is_full = found.jobs.len() >= MAX_FOUND;
+        let none = if sections.is_empty() {
+            "No job has this as its id, key or tenant, or in its payload or error."
+        } else {
+            "No jobs."
+        };
+        let section = html! {
+            @if !sections.is_empty() { h2 { "With this id, or this text in the payload or error" } }
+            (jobs_table(&rows(store, found.jobs).await?, none))
+            @if is_full { p.small { "These are the newest matches. There may be more." } }
+            @if found.is_cut {
+                p { "Only the newest jobs were searched for this text. " a href=(link(&[("all", "1")])) { "Search all jobs" } }
+            }
+        };
+        sections.push(section);
+    }
+    Ok(View::new(
+        "Search",
+        html! { (search_form(text)) @for section in sections { (section) } },
+    ))
+}
+
+/// The page of a job, whichever queue has it.
+pub(crate) async fn show_job(store: &Store, id: i64) -> Result<View, Problem> {
+    let found = engine(store).search_jobs(id.to_string(), false).await?;
+    match found.jobs.first().filter(|(_, first)| *first == id) {
+        Some((queue, _)) => job::show(&store.inspected_queue(queue)?, id).await,
+        None => Err(Problem(
+            StatusCode::NOT_FOUND,
+            format!("Job {id} has ended, or was cancelled."),
+        )),
+    }
+}
+
+async fn rows(store: &Store, jobs: Vec<(String, i64)>) -> Result<Vec<Markup>, Problem> {
+    let mut rows = Vec::new();
+    for (name, id) in jobs {
+        let queue = store.inspected_queue(&name)?;
+        rows.push(row(&queue, id, &queue_reasons(&queue).await?, true).await?);
+    }
+    Ok(rows)
+}
+
+fn describe(counts: JobCounts) -> String {
+    let JobCounts {
+        ready,
+        scheduled,
+        running,
+        dead,
+        done,
+        ..
+    } = counts;
+    let [ready, scheduled, running, dead, done] = [ready, scheduled, running, dead, done].map(number);
+    let at_least = if counts.is_cut { "At least " } else { "" };
+    format!("{at_least}{ready} ready, {scheduled} scheduled, {running} running, {dead} dead and {done} done.")
+}
