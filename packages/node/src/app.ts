@@ -11,6 +11,7 @@ import { type Event, checkedOffset } from './events.js';
 import { findProgram } from './find-program.js';
 import type { Job } from './job.js';
 import type { Jsonified, WithJsonPayload } from './json.js';
+import * as listing from './listing.js';
 import { withLock } from './lock.js';
 import { type Failure, type Logger, type Middleware, Observers } from './observers.js';
 import { type Fields, type JobOptions, type TaskOptions, booleanOption, finite, only, translate } from './options.js';
@@ -148,6 +149,18 @@ export class App {
     return new Task(this.#store, name, translate(options).job);
   }
 
+  /** An outbox whose deliveries another program makes. */
+  outboxQueue<P = unknown, R = unknown>(name: string, options: JobOptions = {}): Task<P, R> {
+    if (typeof name !== 'string') throw new TypeError('an outbox needs a name, as in `app.outboxQueue("webhooks")`');
+    return this.queue(OUTBOX_PREFIX + name, options);
+  }
+
+  /** A page of the jobs that match all filters, newest first, and their counts. */
+  async jobs(query: listing.JobQuery = {}): Promise<listing.JobListing> {
+    const request = listing.jobsRequest(query, (name) => this.#queueOf(name));
+    return listing.jobListing(await this.#store.channel().ask('list_jobs', request));
+  }
+
   /** Runs the tasks in other processes until SIGTERM or Ctrl-C. There, it serves jobs and does not return. */
   async work({ capacity, exitOnUnhandledRejection, ...options }: WorkOptions = {}): Promise<void> {
     only(options, ['processes', ...WORKER_OPTIONS], '`work`');
@@ -197,6 +210,31 @@ export class App {
   /** Removes a schedule of `Task.schedule`, and returns whether it existed. Its enqueued jobs stay. */
   async unschedule(name: string): Promise<boolean> {
     return this.#store.channel().ask('unschedule', { name });
+  }
+
+  unscheduleIn<C extends sql.Connection>(connection: C, name: string): sql.In<C, boolean> {
+    return sql.run(connection, sql.removeSchedule(name), this.#store.schema, Boolean);
+  }
+
+  /** A page of the run-time schedules, by name. Pass the last name as `after` until a page is empty. */
+  async schedules(query: listing.ScheduleQuery = {}): Promise<listing.Schedule[]> {
+    const request = listing.schedulesRequest(query, (name) => this.#queueOf(name));
+    return (await this.#store.channel().ask<listing.StoredSchedule[]>('list_schedules', request)).map(listing.listedSchedule);
+  }
+
+  async getSchedule(name: string): Promise<listing.Schedule | null> {
+    const found = await this.#store.channel().ask<listing.StoredSchedule | null>('get_schedule', { name });
+    return found && listing.listedSchedule(found);
+  }
+
+  /** Stops a schedule from firing, and returns whether it exists. It stays paused if it is replaced. */
+  async pauseSchedule(name: string): Promise<boolean> {
+    return this.#store.channel().ask('pause_schedule', { name });
+  }
+
+  /** Lets a schedule fire from its next time on, and returns whether it exists. Missed times get no job. */
+  async resumeSchedule(name: string): Promise<boolean> {
+    return this.#store.channel().ask('resume_schedule', { name });
   }
 
   /** Ends the process that calls without a connection use. The next such call starts another. */
@@ -395,7 +433,11 @@ export class App {
     const schedule = spec === undefined ? undefined : { spec, payload: {}, options: job, latest_only };
     this.#taskNames.take(name);
     this.#tasks.set(name, { spec: { ...settings, options: job, name, schedule }, handler });
-    return new Task(this.#store, name, job);
+    return new Task(this.#store, name, job, true);
+  }
+
+  #queueOf(name: string): string {
+    return !this.#tasks.has(name) && this.#tasks.has(OUTBOX_PREFIX + name) ? OUTBOX_PREFIX + name : name;
   }
 
   #declaration(): Fields {

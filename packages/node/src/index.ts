@@ -4,12 +4,14 @@ export { EskerError, Fail, Interrupted, JobFailed, Retry, Snooze, StepError } fr
 export type { Event } from './events.js';
 export { type Child, Job, type Joined, type JoinOptions, type Winner } from './job.js';
 export type { Jsonified } from './json.js';
+export type { JobCounts, JobListing, JobQuery, JobState, ListedJob, Schedule, ScheduleQuery } from './listing.js';
 export type { Failure, Logger, Middleware } from './observers.js';
 export type { JobOptions, TaskOptions } from './options.js';
+export type { PreparedSchedule } from './prepared-schedule.js';
 export type { SentrySdk } from './sentry.js';
 export type { Connection, Driver, In, PgClient, SqliteDatabase } from './sql.js';
 export type { BatchOptions, Listener } from './streams.js';
 export type { SubscribeOptions, Subscription } from './subscription.js';
-export { JobHandle, type ListedJob, type Status, Task } from './task.js';
+export { JobHandle, type Status, Task } from './task.js';
 export type { Worker } from './worker.js';
 export type { StepAttempt, StepOptions, WorkflowJob } from './workflow.js';

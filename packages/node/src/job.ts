@@ -40,6 +40,9 @@ export class Job {
   /** The time for which a schedule has enqueued the job. */
   readonly boundary: Date | null;
   readonly traceContext: string | null;
+  readonly tenant: string | null;
+  readonly serialKey: string | null;
+  readonly uniqueKey: string | null;
   readonly #store: Store;
   readonly #run: Run;
   readonly #token: string;
@@ -56,6 +59,9 @@ export class Job {
     this.maxAttempts = fields.max_attempts as number;
     this.boundary = typeof fields.boundary === 'number' ? new Date(fields.boundary * 1000) : null;
     this.traceContext = fields.trace_context as string | null;
+    this.tenant = (fields.tenant as string | undefined) ?? null;
+    this.serialKey = (fields.serial_key as string | undefined) ?? null;
+    this.uniqueKey = (fields.unique_key as string | undefined) ?? null;
   }
 
   /**

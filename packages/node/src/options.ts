@@ -146,6 +146,13 @@ export function refuseInapplicable(given: Fields, options: Fields): void {
   }
 }
 
+/** The options of one call, with those of its task that they cannot do without. */
+export function onlyGiven(given: Fields, options: Fields): Fields {
+  const pairs = [...KEY_OF_OPTION, ['tenant', 'tenantLimit'], ['tenantLimit', 'tenant']] as const;
+  const partners = pairs.filter(([option]) => OF_JOB[option] in given).map(([, partner]) => OF_JOB[partner]);
+  return Object.fromEntries(Object.entries(options).filter(([name]) => name in given || partners.includes(name)));
+}
+
 /** The options of a step, with Esker's names. */
 export function translateForStep(given: StepOptions): Fields {
   const { failOnCrash, ...options } = only(given, ['maxAttempts', 'backoffBase', 'failOnCrash'], 'a step');

@@ -46,6 +46,12 @@ export class Run {
     channel.receivers.set(tag, (kind, body) => this.#receive(kind, body));
   }
 
+  /** This run's job, as the `waiter` for an outcome in that store. A consumer's batch, whose attempts are unlimited, is not a job. */
+  waiterIn(url: string): Fields | undefined {
+    const { queue, id, maxAttempts } = this.job;
+    return maxAttempts > 0 && this.runner.app.store.url === url ? { queue, id } : undefined;
+  }
+
   get calls(): Calls {
     return (this.#calls ??= new Calls(this));
   }

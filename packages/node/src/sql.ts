@@ -15,6 +15,8 @@ export interface Operation {
   query?: [string, ...unknown[]];
   /** The operation records that the app's writes have happened, so it must not commit by itself (WORK-65). */
   needsTransaction?: true;
+  /** On SQLite, replaces the plain insert of `row` and the query. The value is whether it returns a row. */
+  insert?: string;
 }
 
 type Now = number | null;
@@ -43,6 +45,27 @@ export function enqueueMany(queue: string, values: unknown[], options: Fields | 
 export function signal(view: string, id: number, name: string, value: unknown, now: Now): Operation {
   const row = { id, name, value: toJson(value), sent_at: now };
   return { view, row, call: `${view}($1::bigint, $2::text, $3::text, $4::bigint)`, parameters: Object.values(row) };
+}
+
+/** Its value is the number of deleted jobs. */
+export function cancel(queue: string, id: number, children: boolean, now: Now): Operation {
+  const row = { id, queue, keep_children: !children, cancelled_at: now };
+  const call = 'cancel_job($1::bigint, $2::text, $3::text::boolean)';
+  return { view: 'cancel_job', row, call, parameters: [id, queue, String(!children)], query: ['SELECT jobs FROM esker_cancelled_count'] };
+}
+
+/** The answer to `prepare_schedule`. */
+export type ScheduleTexts = { schedule: string; payload_json: string };
+
+/** Its value is the next time, and null or false if the name is taken. */
+export function storeSchedule(name: string, { schedule, payload_json: payload }: ScheduleTexts): Operation {
+  const query: Operation['query'] = ['SELECT CAST(next_at AS TEXT) AS value FROM esker_schedules WHERE name = ?', name];
+  return { view: 'store_schedule', row: { schedule, payload }, call: 'store_schedule($1::text::json)', parameters: [schedule], query };
+}
+
+export function removeSchedule(name: string): Operation {
+  const insert = 'INSERT INTO esker_remove_schedule (name) SELECT name FROM esker_schedules WHERE name = ? RETURNING name';
+  return { view: 'remove_schedule', row: { name }, call: 'remove_schedule($1::text)', parameters: [name], insert };
 }
 
 export function saveStep(id: number, token: bigint, name: string, value: unknown, now: Now): Operation {
@@ -198,6 +221,7 @@ async function insert(adapter: Adapter, operation: Operation): Promise<unknown> 
   if (adapter.transact) return adapter.transact((transaction) => insert(adapt(transaction, 'sqlite') as Adapter, operation));
   // A pool may give each transaction another connection.
   if (adapter.isBuiltIn && hasUnsafeCheckpoints(await adapter.execute(SQLITE_VERSION, []))) await adapter.execute(DISABLE_CHECKPOINTS, []);
+  if (operation.insert) return Boolean(await adapter.execute(operation.insert, Object.values(operation.row)));
   await adapter.execute(...insertion(operation));
   if (!operation.query) return true;
   const [query, ...parameters] = operation.query;
@@ -229,6 +253,7 @@ function insertSync(database: SyncDatabase, operation: Operation): unknown {
     prepared.add(database);
   }
   return inOneTransaction(database, () => {
+    if (operation.insert) return Boolean(database.prepare(operation.insert).get(...Object.values(operation.row)));
     const [statement, values] = insertion(operation);
     database.prepare(statement).run(...values);
     if (!operation.query) return true;
@@ -252,14 +277,15 @@ function inOneTransaction(database: SyncDatabase, work: () => unknown): unknown 
 
 // SQLite has no codes for these. Only the end of a message counts, because Knex puts the statement's values before it.
 const LATE_SIGNAL = /the signal comes too late: [\w ,]+`?$/;
+const TAKEN_NAME = /another task has a schedule with this name[\w ,;]*`?$/;
 const MISSING_TABLES = /(no such table: esker_\w+|table `esker_\w+` does not exist[\w .]*|(schema "[^"]*"|function \S+\.\w+\([^()]*\)) does not exist)`?$/;
 
-/** Returns `false` for a late signal, as PostgreSQL does, and throws any other error. */
+/** Returns `false` for a late signal or a schedule's taken name, which are no errors on PostgreSQL, and throws any other error. */
 function explain(error: unknown): false {
   // Drizzle wraps the driver's error. Under Jest, a driver's error may not be an instance of `Error`.
   const { message, cause } = (error ?? {}) as { message?: string; cause?: { message?: string } };
   const text = cause?.message ?? message ?? '';
-  if (LATE_SIGNAL.test(text)) return false;
+  if (LATE_SIGNAL.test(text) || TAKEN_NAME.test(text)) return false;
   if (MISSING_TABLES.test(text)) {
     throw new EskerError("Esker's tables are missing or out of date in this database; call `app.migrate()` at each deploy", { cause: error });
   }

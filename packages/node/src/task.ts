@@ -3,7 +3,9 @@ import type { Channel } from './channel.js';
 import { scope } from './context.js';
 import { EskerError, JobFailed } from './errors.js';
 import { decodePayload, withPayload } from './json.js';
-import { type Fields, type JobOptions, booleanOption, merged, only, refuseInapplicable, translate } from './options.js';
+import { type JobState, type ListedJob, type StoredJob, dateOf, listedJob } from './listing.js';
+import { type Fields, type JobOptions, booleanOption, merged, only, onlyGiven, refuseInapplicable, translate } from './options.js';
+import { PreparedSchedule } from './prepared-schedule.js';
 import type { Run } from './run.js';
 import * as sql from './sql.js';
 import { delay } from './timers.js';
@@ -28,29 +30,24 @@ export interface Status<R> {
   progress?: unknown;
   /** The job's payload. It may be private, so it is not enumerable. */
   payload?: unknown;
+  tenant?: string;
+  serialKey?: string;
+  uniqueKey?: string;
 }
 
-/** A job in a page of `Task.jobs`. */
-export interface ListedJob {
-  id: number;
-  payload: unknown;
-  attempts: number;
-  lastError: string | null;
-  createdAt: Date;
-  /** The earliest time at which a pending job can start. */
-  runAt: Date;
-}
+type StoredStatus<R> = Pick<Status<R>, 'state' | 'attempts' | 'result' | 'progress' | 'tenant'> & {
+  last_error: string | null;
+  payload_json?: string;
+  serial_key?: string;
+  unique_key?: string;
+};
 
-type StoredStatus<R> = Omit<Status<R>, 'lastError' | 'payload'> & { last_error: string | null; payload_json?: string };
-type StoredJob = { id: number; payload_json: string | null; attempts: number; last_error: string | null; created_at: number; run_at: number };
-
-/** The end of the range of `Date`, which stands for a job that waits without a timeout. */
-const LAST_MILLISECOND = 8.64e15;
+type ScheduleOptions = JobOptions & { latestOnly?: boolean };
 
 /** A queue whose jobs have the payload `P` and the result `R`. Methods that end in `In` commit with a connection's transaction. */
 export class Task<P, R> {
-  /** @internal */
-  constructor(private readonly store: Store, readonly name: string, private readonly options: Fields) {}
+  /** @internal `isDeclared` says that this app's workers store `options` as the queue's defaults. */
+  constructor(private readonly store: Store, readonly name: string, private readonly options: Fields, private readonly isDeclared = false) {}
 
   async enqueue(payload: P, options: JobOptions = {}): Promise<JobHandle<R>> {
     const body = { queue: this.name, payload: payload ?? {}, options: this.optionsWith(options) };
@@ -94,16 +91,9 @@ export class Task<P, R> {
   }
 
   /** A page of at most 1,000 jobs, ordered by id. Pass the last id as `after` until a page is empty. The default limit is 100. */
-  async jobs(state: 'ready' | 'scheduled' | 'running' | 'dead', options: { after?: number; limit?: number } = {}): Promise<ListedJob[]> {
+  async jobs(state: JobState, options: { after?: number; limit?: number } = {}): Promise<ListedJob[]> {
     const jobs = await this.ask<StoredJob[]>('jobs', { ...only(options, ['after', 'limit'], '`jobs`'), state, limit: options.limit ?? 100 });
-    return jobs.map(({ id, payload_json, attempts, last_error, created_at, run_at }) => ({
-      id,
-      payload: decodePayload(payload_json),
-      attempts,
-      lastError: last_error,
-      createdAt: dateOf(created_at),
-      runAt: dateOf(run_at),
-    }));
+    return jobs.map(listedJob);
   }
 
   /** Keeps all workers from starting the task's jobs until `resume`. Running jobs finish. */
@@ -123,11 +113,15 @@ export class Task<P, R> {
   /**
    * Adds or replaces a schedule that enqueues a job with this payload, and returns its next time. The name is unique in the whole store,
    * so this throws if another task's schedule has it. The schedule stays until `App.unschedule`, whatever you deploy.
+   * It keeps the given options. Each job takes the others from the task as it is then.
    */
-  async schedule(name: string, spec: string, payload: P, { latestOnly, ...options }: JobOptions & { latestOnly?: boolean } = {}): Promise<Date> {
-    if (this.store.declaresSchedule(name)) throw new TypeError(`the task ${name} declares a schedule with this name; choose another name`);
-    const schedule = { name, spec, payload: payload ?? {}, options: this.optionsWith(options), latest_only: booleanOption('latestOnly', latestOnly ?? false) };
-    return dateOf(await this.ask('schedule', schedule));
+  async schedule(name: string, spec: string, payload: P, options: ScheduleOptions = {}): Promise<Date> {
+    return dateOf(await this.ask('schedule', this.scheduling(name, spec, payload, options)));
+  }
+
+  /** Validates the arguments of `schedule`, and stores nothing. Call the result's `saveIn` in your transaction. */
+  async prepareSchedule(name: string, spec: string, payload: P, options: ScheduleOptions = {}): Promise<PreparedSchedule> {
+    return new PreparedSchedule(this.store, name, await this.ask('prepare_schedule', this.scheduling(name, spec, payload, options)));
   }
 
   /** @internal */
@@ -138,6 +132,15 @@ export class Task<P, R> {
     const traceparent = currentTraceparent();
     if (traceparent) options.trace_context = traceparent;
     return options;
+  }
+
+  private scheduling(name: string, spec: string, payload: P, { latestOnly, ...more }: ScheduleOptions): Fields {
+    if (this.store.declaresSchedule(name)) throw new TypeError(`the task ${name} declares a schedule with this name; choose another name`);
+    const given = translate(more).job;
+    const all = merged(this.options, given);
+    refuseInapplicable(given, all);
+    const options = this.isDeclared ? onlyGiven(given, all) : all;
+    return { name, spec, payload: payload ?? {}, options, latest_only: booleanOption('latestOnly', latestOnly ?? false) };
   }
 
   private batch(payloads: Iterable<P>, options: JobOptions | JobOptions[]): { payloads: unknown[]; options: Fields | Fields[] } {
@@ -155,10 +158,6 @@ export class Task<P, R> {
 
 function hasKey(options: Fields): boolean {
   return 'unique_key' in options || 'idempotency_key' in options;
-}
-
-function dateOf(seconds: number): Date {
-  return new Date(Math.min(seconds * 1000, LAST_MILLISECOND));
 }
 
 /** A job that was enqueued. */
@@ -181,13 +180,14 @@ export class JobHandle<R> {
   async status(): Promise<Status<R> | null> {
     const found = await this.#ask<StoredStatus<R> | null>('status', { progress: true, payload: true });
     if (!found) return null;
-    const { last_error: lastError, payload_json: payload, ...rest } = found;
-    return withPayload({ ...rest, lastError }, decodePayload(payload));
+    const { last_error: lastError, payload_json: payload, serial_key: serialKey, unique_key: uniqueKey, ...rest } = found;
+    return withPayload({ ...rest, lastError, ...(serialKey && { serialKey }), ...(uniqueKey && { uniqueKey }) }, decodePayload(payload));
   }
 
   /**
    * Waits for the job, and returns its result, which is kept for a day or for the task's `keepDone`.
    * Throws `JobFailed` if the job is dead, and `EskerError` if it was cancelled or its result is gone.
+   * In a task, it also throws if that task's own serial key or tenant keeps the job from starting.
    */
   async result(options: { signal?: AbortSignal } = {}): Promise<R> {
     only(options, ['signal'], '`result`');
@@ -215,6 +215,16 @@ export class JobHandle<R> {
     return this.#ask('cancel', only(options, ['children'], '`cancel`'));
   }
 
+  cancelIn<C extends sql.Connection>(connection: C, options: { children?: boolean } = {}): sql.In<C, boolean> {
+    const children = booleanOption('children', only(options, ['children'], '`cancelIn`').children ?? true);
+    return sql.run(connection, sql.cancel(this.queue, this.id, children, this.#store.now), this.#store.schema, (jobs) => Number(jobs) > 0);
+  }
+
+  /** Deletes the job if it is dead, which frees its serial key. Returns `false` if it is not. */
+  deleteDead(): Promise<boolean> {
+    return this.#ask('delete_dead', {});
+  }
+
   /** Answers the job's `wait`, now or later. Returns `false` if that is too late. */
   signal(name: string, value: unknown = true): Promise<boolean> {
     return this.#ask('signal', { name, value });
@@ -238,7 +248,7 @@ export class JobHandle<R> {
     const { url } = this.#store;
     for (let pause = 5; ; pause = Math.min(pause * 1.5, 500)) {
       if (this.#store.url !== url) throw new EskerError(`a test has begun or ended while \`result\` was waiting for job ${this.id}; in a test, call \`runReady\` first`);
-      const outcome = await this.#ask<{ done: R } | { dead: string } | null>('outcome', {});
+      const outcome = await this.#ask<{ done: R } | { dead: string } | null>('outcome', { waiter: run?.waiterIn(url) });
       if (outcome && 'dead' in outcome) throw new JobFailed(outcome.dead);
       if (outcome) return outcome.done;
       await delay(pause, { signal });

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     failures::{FailedBatch, ReportSender, ReportedCause},
     link::{Link, OnHang, Parsed, RunChannel},
-    messages::{CancelReason, Outgoing, RunMessage, to_json},
+    messages::{CancelReason, Keys, Outgoing, RunMessage, to_json},
     options::{QueueSpec, duration},
     streams::Event,
 };
@@ -251,6 +251,7 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
             created_at: first.created_at,
             boundary: None,
             trace_context: None,
+            keys: Keys::default(),
             payload: to_json(&BatchPayload {
                 saved_offset: batch.saved_offset(),
                 version: batch.version(),

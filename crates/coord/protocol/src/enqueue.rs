@@ -3,7 +3,7 @@
 //! A program in another language sends these as JSON over the worker protocol.
 
 use anyhow::Context as _;
-use esker_coord_runtime::{CheckedJob, JobOptions, Name, QueueOptions, Store, engine};
+use esker_coord_runtime::{CheckedJob, JobOptions, Store, engine_of};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -50,7 +50,7 @@ pub(super) struct Batch {
 impl Batch {
     /// Returns the ids in order.
     pub(super) async fn enqueue(&self, store: &Store) -> anyhow::Result<Vec<i64>> {
-        let name = Name::new(&self.queue)?;
+        let queue = store.inspected_queue(&self.queue)?;
         let all_options = self.parse_options().context("the options are malformed")?;
 
         let mut jobs = Vec::with_capacity(self.payloads.len());
@@ -58,14 +58,15 @@ impl Batch {
         for (payload, options) in self.payloads.iter().zip(all_options.iter().cycle()) {
             jobs.extend(CheckedJob::batch(
                 [options.job(payload.get().to_owned())?],
-                QueueOptions::default(),
+                queue.options(),
             )?);
         }
 
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(engine(store).enqueue(name, jobs).await?)
+        let (engine, name) = engine_of(&queue);
+        Ok(engine.enqueue(name, jobs).await?)
     }
 
     /// Returns either one set of options for all jobs, or one for each payload.

@@ -12,7 +12,7 @@
 //! | part | modules |
 //! |---|---|
 //! | the connection | `link`, `messages`, `options`, `stdio` |
-//! | requests | `requests`, and for each topic `enqueue`, `managing`, `status`, `streams`, `locks`, `setup` |
+//! | requests | `requests`, and for each topic `enqueue`, `managing`, `schedules`, `status`, `streams`, `locks`, `setup` |
 //! | runs | `run` for jobs, `consumers` for batches, `failures` for the reports of both |
 //! | `esker worker` | `supervisor`, `process_pool`, `process`, `filter` |
 
@@ -37,6 +37,7 @@ mod process;
 mod process_pool;
 mod requests;
 mod run;
+mod schedules;
 mod setup;
 mod status;
 #[cfg(unix)]

@@ -23,8 +23,10 @@ use super::{
     consumers::{AdvanceOffset, PauseConsumer, Seek},
     enqueue::{Batch, SingleJob},
     failures::FailedMessage,
-    managing::{Find, Listing, NewSchedule},
+    managing::{Find, ListJobs, QueueJobs},
     options::QueueSpec,
+    schedules::{ListSchedules, NewSchedule},
+    status::Waiter,
     streams::{NewEvents, Read, Subscribe},
 };
 
@@ -199,7 +201,9 @@ pub(super) enum Request {
     /// Asks for the id of the job with a unique key or an idempotency key.
     Find(Find),
     /// Asks for a page of a queue's jobs in one state.
-    Jobs(Listing),
+    Jobs(QueueJobs),
+    /// Asks for a page and the counts of the jobs that match a filter, in all queues.
+    ListJobs(ListJobs),
     Pause {
         queue: String,
     },
@@ -217,11 +221,29 @@ pub(super) enum Request {
     Outcome {
         queue: String,
         id: i64,
+        waiter: Option<Waiter>,
+    },
+    DeleteDead {
+        queue: String,
+        id: i64,
     },
     RedriveAll {
         queue: String,
     },
     Schedule(NewSchedule),
+    /// Validates a schedule that the program then stores in its own transaction.
+    PrepareSchedule(NewSchedule),
+    /// Asks for a page of the run-time schedules.
+    ListSchedules(ListSchedules),
+    GetSchedule {
+        name: String,
+    },
+    PauseSchedule {
+        name: String,
+    },
+    ResumeSchedule {
+        name: String,
+    },
     Unschedule {
         name: String,
     },
@@ -402,6 +424,17 @@ pub(super) struct AttemptFields<'a> {
     pub(super) name: &'a str,
 }
 
+/// A job's tenant and keys. Those that it lacks are left out.
+#[derive(Default, Serialize)]
+pub(super) struct Keys<T> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tenant: Option<T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) serial_key: Option<T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) unique_key: Option<T>,
+}
+
 /// The reason for which Esker cancels a run.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -429,6 +462,8 @@ pub(super) enum Outgoing<'a> {
         /// The time at which the job's schedule was due, if a schedule has enqueued it.
         boundary: Option<i64>,
         trace_context: Option<&'a str>,
+        #[serde(flatten)]
+        keys: Keys<&'a str>,
         payload: Json,
     },
     /// Tells the program to do the work of a step.

@@ -24,7 +24,7 @@ use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use esker_coord_runtime::{Attempt, Clock, JobPage, Queue, SettingsChange, Store};
-use esker_coord_runtime::{Observers, fire_due_schedules, inspect_without_streams, work_ready_observed};
+use esker_coord_runtime::{Observers, fire_due_schedules, work_ready_observed};
 use futures_util::{
     StreamExt as _,
     future::{Either, LocalBoxFuture},
@@ -44,6 +44,7 @@ use super::{
     messages::{Hello, Json, Outgoing, Request, to_json},
     options::{QueueSpec, ceil_seconds, duration},
     run::Forwarder,
+    schedules::{self, ListedSchedule},
     setup::{declare, remove_undeclared},
     status::{outcome, status},
 };
@@ -223,18 +224,24 @@ impl Session<'_> {
             Request::EnqueueJobs(batch) => to_json(&batch.enqueue(store).await?),
             Request::Find(find) => to_json(&find.job_id(store).await?),
             Request::Jobs(listing) => to_json(&listing.page(store).await?),
+            Request::ListJobs(listing) => to_json(&listing.page(store).await?),
             Request::Pause { queue } => self.set_paused(&queue, true).await?,
             Request::Resume { queue } => self.set_paused(&queue, false).await?,
             // A redrive makes dead jobs pending again.
-            Request::Redrive { queue, id, force } if force => {
-                to_json(&self.queue(&queue)?.force_redrive(id, None).await?)
-            }
-            Request::Redrive { queue, id, .. } => to_json(&self.queue(&queue)?.redrive(id).await?),
-            Request::Outcome { queue, id } => to_json(&outcome(&self.queue(&queue)?, id).await?),
+            Request::Redrive { queue, id, force } => to_json(&self.redrive(&queue, id, force).await?),
+            Request::Outcome { queue, id, waiter } => to_json(&outcome(store, &queue, id, waiter).await?),
+            Request::DeleteDead { queue, id } => to_json(&self.queue(&queue)?.delete_dead(id).await?),
             Request::RedriveAll { queue } => {
                 to_json(&self.queue(&queue)?.redrive_in_slices().await?.finish().await?)
             }
             Request::Schedule(schedule) => to_json(&schedule.store(store).await?),
+            Request::PrepareSchedule(schedule) => to_json(&schedule.prepare(store).await?),
+            Request::ListSchedules(listing) => to_json(&listing.page(store).await?),
+            Request::GetSchedule { name } => {
+                to_json(&store.get_schedule(&name).await?.map(ListedSchedule::from))
+            }
+            Request::PauseSchedule { name } => to_json(&store.pause_schedule(&name).await?),
+            Request::ResumeSchedule { name } => to_json(&store.resume_schedule(&name).await?),
             Request::Unschedule { name } => to_json(&store.unschedule(&name).await?),
             Request::Status {
                 queue,
@@ -242,12 +249,7 @@ impl Session<'_> {
                 progress,
                 payload,
             } => to_json(&status(&self.queue(&queue)?, id, progress, payload).await?),
-            Request::Cancel {
-                queue,
-                id,
-                children: Some(false),
-            } => to_json(&self.queue(&queue)?.cancel_without_children(id).await?),
-            Request::Cancel { queue, id, .. } => to_json(&self.queue(&queue)?.cancel(id).await?),
+            Request::Cancel { queue, id, children } => to_json(&self.cancel(&queue, id, children).await?),
             // `Signal` gives one value to a job's `wait` call. `Send` adds a value for its `receive` calls.
             Request::Signal {
                 queue,
@@ -336,18 +338,31 @@ impl Session<'_> {
         Ok(to_json(&()))
     }
 
+    async fn redrive(&self, queue: &str, id: i64, is_forced: bool) -> anyhow::Result<bool> {
+        let queue = self.queue(queue)?;
+        Ok(if is_forced {
+            queue.force_redrive(id, None).await?
+        } else {
+            queue.redrive(id).await?
+        })
+    }
+
+    async fn cancel(&self, queue: &str, id: i64, with_children: Option<bool>) -> anyhow::Result<bool> {
+        let queue = self.queue(queue)?;
+        Ok(match with_children {
+            Some(false) => queue.cancel_without_children(id).await?,
+            _ => queue.cancel(id).await?,
+        })
+    }
+
     /// Empties a queue, and returns the number of deleted jobs. Its schedules are removed first, so that they add no
     /// further job.
     async fn clear(&self, queue: &str, with_schedules: bool) -> anyhow::Result<u64> {
+        let queue = self.queue(queue)?;
         if with_schedules {
-            for schedule in inspect_without_streams(self.store).await?.schedules {
-                if schedule.queue == queue {
-                    self.store.unschedule(&schedule.name).await?;
-                }
-            }
+            schedules::remove_all(self.store, &queue).await?;
         }
-
-        clear(&self.queue(queue)?).await
+        clear(&queue).await
     }
 
     /// Fires the schedules that are due, and sends the program one job or batch at a time until none is ready. Returns

@@ -42,7 +42,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     failures::{ReportSender, ReportedCause, RunObserver},
     link::{Link, OnHang, Parsed, RunChannel},
-    messages::{AttemptFields, CancelReason, Json, Outgoing, RunMessage, json_of, to_json},
+    messages::{AttemptFields, CancelReason, Json, Keys, Outgoing, RunMessage, json_of, to_json},
     options::{QueueSpec, ceil_seconds, duration},
 };
 
@@ -90,6 +90,11 @@ impl Forwarder<'_> {
             // The due time for which a schedule has enqueued the job, if one has.
             boundary: job.boundary,
             trace_context: job.trace_context.as_deref(),
+            keys: Keys {
+                tenant: job.tenant.as_deref(),
+                serial_key: job.serial_key.as_deref(),
+                unique_key: job.unique_key.as_deref(),
+            },
             payload,
         });
 

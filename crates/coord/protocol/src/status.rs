@@ -1,12 +1,12 @@
 //! The replies to the worker protocol's requests `status` and `outcome`, with which an app in another language asks about one job.
 
 use esker_coord_runtime::{
-    FailedAttempt, JobList, Queue, RESULT_STEP, StoredOutcome, engine_of, stored_outcome,
+    FailedAttempt, JobList, Queue, RESULT_STEP, Store, StoredOutcome, engine_of, stored_outcome,
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::messages::{Json, json_of, text_of};
+use super::messages::{Json, Keys, json_of, text_of};
 
 /// The status of a job. The fields have the names of the columns of `job_status` in the SQL interface.
 #[derive(Serialize)]
@@ -15,6 +15,8 @@ pub(super) struct JobStatus {
     attempts: i64,
     last_error: Option<String>,
     result: Option<Json>,
+    #[serde(flatten)]
+    keys: Keys<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<Json>,
     /// The payload as a string, which may not be valid JSON. It is left out unless it was asked for and is UTF-8.
@@ -53,6 +55,11 @@ pub(super) async fn status(
             .find(|step| step.name == RESULT_STEP)
             .and_then(|step| json_of(step.value.as_ref()?))
             .filter(|result| FailedAttempt::decode(result.get().as_bytes()).is_none()),
+        keys: Keys {
+            tenant: details.job.tenant,
+            serial_key: details.job.serial_key,
+            unique_key: details.job.unique_key,
+        },
         progress: details
             .facts
             .progress
@@ -71,12 +78,34 @@ pub(super) enum OutcomeReply {
     Dead(String),
 }
 
-/// Returns `None` while the job lives. Fails if it was cancelled, or if its result is unknown.
-pub(super) async fn outcome(queue: &Queue, id: i64) -> anyhow::Result<Option<OutcomeReply>> {
-    Ok(match stored_outcome(queue, id).await? {
-        Some(StoredOutcome::Done(result)) => Some(OutcomeReply::Done(result.as_ref().and_then(json_of))),
-        Some(StoredOutcome::Dead(error)) => Some(OutcomeReply::Dead(error)),
-        Some(StoredOutcome::Cancelled) => anyhow::bail!("job {id} was cancelled, or replaced by another"),
+/// The job whose handler waits for an outcome.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Waiter {
+    queue: String,
+    id: i64,
+}
+
+/// Returns `None` while the job lives. Fails if it was cancelled, if its result is unknown, or if it cannot start
+/// before the waiter ends.
+pub(super) async fn outcome(
+    store: &Store,
+    queue: &str,
+    id: i64,
+    waiter: Option<Waiter>,
+) -> anyhow::Result<Option<OutcomeReply>> {
+    let waiter = match waiter {
+        Some(waiter) => Some((engine_of(&store.inspected_queue(&waiter.queue)?).1, waiter.id)),
         None => None,
-    })
+    };
+    let waiter = waiter.as_ref().map(|(queue, id)| (queue, *id));
+
+    Ok(
+        match stored_outcome(&store.inspected_queue(queue)?, id, waiter).await? {
+            Some(StoredOutcome::Done(result)) => Some(OutcomeReply::Done(result.as_ref().and_then(json_of))),
+            Some(StoredOutcome::Dead(error)) => Some(OutcomeReply::Dead(error)),
+            Some(StoredOutcome::Cancelled) => anyhow::bail!("job {id} was cancelled, or replaced by another"),
+            None => None,
+        },
+    )
 }

@@ -6,13 +6,14 @@ from ._errors import Error, Fail, Interrupted, JobFailed, JobTimeout, Retry, Sno
 from ._events import Event
 from ._failures import Failure
 from ._job import AsyncJob, Child, Job, Joined, Winner, async_job, job
+from ._listing import JobCounts, JobFilter, JobListing, ListedJob, Schedule, ScheduleFilter
 from ._locks import Lock
 from ._middleware import JobInfo
 from ._options import JobOptions, TaskOptions
 from ._sql import prepare_sqlite
 from ._streams import AsyncListener, Listener
 from ._subscriptions import AsyncSubscription, Subscription
-from ._task import JobHandle, ListedJob, Status, Task
+from ._task import JobHandle, Status, Task
 
 __all__ = [
     "App",
@@ -27,9 +28,12 @@ __all__ = [
     "Failure",
     "Interrupted",
     "Job",
+    "JobCounts",
     "JobFailed",
+    "JobFilter",
     "JobHandle",
     "JobInfo",
+    "JobListing",
     "JobOptions",
     "JobTimeout",
     "Joined",
@@ -37,6 +41,8 @@ __all__ = [
     "Listener",
     "Lock",
     "Retry",
+    "Schedule",
+    "ScheduleFilter",
     "Snooze",
     "Status",
     "StepError",

@@ -13,6 +13,7 @@ from . import _locks, _program, _sql, _url, _worker
 from ._channel import Body, Channel, Connection, disown_all
 from ._consumers import Batch, Consumer, ConsumerOptions
 from ._failures import Failure
+from ._listing import OUTBOX_PREFIX, _ListingCalls
 from ._locks import Lock
 from ._middleware import JobInfo, Middleware, as_middleware
 from ._options import Duration, JobOptions, TaskOptions, refuse_constant_key, seconds
@@ -28,13 +29,12 @@ C = TypeVar("C", bound=Callable[[Batch], object])
 H = TypeVar("H", bound=Callable[[Failure], object])
 F = TypeVar("F", bound=Callable[[], object])
 
-OUTBOX_PREFIX = "__alkstore_outbox:"
 WORKFLOW_OPTIONS: TaskOptions = {"attempts_per_step": True}
 
 _apps: "weakref.WeakSet[App]" = weakref.WeakSet()
 
 
-class App(_StreamCalls):
+class App(_StreamCalls, _ListingCalls):
     """`url` is the path of a SQLite file, or a URL such as `postgres://app@db/app`.
 
     Methods with a `connection` run SQL in its transaction. Without one, they use a process of the program `esker`.
@@ -178,6 +178,10 @@ class App(_StreamCalls):
         """A task that another program runs, perhaps in another language."""
         return Task(self, None, {"name": name, **options})
 
+    def outbox_queue(self, name: str, **options: Unpack[JobOptions]) -> Task[..., Any]:
+        """An outbox whose deliveries another program makes."""
+        return self.queue(OUTBOX_PREFIX + name, **options)
+
     def work(self, *flags: str) -> NoReturn:
         """Replaces this process with a worker for the app, which must be in the main script. Flags are those of `esker worker`."""
         _worker.become_worker(self, _worker.main_script(self, sys._getframe(1)), flags)
@@ -193,12 +197,12 @@ class App(_StreamCalls):
         """
         return list(self._write("remove_undeclared", self._declaration()))
 
-    def unschedule(self, name: str) -> bool:
+    def unschedule(self, name: str, *, connection: Any = None) -> bool:
         """Removes a schedule of `Task.schedule`, and returns whether it existed. Its enqueued jobs stay."""
-        return bool(self._write("unschedule", {"name": name}))
+        return bool(self._do(connection, "unschedule", {"name": name}, _sql.remove_schedule(name)))
 
-    async def aunschedule(self, name: str) -> bool:
-        return await asyncio.to_thread(self.unschedule, name)
+    async def aunschedule(self, name: str, *, connection: Any = None) -> bool:
+        return bool(await self._ado(connection, "unschedule", {"name": name}, _sql.remove_schedule(name)))
 
     def close(self) -> None:
         """Ends the process that calls without a connection use. The next such call starts another."""

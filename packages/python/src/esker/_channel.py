@@ -276,10 +276,10 @@ class Request:
         self.channel.receivers.pop(self.tag, None)
 
 
-def payload_of(body: Body) -> Any:
-    """Decodes the field `payload_json`. The result is `None` for a payload that Python cannot read."""
+def payload_of(body: Body, field: str = "payload_json") -> Any:
+    """Decodes a field that has JSON in a string. The result is `None` for a value that Python cannot read."""
     try:
-        return json.loads(body.get("payload_json") or "null")
+        return json.loads(body.get(field) or "null")
     except (ValueError, RecursionError):
         return None
 

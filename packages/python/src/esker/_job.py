@@ -74,6 +74,9 @@ class _Base:
         self.boundary: int | None = run.job["boundary"]
         """The time for which a schedule has enqueued the job."""
         self.trace_context: str | None = run.job["trace_context"]
+        self.tenant: str | None = run.job.get("tenant")
+        self.serial_key: str | None = run.job.get("serial_key")
+        self.unique_key: str | None = run.job.get("unique_key")
         self.stopping: threading.Event = run.event("stopping")
         """Set when the worker's grace period begins."""
         self._step_options: Body = {}

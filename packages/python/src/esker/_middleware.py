@@ -20,6 +20,9 @@ class JobInfo:
         self.max_attempts: int = run.job["max_attempts"]
         self.payload: Any = run.job["payload"]
         self.trace_context: str | None = run.job["trace_context"]
+        self.tenant: str | None = run.job.get("tenant")
+        self.serial_key: str | None = run.job.get("serial_key")
+        self.unique_key: str | None = run.job.get("unique_key")
 
     @property
     def interruption(self) -> Interruption | None:

@@ -159,6 +159,13 @@ def refuse_inapplicable(given: set[str], options: Mapping[str, Any]) -> None:
             raise TypeError(f"the option {option} applies only to a job with a {key}")
 
 
+def only_given(given: set[str], options: Mapping[str, Any]) -> dict[str, Any]:
+    """The options of one call, with those of its task that they cannot do without."""
+    partners = KEY_OF_OPTION | {"tenant": "tenant_limit", "tenant_limit": "tenant"}
+    names = given | {partners[name] for name in given & partners.keys()}
+    return {name: value for name, value in options.items() if name in names}
+
+
 def refuse_constant_key(options: Mapping[str, Any], advice: str) -> None:
     """Checks options that apply to all jobs of a task."""
     if options.get("idempotency_key") is not None:

@@ -58,6 +58,8 @@ class Operation:
     query_parameters: tuple[Any, ...] = ()
     needs_transaction: bool = False
     """The operation records that the app's writes have happened, so it must not commit by itself (WORK-65)."""
+    insert: str | None = None
+    """On SQLite, replaces the plain insert of `row` and the query. The value is whether it returns a row."""
 
 
 TEXT, NUMBER = "CAST(? AS text)", "CAST(? AS bigint)"
@@ -89,6 +91,26 @@ def enqueue_many(queue: str, payloads: list[Any], options: Any, now: int | None)
 def signal(function: str, job: int, name: str, value: Any, now: int | None) -> Operation:
     row = {"id": job, "name": name, "value": to_json(value), "sent_at": now}
     return Operation(function, row, f"{function}({NUMBER}, {TEXT}, {TEXT}, {NUMBER})", (*row.values(),))
+
+
+def cancel(queue: str | None, job: int, children: bool, now: int | None) -> Operation:
+    """Its value is the number of deleted jobs."""
+    row = {"id": job, "queue": queue, "keep_children": not children, "cancelled_at": now}
+    call = f"cancel_job({NUMBER}, {TEXT}, CAST(? AS boolean))"
+    return Operation("cancel_job", row, call, (job, queue, not children), "SELECT jobs FROM esker_cancelled_count")
+
+
+def store_schedule(name: str, prepared: dict[str, str]) -> Operation:
+    """`prepared` is the answer to `prepare_schedule`. The value is the next time, or null if the name is taken."""
+    row = {"schedule": prepared["schedule"], "payload": prepared["payload_json"]}
+    call = f"store_schedule(CAST({TEXT} AS json))"
+    query = "SELECT next_at FROM esker_schedules WHERE name = ?"
+    return Operation("store_schedule", row, call, (row["schedule"],), query, (name,))
+
+
+def remove_schedule(name: str) -> Operation:
+    insert = "INSERT INTO esker_remove_schedule (name) SELECT name FROM esker_schedules WHERE name = ? RETURNING name"
+    return Operation("remove_schedule", {"name": name}, f"remove_schedule({TEXT})", (name,), insert=insert)
 
 
 def save_step(job: int, token: int, name: str, value: Any, now: int | None) -> Operation:
@@ -164,12 +186,17 @@ def run(connection: Any, operation: Operation, schema: str) -> Any:
         insert = f"INSERT INTO esker_{operation.view} ({', '.join(operation.row)}) VALUES ({', '.join('?' * len(operation.row))})"
         try:
             with _one_transaction(sqlite, execute):
+                if operation.insert:
+                    return execute(operation.insert, (*operation.row.values(),)) is not None
                 execute(insert, (*operation.row.values(),))
                 return _first(execute(operation.query, operation.query_parameters))
         except Exception as error:
             # As on PostgreSQL. Some drivers wrap the error, and add the statement's values to its text.
-            if str(getattr(error, "orig", error)).startswith("the signal comes too late"):
+            cause = str(getattr(error, "orig", error))
+            if cause.startswith("the signal comes too late"):
                 return False
+            if cause.startswith("another task has a schedule"):
+                return None
             raise
 
 

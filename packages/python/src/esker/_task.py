@@ -9,14 +9,25 @@ import json
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import InitVar, dataclass, field
+from dataclasses import InitVar, dataclass
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack
 
 from . import _sql
 from ._arguments import Arguments
 from ._channel import Body, payload_of
 from ._errors import Error, JobFailed
-from ._options import Duration, JobOptions, RetryOn, TaskOptions, checked, merged, plain, refuse_inapplicable
+from ._listing import JobState, ListedJob
+from ._options import (
+    Duration,
+    JobOptions,
+    RetryOn,
+    TaskOptions,
+    checked,
+    merged,
+    only_given,
+    plain,
+    refuse_inapplicable,
+)
 from ._run import current, refuse_if_interrupted
 from ._tracing import traced
 
@@ -25,8 +36,6 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
-
-ListedState = Literal["ready", "scheduled", "running", "dead"]
 
 KEYS = {"unique_key", "idempotency_key"}
 """The options with which one job can stand for several."""
@@ -65,7 +74,7 @@ class Task(Generic[P, R_co]):
         return self._function(*args, **kwargs)
 
     def using(self, connection: Any = None, **options: Unpack[JobOptions]) -> Self:
-        """The same task with more options. With a connection, its jobs commit with that connection's transaction."""
+        """The same task with more options. With a connection, its jobs and schedules commit with that transaction."""
         task = copy.copy(self)
         given = checked(options, JobOptions)
         task._options = merged(self._options, given)
@@ -102,10 +111,10 @@ class Task(Generic[P, R_co]):
         return _ids(await _sql.arun(self._connection, _sql.enqueue_many(**batch, now=app._now), app._schema))
 
     def job(self, id: int) -> "JobHandle":
-        """The handle of a job that was enqueued earlier."""
+        """The handle of a job that was enqueued earlier. It cancels and signals through the connection from `using`."""
         if not isinstance(id, int):
             raise TypeError(f"a job's id is an integer, not {id!r}; convert that of a Django result with `job_id`")
-        return JobHandle(self._app, self.name, id, self._arguments)
+        return JobHandle(self._app, self.name, id, self._arguments, self._connection)
 
     def find(self, *, unique_key: str | None = None, idempotency_key: str | None = None) -> "JobHandle | None":
         """The job that holds a unique key, or the one for which the queue remembers an idempotency key."""
@@ -116,22 +125,12 @@ class Task(Generic[P, R_co]):
     async def afind(self, *, unique_key: str | None = None, idempotency_key: str | None = None) -> "JobHandle | None":
         return await asyncio.to_thread(self.find, unique_key=unique_key, idempotency_key=idempotency_key)
 
-    def jobs(self, state: ListedState, *, after: int = 0, limit: int = 100) -> "list[ListedJob]":
+    def jobs(self, state: JobState, *, after: int = 0, limit: int = 100) -> "list[ListedJob]":
         """A page of at most 1,000 jobs, ordered by id. Pass the last id as `after` until a page is empty."""
         body = {"queue": self.name, "state": state, "after": after, "limit": limit}
-        return [
-            ListedJob(
-                id=job["id"],
-                payload=payload_of(job),
-                attempts=job["attempts"],
-                last_error=job["last_error"],
-                created_at=job["created_at"],
-                run_at=job["run_at"],
-            )
-            for job in self._app._channel().ask("jobs", body)
-        ]
+        return [self._app._listed_job(job) for job in self._app._channel().ask("jobs", body)]
 
-    async def ajobs(self, state: ListedState, *, after: int = 0, limit: int = 100) -> "list[ListedJob]":
+    async def ajobs(self, state: JobState, *, after: int = 0, limit: int = 100) -> "list[ListedJob]":
         return await asyncio.to_thread(self.jobs, state, after=after, limit=limit)
 
     def pause(self) -> None:
@@ -160,18 +159,38 @@ class Task(Generic[P, R_co]):
         """Adds or replaces a schedule that enqueues a job with these arguments, and returns its next Unix time.
 
         The name is unique in the whole store, so this fails if another task's schedule has it. The schedule stays
-        until `App.unschedule`, whatever you deploy.
+        until `App.unschedule`, whatever you deploy. It keeps the options from `using`. Each job takes the others from
+        the task as it is then.
         """
-        if (declared := self._app._tasks.get(name)) and "schedule" in declared._settings:
-            raise ValueError(f"the task {name} declares a schedule with this name; choose another name")
-        payload = self._payload((), {**(arguments or {})})
-        schedule = {"name": name, "spec": spec, "payload": payload, "options": self._job_options()}
-        return int(self._manage("schedule", **schedule, latest_only=latest_only))
+        return self._schedule(name, spec, self._payload((), {**(arguments or {})}), latest_only)
 
     async def aschedule(
         self, name: str, spec: str, arguments: Mapping[str, Any] | None = None, *, latest_only: bool = False
     ) -> int:
-        return await asyncio.to_thread(self.schedule, name, spec, arguments, latest_only=latest_only)
+        if self._connection is None:
+            return await asyncio.to_thread(self.schedule, name, spec, arguments, latest_only=latest_only)
+        body = self._scheduling(name, spec, self._payload((), {**(arguments or {})}), latest_only)
+        operation = await asyncio.to_thread(self._prepare_schedule, body)
+        return _next_time(name, await self._app._ado(self._connection, "schedule", body, operation))
+
+    def _schedule(self, name: str, spec: str, payload: Body, latest_only: bool) -> int:
+        body = self._scheduling(name, spec, payload, latest_only)
+        operation = None if self._connection is None else self._prepare_schedule(body)
+        return _next_time(name, self._app._do(self._connection, "schedule", body, operation))
+
+    def _scheduling(self, name: str, spec: str, payload: Body, latest_only: bool) -> Body:
+        if (declared := self._app._tasks.get(name)) and "schedule" in declared._settings:
+            raise ValueError(f"the task {name} declares a schedule with this name; choose another name")
+        options = self._job_options()
+        # A worker declares the options of a task with a function, but not those of `App.queue`.
+        if self._function:
+            options = only_given(self._given, options)
+        schedule = {"name": name, "spec": spec, "queue": self.name, "payload": payload}
+        return schedule | {"options": options, "latest_only": latest_only}
+
+    def _prepare_schedule(self, body: Body) -> _sql.Operation:
+        """SQL cannot parse a cron expression, so the program does. It writes nothing."""
+        return _sql.store_schedule(body["name"], self._app._channel().ask("prepare_schedule", body))
 
     def _enqueueing(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str, Body, _sql.Operation | None]:
         payload = self._payload(args, kwargs)
@@ -189,9 +208,10 @@ class Task(Generic[P, R_co]):
             id, flag = answer.strip("()").split(",")
             answer = {"id": int(id), "is_repeat": flag == "t"}
         if not isinstance(answer, dict):
-            return self.job(answer)
+            answer = {"id": answer, "is_repeat": False}
 
-        handle = self.job(answer["id"])
+        # This handle usually outlives the transaction, so it does not keep the connection.
+        handle = JobHandle(self._app, self.name, answer["id"], self._arguments)
         handle.is_repeat = answer["is_repeat"]
         return handle
 
@@ -265,19 +285,9 @@ class Status:
         def __post_init__(self, payload: Any) -> None:
             object.__setattr__(self, "payload", payload)
 
-
-@dataclass(frozen=True, kw_only=True)
-class ListedJob:
-    """A job in a page of `Task.jobs`. Times are Unix times."""
-
-    id: int
-    payload: Any = field(repr=False)
-    """The job's arguments by name, as JSON."""
-    attempts: int
-    last_error: str | None
-    created_at: int
-    run_at: int
-    """The earliest time at which a pending job can start."""
+    tenant: str | None = None
+    serial_key: str | None = None
+    unique_key: str | None = None
 
 
 class JobHandle:
@@ -286,8 +296,11 @@ class JobHandle:
     is_repeat: bool = False
     """Whether the enqueue has returned an earlier job with its unique key or idempotency key, and stored none."""
 
-    def __init__(self, app: "App", queue: str, id: int, arguments: Arguments | None = None) -> None:
+    def __init__(
+        self, app: "App", queue: str, id: int, arguments: Arguments | None = None, connection: Any = None
+    ) -> None:
         self._arguments = arguments
+        self._connection = connection
         self._app, self._job, self.id = app, {"queue": queue, "id": id}, id
 
     def __repr__(self) -> str:
@@ -299,7 +312,8 @@ class JobHandle:
         if not found:
             return None
         state, attempts, last_error, result = (found[name] for name in ("state", "attempts", "last_error", "result"))
-        return Status(state, attempts, last_error, result, found.get("progress"), payload_of(found))
+        keys = {name: found.get(name) for name in ("tenant", "serial_key", "unique_key")}
+        return Status(state, attempts, last_error, result, found.get("progress"), payload_of(found), **keys)
 
     async def astatus(self) -> Status | None:
         return await asyncio.to_thread(self.status)
@@ -308,6 +322,7 @@ class JobHandle:
         """Waits for the job, and returns its result, which is kept for a day or for the task's `keep_done`.
 
         Raises `JobFailed` if the job is dead, `Error` if it was cancelled or its result is gone, or `TimeoutError`.
+        In a task, it also raises `Error` if that task's own serial key or tenant keeps the job from starting.
         """
         pauses = _pauses(timeout)
         with self._waiting():
@@ -324,12 +339,19 @@ class JobHandle:
                 await asyncio.sleep(next(pauses))
         return self._result_of(outcome)
 
-    def cancel(self, *, children: bool = True) -> bool:
+    def cancel(self, *, children: bool = True, connection: Any = None) -> bool:
         """Deletes the job and its descendants, and interrupts those that run. Returns `False` if all have ended."""
-        return bool(self._app._write("cancel", self._job | {"children": children}))
+        return bool(self._do(connection, *self._cancelling(children)))
 
-    async def acancel(self, *, children: bool = True) -> bool:
-        return await asyncio.to_thread(self.cancel, children=children)
+    async def acancel(self, *, children: bool = True, connection: Any = None) -> bool:
+        return bool(await self._ado(connection, *self._cancelling(children)))
+
+    def delete_dead(self) -> bool:
+        """Deletes the job if it is dead, which frees its serial key. Returns `False` if it is not."""
+        return bool(self._app._write("delete_dead", self._job))
+
+    async def adelete_dead(self) -> bool:
+        return await asyncio.to_thread(self.delete_dead)
 
     def redrive(self, *, force: bool = False) -> bool:
         """Gives a dead job new attempts. Returns `False` if it is not dead, or if another job has its unique key.
@@ -343,20 +365,34 @@ class JobHandle:
 
     def signal(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
         """Answers the job's `wait`, now or later. Returns `False` if that is too late."""
-        return bool(self._app._do(connection, *self._signalling("signal", "signal_job", name, value)))
+        return bool(self._do(connection, *self._signalling("signal", "signal_job", name, value)))
 
     def send(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
         """Answers the job's next `receive`. Returns `False` if the job is done or was cancelled."""
-        return bool(self._app._do(connection, *self._signalling("send", "send_to_job", name, value)))
+        return bool(self._do(connection, *self._signalling("send", "send_to_job", name, value)))
 
     async def asignal(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
-        return bool(await self._app._ado(connection, *self._signalling("signal", "signal_job", name, value)))
+        return bool(await self._ado(connection, *self._signalling("signal", "signal_job", name, value)))
 
     async def asend(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
-        return bool(await self._app._ado(connection, *self._signalling("send", "send_to_job", name, value)))
+        return bool(await self._ado(connection, *self._signalling("send", "send_to_job", name, value)))
 
     def _outcome(self) -> Any:
-        return self._app._channel().ask("outcome", self._job)
+        run, waiter = current.get(None), None
+        # A consumer's batch, whose attempts are unlimited, is not a job.
+        if run and run.job["max_attempts"] and run.app._url == self._app._url:
+            waiter = {"queue": run.job["queue"], "id": run.job["id"]}
+        return self._app._channel().ask("outcome", self._job | {"waiter": waiter})
+
+    def _do(self, connection: Any, kind: str, body: Body, operation: _sql.Operation) -> Any:
+        return self._app._do(self._connection if connection is None else connection, kind, body, operation)
+
+    async def _ado(self, connection: Any, kind: str, body: Body, operation: _sql.Operation) -> Any:
+        return await self._app._ado(self._connection if connection is None else connection, kind, body, operation)
+
+    def _cancelling(self, children: bool) -> tuple[str, Body, _sql.Operation]:
+        body = self._job | {"children": children}
+        return "cancel", body, _sql.cancel(str(self._job["queue"]), self.id, children, self._app._now)
 
     @contextlib.contextmanager
     def _waiting(self) -> Iterator[None]:
@@ -377,6 +413,16 @@ class JobHandle:
         if "dead" in outcome:
             raise JobFailed(outcome["dead"])
         return self._arguments.decode_result(outcome["done"]) if self._arguments else outcome["done"]
+
+
+def name_taken(name: str) -> Error:
+    return Error(f'another task has a schedule with the name "{name}"; choose another, or remove that one')
+
+
+def _next_time(name: str, answer: int | None) -> int:
+    if answer is None:
+        raise name_taken(name)
+    return answer
 
 
 def _ids(answer: str | list[int]) -> list[int]:

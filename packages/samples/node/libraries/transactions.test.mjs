@@ -93,6 +93,28 @@ function check(library, storeUrl) {
       assert.equal(await library.autocommit(typed((client) => job.sendIn(client, 'mail'))), false);
     });
 
+    test('cancelIn', async () => {
+      const job = await echo.enqueue(1);
+      await rollBack((tx) => job.cancelIn(tx));
+      assert.equal(await commit((tx) => job.cancelIn(tx, { children: false })), true);
+      assert.equal(await commit((tx) => job.cancelIn(tx)), false);
+    });
+
+    test("a schedule's saveIn, and unscheduleIn", async () => {
+      const schedule = await echo.prepareSchedule(KEY, '@yearly', PAYLOAD);
+      await rollBack((tx) => schedule.saveIn(tx));
+      assert.equal(await app.getSchedule(KEY), null);
+      const next = await commit((tx) => schedule.saveIn(tx));
+      const { nextAt, payload } = await app.getSchedule(KEY);
+      assert.deepEqual([nextAt, payload], [next, PAYLOAD]);
+
+      const taken = await app.queue('other').prepareSchedule(KEY, '@yearly', {});
+      await assert.rejects(commit((tx) => taken.saveIn(tx)), { name: 'EskerError', message: /another task/ });
+      await rollBack((tx) => app.unscheduleIn(tx, KEY));
+      assert.equal(await commit((tx) => app.unscheduleIn(tx, KEY)), true);
+      assert.equal(await commit((tx) => app.unscheduleIn(tx, KEY)), false);
+    });
+
     test('saveIn and ackIn', async () => {
       const saved = [];
       const writer = app.task('writer', async (_, job) => {

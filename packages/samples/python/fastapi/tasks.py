@@ -1,4 +1,4 @@
-"""The 20 tasks of an order."""
+"""The 20 tasks of an order, and an export that a customer requests."""
 
 import functools
 from collections.abc import Awaitable, Callable
@@ -83,6 +83,11 @@ async def ship(session: AsyncSession, order: int) -> None:
     session.add(Effect(order_id=order, task="ship"))
     for notification in notifications:
         await notification.using(session).aenqueue(order)
+
+
+@app.task(**RETRIES, keep_done=86_400)
+async def export_orders(title: str) -> None:
+    await esker.async_job().report("complete")
 
 
 def notification_task(name: str) -> esker.Task[..., Any]:

@@ -3,6 +3,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from uuid import uuid4
 
+import customer_jobs
 import uvicorn
 from database import Order, request_session
 from fastapi import FastAPI, HTTPException
@@ -10,6 +11,7 @@ from returns import take_back
 from tasks import Payment, checkout
 
 api = FastAPI()
+api.include_router(customer_jobs.router)
 
 
 @api.get("/health")

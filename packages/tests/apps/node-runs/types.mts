@@ -44,3 +44,13 @@ app.task('released types', async (payload: { at: Date }, job) => {
   typeOf(await job.step('date', () => payload.at)).is<Date>();
   typeOf((await job.race({ date: job.step('raced', () => payload.at) })).value).is<string>();
 });
+
+declare const sqlite: import('node:sqlite').DatabaseSync;
+declare const postgres: import('../../../node/dist/index.js').PgClient;
+const schedule = await app.outboxQueue<{ id: number }>('webhooks').prepareSchedule('ping', '@daily', { id: 1 });
+typeOf(schedule.saveIn(sqlite)).is<Date>();
+typeOf(schedule.saveIn(postgres)).is<Promise<Date>>();
+typeOf(fulfil.job(1).cancelIn(sqlite)).is<boolean>();
+typeOf((await app.jobs({ task: fulfil, state: ['ready', 'done'] })).counts.done).is<number>();
+// @ts-expect-error a list has no such state
+await app.jobs({ state: 'pending' });

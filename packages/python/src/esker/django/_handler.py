@@ -19,6 +19,7 @@ from .._run import Run, current
 from .._runner import _adopt
 from ._options import options_of
 from ._results import START_SIGNAL, StoredJob, changed, new_result, read_job, to_time
+from ._schedules import TRIGGER, fire
 from ._tasks import PACKAGES, import_task, part_for
 
 if TYPE_CHECKING:
@@ -43,12 +44,12 @@ class Handler:
         # `retry_on` is about the task's errors. An unknown task, or an outage before its start, is always retried.
         retry_on = run.retry_on
         run.retry_on = None
-        try:
-            found = import_task(task)
-        except Exception as error:
-            run.mismatch = error
-            raise
+        if task == TRIGGER:
+            [call] = args
+            with _fresh_connections():
+                return fire(self._backend, _import_for(run, call["task"]), call["args"], call["kwargs"], **kwargs)
 
+        found = _import_for(run, task)
         options = options_of(found)
         if "strict_replay" in options:
             run.send(("workflow", {"strict_replay": options["strict_replay"]}))
@@ -135,6 +136,14 @@ class Handler:
     def _running_result(self, run: Run, task: Any, args: list[Any], kwargs: dict[str, Any]) -> Any:
         result = new_result(task, "running", args, kwargs, run.job["attempt"], to_time(run.job["created_at"]))
         return changed(result, id=self._backend.result_id(run.job["id"]))
+
+
+def _import_for(run: Run, path: str) -> Any:
+    try:
+        return import_task(path)
+    except Exception as error:
+        run.mismatch = error
+        raise
 
 
 def _call(run: Run, task: Any, args: list[Any], kwargs: dict[str, Any]) -> Any:

@@ -10,6 +10,8 @@ T = TypeVar("T")
 
 KEY_ADVICE = "use `@options(idempotency_key_from=...)`"
 
+KEY_FUNCTIONS = ("idempotency_key_from", "unique_key_from", "serial_key_from", "tenant_from")
+
 
 class Options(JobOptions, total=False):
     timeout: Duration
@@ -20,6 +22,10 @@ class Options(JobOptions, total=False):
     """With `False`, a job continues if the code no longer matches its saved steps."""
     idempotency_key_from: Callable[..., str | None]
     """Gets the task's arguments, including defaults, and returns the job's idempotency key or `None`."""
+    unique_key_from: Callable[..., str | None]
+    serial_key_from: Callable[..., str | None]
+    tenant_from: Callable[..., str | None]
+    """The same for the tenant. It needs a `tenant_limit`."""
 
 
 def options(**given: Unpack[Options]) -> Callable[[T], T]:
@@ -31,12 +37,11 @@ def options(**given: Unpack[Options]) -> Callable[[T], T]:
         raise TypeError("pass `priority` to Django's `@task`")
     refuse_constant_key(given, KEY_ADVICE)
 
-    key_from = given.pop("idempotency_key_from", None)
-    valid = checked(given, Options)
-    if key_from is not None:
-        if not callable(key_from):
-            raise TypeError(f"the option idempotency_key_from must be a function, not {key_from!r}")
-        valid["idempotency_key_from"] = key_from
+    functions = {name: value for name, value in given.items() if name in KEY_FUNCTIONS and value is not None}
+    for name, value in functions.items():
+        if not callable(value):
+            raise TypeError(f"the option {name} must be a function, not {value!r}")
+    valid = checked({name: value for name, value in given.items() if name not in functions}, Options) | functions
 
     def decorate(task: T) -> T:
         function: Any = getattr(task, "func", task)
@@ -48,6 +53,19 @@ def options(**given: Unpack[Options]) -> Callable[[T], T]:
 
 def options_of(task: Any) -> dict[str, Any]:
     return getattr(task.func, "_esker_options", {})
+
+
+def derived_options(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any], *, is_scheduled: bool) -> dict[str, Any]:
+    """The options that are functions of the task's arguments."""
+    functions = {name: function for name, function in options_of(task).items() if name in KEY_FUNCTIONS}
+    # A schedule repeats its arguments, so only its first job would run.
+    if is_scheduled:
+        functions.pop("idempotency_key_from", None)
+    if not functions:
+        return {}
+    args, kwargs = with_defaults(task, args, kwargs)
+    derived = {name.removesuffix("_from"): function(*args, **kwargs) for name, function in functions.items()}
+    return checked(derived, JobOptions)
 
 
 def with_defaults(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:

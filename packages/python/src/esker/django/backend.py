@@ -3,6 +3,7 @@
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property
 from typing import Any, Unpack
 
@@ -17,15 +18,17 @@ from .._arguments import Arguments
 from .._channel import Body, Channel
 from .._consumers import ConsumerOptions
 from .._errors import Error, Fail
+from .._listing import OUTBOX_PREFIX, ListedJob, Schedule
 from .._middleware import JobInfo
 from .._options import JobOptions, TaskOptions, checked, merged, refuse_constant_key, to_json
 from .._run import current
-from .._task import KEYS
+from .._task import KEYS, Task, name_taken
 from .._tracing import traced
 from ._database import store_url, unsupported
 from ._handler import Handler
-from ._options import KEY_ADVICE, options_of, with_defaults
+from ._options import KEY_ADVICE, derived_options, options_of
 from ._results import new_result, read_job
+from ._schedules import TRIGGER_PRIORITY, call_of, path_of, trigger_payload
 from ._tasks import PACKAGES, import_task, part, part_for
 
 APP_OPTIONS = {"threads", "max_jobs_per_process", "max_memory_mib", "wait_for_worker"}
@@ -90,20 +93,43 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         part_for(task, "backends.base").BaseTaskBackend.validate_task(self, task)
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
+        return self._enqueue(task, args, kwargs, is_scheduled=False)
+
+    def cancel(self, result_id: str) -> bool:
+        """Cancels a result's job in the current transaction. Returns `False` if it has ended."""
+        operation = _sql.cancel(None, self.job_id(result_id), children=True, now=self._now())
+        return bool(_sql.run(connections[self.database], operation, "esker"))
+
+    def schedule(
+        self,
+        task: Any,
+        name: str,
+        spec: str,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        *,
+        latest_only: bool = False,
+    ) -> int:
+        """Adds or replaces a schedule in the current transaction, and returns its next Unix time.
+
+        It keeps the task's queue, and a priority from `using`. Each job takes its other options from the task as it is
+        then. The name is unique in the whole store, so this fails if another task's schedule has it.
+        """
         self.validate_task(task)
-        result = new_result(task, "pending", args, kwargs, 0, timezone.now())
-        payload = _payload(task, result.args, result.kwargs)
-        options = self._job_options(task)
-        if key_from := options_of(task).get("idempotency_key_from"):
-            args, kwargs = with_defaults(task, args, kwargs)
-            options |= _of_task(task, checked({"idempotency_key": key_from(*args, **kwargs)}, JobOptions))
-        # A test may have stopped the clock of the app. Each run has its own context, and so its own backends.
-        app = run.app if (run := current.get(None)) else self._app
-        operation = _sql.enqueue(task.queue_name, payload, traced(options), app._now if app else None)
-        object.__setattr__(result, "id", self.result_id(_sql.run(connections[self.database], operation, "esker")))
-        object.__setattr__(result, "backend", self.alias)
-        part_for(task, "signals").task_enqueued.send(type(self), task_result=result)
-        return result
+        if name in self._schedules:
+            raise ValueError(f"TASKS declares a schedule with the name {name!r}; choose another name")
+        app = run.app if (run := current.get(None)) else self.app()
+        if (existing := app.get_schedule(name)) and existing.task != task.module_path:
+            raise name_taken(name)
+
+        priority = None if task.priority == import_task(task.module_path).priority else task.priority
+        payload = trigger_payload(_checked_payload(task, args, kwargs or {}), priority)
+        queue = app.queue(task.queue_name, priority=TRIGGER_PRIORITY).using(connections[self.database])
+        return queue._schedule(name, spec, payload, latest_only)
+
+    def unschedule(self, name: str) -> bool:
+        """Removes a schedule in the current transaction, and returns whether it existed."""
+        return bool(_sql.run(connections[self.database], _sql.remove_schedule(name), "esker"))
 
     def get_result(self, result_id: str) -> Any:
         stored = read_job(connections[self.database], self.job_id(result_id))
@@ -128,6 +154,22 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
             except Error as error:
                 yield checks.Error(str(error), id="esker.E004")
 
+    def _enqueue(self, task: Any, args: Any, kwargs: Any, *, is_scheduled: bool) -> Any:
+        self.validate_task(task)
+        result = new_result(task, "pending", args, kwargs, 0, timezone.now())
+        payload = _payload(task, result.args, result.kwargs)
+        options = self._job_options(task, args, kwargs, is_scheduled=is_scheduled)
+        operation = _sql.enqueue(task.queue_name, payload, traced(options), self._now())
+        object.__setattr__(result, "id", self.result_id(_sql.run(connections[self.database], operation, "esker")))
+        object.__setattr__(result, "backend", self.alias)
+        part_for(task, "signals").task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def _now(self) -> int | None:
+        # A test may have stopped the clock of the app. Each run has its own context, and so its own backends.
+        app = run.app if (run := current.get(None)) else self._app
+        return app._now if app else None
+
     def _no_result(self, result_id: str) -> Any:
         return part("exceptions", self._package()).TaskResultDoesNotExist(result_id)
 
@@ -136,8 +178,14 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         owners = (name for name in PACKAGES if self in part("", name).task_backends.all(initialized_only=True))
         return next(owners, PACKAGES[0])
 
-    def _job_options(self, task: Any) -> dict[str, Any]:
-        declared = merged(self._options, options_of(task))
+    def _job_options(
+        self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any], *, is_scheduled: bool
+    ) -> dict[str, Any]:
+        declared = merged(self._options, options_of(task)) | derived_options(
+            task, args, kwargs, is_scheduled=is_scheduled
+        )
+        if "tenant_from" in declared and "tenant" not in declared:
+            declared.pop("tenant_limit", None)
         options = {name: value for name, value in declared.items() if name in JobOptions.__optional_keys__}
         options = _of_task(task, options) | {"priority": task.priority}
         if declared.get("workflow"):
@@ -163,12 +211,11 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         found = import_task(task)
         if found.queue_name not in self.queues:
             raise ValueError(f"its queue {found.queue_name!r} is not in QUEUES")
-        to_json(Arguments(found.func).encode([None, *args] if found.takes_context else args, kwargs or {}))
         return found.queue_name, {
             "name": name,
             "spec": schedule,
-            "payload": _payload(found, args, kwargs or {}),
-            "options": self._job_options(found),
+            "payload": _checked_payload(found, args, kwargs or {}),
+            "options": self._job_options(found, args, kwargs or {}, is_scheduled=True),
             "latest_only": latest_only,
         }
 
@@ -242,6 +289,24 @@ class _BackendApp(App):
             self._shared.users.add(self)
         return self._shared._channel()
 
+    def _queue_of(self, task: Task[..., Any] | str) -> str:
+        queue = super()._queue_of(task) if isinstance(task, Task | str) else None
+        if queue is None or queue not in self._tasks and "." in queue and not queue.startswith(OUTBOX_PREFIX):
+            raise TypeError(
+                "Django's tasks share their queues, so `task` takes the name of a queue; "
+                "filter by tenant or key, or give the task a `queue_name` of its own"
+            )
+        return queue
+
+    def _listed_job(self, job: Body) -> ListedJob:
+        listed = super()._listed_job(job)
+        return replace(listed, task=path_of(listed.payload, listed.task))
+
+    def _listed_schedule(self, schedule: Body) -> Schedule:
+        listed = super()._listed_schedule(schedule)
+        call = call_of(listed.payload)
+        return replace(listed, task=path_of(call, listed.task), payload=call)
+
     def _declaration(self) -> Body:
         declaration = super()._declaration()
         queues = {queue["name"]: queue for queue in declaration["queues"]}
@@ -265,6 +330,12 @@ def _of_task(task: Any, options: dict[str, Any]) -> dict[str, Any]:
 def _payload(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Body:
     """The dashboard recognises the members in this order."""
     return {"task": task.module_path, "args": list(args), "kwargs": kwargs}
+
+
+def _checked_payload(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Body:
+    """Raises if the arguments do not fit the task, or are not JSON."""
+    to_json(Arguments(task.func).encode([None, *args] if task.takes_context else args, kwargs))
+    return _payload(task, args, kwargs)
 
 
 def backends() -> list[Backend]:
