@@ -27,9 +27,10 @@ use std::{
 use esker_events_api::{
     EventStore, Outcome,
     audience::{self, PendingMoves, Reach},
+    sums::PRIVATE,
 };
 use esker_events_sync::Screen;
-use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
+use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, kind};
 
 use super::{Administration, CommandError};
 use crate::{
@@ -39,7 +40,7 @@ use crate::{
     },
     kinds::{
         CREATE_INVITE, DELETE_EVENT, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, ROOM_CONTROL, ROOM_LISTS,
-        ROOM_METADATA, ROOM_RECORD,
+        ROOM_METADATA, ROOM_RECORD, without_kinds,
     },
     node::insert_own,
     reason::PrefixedReason,
@@ -117,7 +118,7 @@ pub struct ListedCode {
 
 impl Administration {
     /// Loads the relay's key and the current state of the rooms.
-    async fn read_rooms(&self) -> Result<(), CommandError> {
+    pub(super) async fn read_rooms(&self) -> Result<(), CommandError> {
         self.node.signer().await?;
         Ok(self.node.refresh().await?)
     }
@@ -297,6 +298,34 @@ impl Administration {
             Filter::default().kinds(ROOM_LISTS).tag('d', [id]),
             Filter::default().tag('h', [id]),
         ]
+    }
+
+    /// Filters for the parts of a room in `source` that its flags show to a stranger: its lists unless it is `hidden`,
+    /// and one of its messages unless it is `private`.
+    pub async fn filters_for_strangers(
+        source: &dyn EventStore,
+        id: &str,
+    ) -> Result<Vec<Filter>, CommandError> {
+        let lists = Filter::default().kinds(ROOM_LISTS).tag('d', [id]);
+        let described = source
+            .query([lists.clone().kinds([ROOM_METADATA])].into())
+            .await?;
+        let described: Vec<_> = described.into_iter().flat_map(Event::from_canonical).collect();
+        // Several keys may describe the room, so a flag counts only if all of them set it.
+        let lacks = |flag| {
+            let mut all = described.iter();
+            all.any(|metadata| metadata.tags().all(|tag| tag.name() != flag))
+        };
+
+        let mut filters = Vec::from_iter(lacks("hidden").then_some(lists));
+        if lacks("private") {
+            let guarded: Vec<_> = ROOM_CONTROL.chain(PRIVATE).collect();
+            let messages = without_kinds(Filter::default().tag('h', [id]), &guarded);
+            let newest = source.query([messages.limit(1)].into()).await?;
+            let newest = newest.first().map(|json| Canonical::new(json).id());
+            filters.extend(newest.map(|id| Filter::default().ids([id])));
+        }
+        Ok(filters)
     }
 
     /// Filters that find the replies and reactions to a room's events in `source`.

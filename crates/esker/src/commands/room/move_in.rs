@@ -115,18 +115,16 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
     moved
 }
 
-/// True if the other relay keeps the group's lists from a stranger, although no flag of the group does (RELAY-194).
+/// True if the other relay keeps a part of the group from a stranger, although no flag of the group does (RELAY-60).
 async fn is_closed(downloaded: &dyn EventStore, args: &MoveIn) -> anyhow::Result<bool> {
-    let lists = Administration::filters_of_room(&args.id)[..1].to_vec();
-    let found = downloaded.query(lists.clone().into()).await?;
-    let mut events = found.into_iter().flat_map(Event::from_canonical);
-    if events.any(|list| list.tags().any(|tag| tag.name() == "hidden")) {
-        return Ok(false);
+    for filter in Administration::filters_for_strangers(downloaded, &args.id).await? {
+        let served: Arc<dyn EventStore> = Arc::new(MemoryStore::open(esker_events_api::Options::default()));
+        let _may_be_refused = fetch(&served, args, Some(Keys::generate()), vec![filter.clone()]).await?;
+        if served.count([filter].into()).await? == 0 {
+            return Ok(true);
+        }
     }
-
-    let served: Arc<dyn EventStore> = Arc::new(MemoryStore::open(esker_events_api::Options::default()));
-    let _may_be_refused = fetch(&served, args, Some(Keys::generate()), lists.clone()).await?;
-    Ok(served.count(lists.into()).await? == 0)
+    Ok(false)
 }
 
 /// Tries the move on an empty relay in memory. It copies only the group's lists, because the group's messages might

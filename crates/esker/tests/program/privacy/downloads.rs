@@ -75,6 +75,43 @@ async fn relay_194_a_room_of_a_closed_relay_moves_only_into_a_closed_one() {
 }
 
 #[tokio::test]
+async fn relay_60_a_room_moves_into_an_open_relay_only_if_its_flags_explain_what_strangers_miss() {
+    let rooms = "rooms.enabled = true\n";
+    for (role, is_closed) in [("readers", true), ("writers", false)] {
+        let theirs = folder(&format!("{rooms}{}", only_members(role)));
+        let source = Relay::start(&theirs, &[]);
+        for (id, flags) in [
+            ("hidden", &["hidden", "public"][..]),
+            ("private", &["private"]),
+            ("both", &["hidden", "private"]),
+        ] {
+            let room = format!("h {id}");
+            let reader = format!("p {}", key(READER));
+            let events = [
+                sign(OWNER, 9007, &[&[&*room], flags].concat(), ""),
+                sign(OWNER, 9000, &[&room, &reader], ""),
+                sign(OWNER, 9, &[&room], "chat"),
+            ];
+            offer(&source, OWNER, &events).await;
+
+            let open = folder(rooms);
+            let done = open.run(&["room", "move-in", &source.url, id, "--key-file", "reader.key"]);
+            if is_closed && id != "both" {
+                assert!(
+                    done.code == Some(1) && done.stderr.contains("policy.readers"),
+                    "{id}: {done:?}"
+                );
+                assert!(!open.path("esker.db").exists());
+            } else {
+                assert_eq!(done.code, Some(0), "{role} {id}: {done:?}");
+                let seen = super::read(&Relay::start(&open, &[]), STRANGER).await;
+                assert_eq!(seen.contains("chat"), id == "hidden", "{role} {id}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn relay_194_an_event_that_any_key_may_read_is_public() {
     let guarded = folder("policy.auth_to_read = true");
     let source = Relay::start(&guarded, &[]);
