@@ -1,20 +1,32 @@
 //! Remembers what `esker delete` has removed, so that no mirror brings it back (RELAY-233).
+//!
+//! Each deletion has a blob of its own, which never changes. So simultaneous deletions cannot overwrite each other,
+//! and a copy or a restore adds the blobs that its destination lacks.
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::{
+    collections::BTreeMap,
+    slice,
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+};
 
-use esker_events_api::{Change, Error, EventStore, Reason};
-use esker_nostr::{Canonical, Event, EventFields as _, Filter};
+use esker_events_api::{Change, Clock, Error, EventStore, Reason};
+use esker_live::FilterIndex;
+use esker_nostr::{Canonical, Event, EventFields as _, Filter, hex};
 use tokio::sync::Mutex;
 
 use crate::{
-    node::{Copier, Item, Part, Transfer, Work},
+    identity::random,
+    node::{Copier, Item, Part, Restore, Transfer, Work},
     settings::is_withdrawal,
 };
 
-/// The name under which the store keeps the filters, as a JSON list of their texts, the newest last.
-const BLOB: &str = "relay.deleted";
-/// The size of those texts beyond which the oldest are forgotten.
+/// The prefix of the blobs, which the time of the deletion follows. Each is a JSON list of the texts of filters.
+const BLOBS: &str = "relay.deleted.";
+/// The size of the blobs beyond which the oldest are forgotten.
 const MAX_BYTES: usize = 4 << 20;
+
+/// The blobs by their names, the oldest first.
+type Deletions = BTreeMap<String, Vec<u8>>;
 
 /// Filters that match deleted events.
 #[derive(Debug, Default)]
@@ -48,29 +60,83 @@ impl DeletedEvents {
             return Ok(());
         }
 
-        let mut texts = read(store).await?;
-        texts.extend(self.0.iter().map(ToString::to_string));
-        let mut bytes = 0;
-        let too_old = texts.iter().rposition(|text| {
-            bytes += text.len();
-            bytes > MAX_BYTES
-        });
-        let blob = serde_json::to_vec(&texts[too_old.unwrap_or(0)..]).expect("texts are JSON");
-        store.log().save_state(BLOB.into(), Some(blob)).await
+        let name = format!(
+            "{BLOBS}{:020}.{}",
+            Clock::system().now(),
+            hex::encode(&random::<8>())
+        );
+        let texts: Vec<_> = self.0.iter().map(ToString::to_string).collect();
+        let blob = serde_json::to_vec(&texts).expect("texts are JSON");
+        add(store, [(name, blob)].into()).await.map(drop)
     }
 }
 
-async fn read(store: &dyn EventStore) -> Result<Vec<String>, Error> {
-    let blob = store.log().state_of(BLOB.into()).await?;
-    Ok(blob
-        .and_then(|blob| serde_json::from_slice(&blob).ok())
-        .unwrap_or_default())
+async fn read(store: &dyn EventStore) -> Result<Deletions, Error> {
+    let mut deletions = Deletions::new();
+    let mut after = String::new();
+    loop {
+        let page = store.log().states_after(BLOBS.into(), after).await?;
+        let Some((last, _)) = page.last() else {
+            return Ok(deletions);
+        };
+        after = last.clone();
+        deletions.extend(page);
+    }
+}
+
+/// Adds the deletions that a store lacks, and returns their number. It forgets those beyond `MAX_BYTES`.
+async fn add(store: &dyn EventStore, mut deletions: Deletions) -> Result<usize, Error> {
+    let stored = read(store).await?;
+    deletions.extend(stored.clone());
+
+    let mut added = 0;
+    let mut newer_bytes = 0;
+    for (name, blob) in deletions.into_iter().rev() {
+        let is_kept = newer_bytes < MAX_BYTES;
+        newer_bytes += blob.len();
+        if is_kept != stored.contains_key(&name) {
+            store.log().save_state(name, is_kept.then_some(blob)).await?;
+            added += usize::from(is_kept);
+        }
+    }
+    Ok(added)
+}
+
+/// Filters, indexed by their positions.
+#[derive(Default)]
+struct IndexedFilters {
+    filters: Vec<Filter>,
+    index: FilterIndex<usize>,
+}
+
+impl IndexedFilters {
+    fn new(deletions: &Deletions) -> Self {
+        let texts = deletions
+            .values()
+            .flat_map(|blob| serde_json::from_slice::<Vec<String>>(blob).unwrap_or_default());
+        let parsed = texts.flat_map(|text| Filter::parse(text.as_bytes()));
+        let filters: Vec<_> = parsed.map(|filter| filter.with_indexed_tags(|_| true)).collect();
+
+        let mut index = FilterIndex::new();
+        for (position, filter) in filters.iter().enumerate() {
+            index.register(slice::from_ref(filter), position);
+        }
+        Self { filters, index }
+    }
+
+    /// The filters that could match an event.
+    fn candidates(&mut self, event: &Event) -> Vec<&Filter> {
+        let mut candidates = Vec::new();
+        self.index
+            .for_each_candidate(event, |position| candidates.push(&self.filters[position]));
+        candidates
+    }
 }
 
 /// The store's filters, read again after each deletion.
 #[derive(Default)]
 pub(super) struct DeletedCache {
-    filters: Mutex<Vec<Filter>>,
+    filters: Mutex<IndexedFilters>,
     is_current: AtomicBool,
 }
 
@@ -86,28 +152,74 @@ impl DeletedCache {
     pub(super) async fn has(&self, store: &dyn EventStore, event: &Event) -> Result<bool, Error> {
         let mut filters = self.filters.lock().await;
         if !self.is_current.swap(true, SeqCst) {
-            let texts = read(store)
+            let deletions = read(store)
                 .await
                 .inspect_err(|_| self.is_current.store(false, SeqCst))?;
-            let parsed = texts.iter().flat_map(|text| Filter::parse(text.as_bytes()));
-            *filters = parsed.map(|filter| filter.with_indexed_tags(|_| true)).collect();
+            *filters = IndexedFilters::new(&deletions);
         }
-        Ok(!is_withdrawal(event.kind()) && filters.iter().any(|filter| filter.matches(event)))
+        let candidates = filters.candidates(event);
+        Ok(!is_withdrawal(event.kind()) && candidates.iter().any(|filter| filter.matches(event)))
     }
 }
 
 impl Part for DeletedEvents {
     fn owns(&self, item: Item<'_>) -> bool {
-        item == Item::Blob(BLOB)
+        matches!(item, Item::Blob(name) if name.starts_with(BLOBS))
     }
 
     fn copier(&self) -> Option<Box<dyn Copier>> {
         Some(Box::new(Self::default()))
     }
+
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+        Box::pin(async {
+            let added = add(&*restore.node.store, read(&*restore.previous.store).await?).await?;
+            restore.keep("deletions that mirrors obey", added);
+            Ok(())
+        })
+    }
 }
 
 impl Copier for DeletedEvents {
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
-        Box::pin(transfer.copy_blob(BLOB))
+    fn after_events<'t>(&'t mut self, Transfer { source, target, .. }: &'t Transfer) -> Work<'t> {
+        Box::pin(async {
+            add(&*target.store, read(&*source.store).await?).await?;
+            Ok(())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use esker_events_memory::MemoryStore;
+    use esker_nostr::Keys;
+
+    use super::*;
+
+    #[test]
+    fn relay_233_an_event_is_compared_only_with_the_filters_that_could_match_it() {
+        let deletion = |seed: u64| {
+            let filter = Filter::default().authors([Keys::from_seed(seed).public()]);
+            (
+                seed.to_string(),
+                serde_json::to_vec(&[filter.to_string()]).unwrap(),
+            )
+        };
+        let mut filters = IndexedFilters::new(&(1..=100).map(deletion).collect());
+        for (seed, expected) in [(7, 1), (101, 0)] {
+            let event = Keys::from_seed(seed).sign(1, 0, &[vec!["t", "a"]], "");
+            assert_eq!(filters.candidates(&event).len(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn relay_233_the_oldest_deletions_are_forgotten() {
+        let store = MemoryStore::open(esker_events_api::Options::default());
+        let name = |time: u8| format!("{BLOBS}{time}");
+        for (time, added) in [(2, 1), (3, 1), (3, 0), (1, 0), (4, 1)] {
+            let deletion = [(name(time), vec![0; MAX_BYTES / 2])].into();
+            assert_eq!(add(&store, deletion).await.unwrap(), added, "{time}");
+        }
+        assert!(read(&store).await.unwrap().into_keys().eq([3, 4].map(name)));
     }
 }

@@ -1,7 +1,11 @@
 //! What an author or the operator has removed stays away (RELAY-38, 233, 234).
 
 use esker_coord::Clock;
-use esker_nostr::EventFields as _;
+use esker_events_api::EventStore as _;
+use esker_events_sqlite::{Settings, SqliteStore};
+use esker_nostr::{EventFields as _, Filter};
+use esker_relay::internal::DeletedEvents;
+use futures_util::future::try_join_all;
 
 use super::{
     MEMBER, OWNER, READER, STRANGER, answer, folder, is_mirror_complete, key, keys, offer, only_members,
@@ -92,6 +96,52 @@ async fn relay_233_a_mirror_does_not_bring_back_what_the_operator_has_deleted() 
     }
     ours.ok(&["sync", &source.url]);
     assert_eq!(stored(&ours).len(), 4);
+}
+
+#[tokio::test]
+async fn relay_233_a_restore_keeps_the_filters_of_later_deletions() {
+    let theirs = folder("");
+    let source = Relay::start(&theirs, &[]);
+    let events = [sign(STRANGER, 1, &[], "spam"), sign(MEMBER, 1, &[], "note")];
+    offer(&source, OWNER, &events).await;
+    let ours = folder(&format!("[[mirror]]\nurl = '{}'", source.url));
+    ours.pipe(&["import", "-"], b"");
+    ours.ok(&["allow", "--kind", "1"]);
+    ours.ok(&["backup", "saved.db"]);
+    ours.ok(&["sync", &source.url]);
+    ours.ok(&["delete", "--id", &events[0].id().to_string()]);
+
+    ours.ok(&["restore", "saved.db"]);
+    assert!(is_mirror_complete(&Relay::start(&ours, &[])).await);
+    assert_eq!(stored(&ours), words(["note"]));
+}
+
+#[tokio::test]
+async fn relay_233_simultaneous_deletions_are_all_remembered() {
+    let theirs = folder("");
+    let source = Relay::start(&theirs, &[]);
+    let events = ["one", "two", "three", "note"].map(|content| sign(OWNER, 1, &[], content));
+    offer(&source, OWNER, &events).await;
+    let ours = folder(&format!("[[mirror]]\nurl = '{}'", source.url));
+    ours.ok(&["sync", &source.url]);
+
+    // Two commands cannot be made to overlap, but these calls do at each of their awaits.
+    let options = esker_events_api::Options::default();
+    let store = SqliteStore::open(&ours.path("esker.db"), options, Settings::small()).unwrap();
+    let filters = events[..3]
+        .iter()
+        .map(|event| Filter::default().ids([event.id()]));
+    let mut deletions = Vec::new();
+    for filter in filters.clone() {
+        deletions.push(DeletedEvents::find(&store, &[filter]).await.unwrap());
+    }
+    let saving = deletions.iter().map(|deleted| deleted.save(&store));
+    try_join_all(saving).await.unwrap();
+    store.delete(filters.collect()).await.unwrap();
+    store.close().await;
+
+    assert!(is_mirror_complete(&Relay::start(&ours, &[])).await);
+    assert_eq!(stored(&ours), words(["note"]));
 }
 
 #[tokio::test]
