@@ -70,6 +70,7 @@ mod notification;
 mod options;
 mod planner;
 mod pool;
+mod presence;
 mod schema;
 mod sessions;
 mod shared;
@@ -104,6 +105,7 @@ pub use crate::{
     advice::{MIGRATE_ADVICE, grant_advice},
     liveness::{ping_idle_connections, read_promptly},
     migrator::Migrator,
+    presence::is_in_use,
     sessions::is_behind_pooler,
     silence::was_too_slow,
     standbys::{check_standbys, patience},

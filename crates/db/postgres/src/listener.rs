@@ -31,7 +31,7 @@ use tokio::{
 use tokio_postgres::{AsyncMessage, Client, Notification, types::Type};
 
 use crate::{
-    Error,
+    Error, presence,
     shared::Shared,
     switch_over,
     target::Target,
@@ -275,8 +275,11 @@ impl ListenerTask {
 
         // A notification has arrived, so no pooler shares this session with other clients, and its settings may be
         // changed. The server must not close it for being idle, but should end it if this process goes silent.
+        // It can also hold the lock that shows the store to be in use.
         let set_timeouts = async {
-            session.client.batch_execute(timeouts::STAY_OPEN).await?;
+            let announce = presence::announce(connections.schema());
+            let script = format!("{}; {announce}", timeouts::STAY_OPEN);
+            session.client.batch_execute(&script).await?;
             Ok(connections
                 .silence()
                 .apply(&session.client, SettingScope::Session)

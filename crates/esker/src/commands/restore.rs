@@ -321,6 +321,17 @@ async fn finish_in_place(
     if let Some(others) = others.filter(|_| !mode.is_dry_run) {
         bail!(BackupError::InUse(others));
     }
+    #[cfg(feature = "postgres")]
+    if let Location::Postgres(url) = store::configured(config)?
+        && !mode.is_dry_run
+        && esker_db_postgres::is_in_use(&url)
+            .await
+            .with_context(|| esker_jobs::store::cannot_open_postgres(&url))?
+    {
+        bail!(
+            "a relay or an app has this store open; stop all its nodes and workers first, including frozen ones"
+        );
+    }
 
     // A file without its write-ahead log normally cannot be opened. A restore accepts the loss, and warns of it below.
     let mut config = config.clone();
@@ -353,6 +364,7 @@ async fn finish_in_place(
     let restored = target.relay(config)?;
     // A `Relay` is the store of events, the coordination store, and the configured rules.
     let Relay(restored_events, coordination, _) = &restored;
+    // A relay behind a pooler may have no session of its own, and then only its lock shows it.
     if store::file(config).is_none() && !mode.is_dry_run {
         ensure_stopped(coordination).await?;
     }

@@ -1,9 +1,10 @@
 //! Starts and restores that would lose data (RELAY-104, 229).
 
 use esker_testing::postgres::Database;
+use rustix::process::Signal;
 
 use super::{folder, sign};
-use crate::support::{Relay, lines, until};
+use crate::support::{Relay, lines, signal, until};
 
 #[test]
 fn relay_104_a_restore_in_place_refuses_beside_a_relay() {
@@ -65,4 +66,24 @@ async fn relay_104_a_restore_in_place_refuses_beside_a_relay_on_postgres() {
 
     assert!(relay.stop().success());
     folder.ok(&["restore", "--in-place"]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn relay_104_a_restore_in_place_refuses_beside_a_frozen_relay() {
+    let database = Database::new();
+    let folder = folder(&format!("store = '{}'", database.url()));
+    let relay = Relay::start(&folder, &[]);
+    until(async || relay.has_metric("esker_leader 1")).await;
+    signal(&relay.process, Signal::STOP);
+    let refused = folder.run(&["restore", "--in-place"]);
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("stop all its nodes"),
+        "{refused:?}"
+    );
+
+    // Another schema of the database is another store.
+    let neighbour = format!("{}?schema=neighbour", database.url());
+    folder.ok(&["migrate", "--events", "--store", &neighbour]);
+    folder.ok(&["restore", "--in-place", "--store", &neighbour]);
 }
