@@ -3,6 +3,8 @@
 //! The position never runs ahead of the store, because received events are stored before it is saved. A
 //! crash can therefore repeat work, but cannot skip any.
 
+use std::iter::repeat;
+
 use esker_events_api::LogPosition;
 use esker_nostr::{EventId, Filter};
 use serde::{Deserialize, Serialize};
@@ -33,9 +35,6 @@ pub(crate) struct SavedPosition {
 struct SyncPosition {
     /// The filters that the catch-up has yet to go through, each with whether it only uploads.
     tasks: Vec<(String, bool)>,
-    /// The purpose of each entry of `tasks`, unless all transfer events. A client has its own list.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    purposes: Vec<Purpose>,
     /// True if uploads were skipped in favour of downloads, so that a pass for them must follow.
     owes_upload: bool,
     /// The possible gaps.
@@ -49,16 +48,16 @@ struct SyncPosition {
     contact: Option<i64>,
     /// The earliest time for a mirror's next pass, in unix seconds.
     next_pass: i64,
-    /// Set only for a client.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    client: Option<ClientPosition>,
+    #[serde(rename = "client")]
+    details: Details,
 }
 
-/// The part that only a client's mirror has.
+/// The details of the tasks.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct ClientPosition {
-    /// The filters whose events are already transferred or have a task.
-    checkpoint: Checkpoint,
+struct Details {
+    /// A client's filters whose events are already transferred or have a task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    checkpoint: Option<Checkpoint>,
     /// The purpose of each entry of `tasks`, such as fetching deletion requests.
     purposes: Vec<Purpose>,
 }
@@ -119,19 +118,22 @@ impl Synchronisation<'_> {
             .and_then(|saved| serde_json::from_slice(saved).ok())
             .unwrap_or_default();
 
-        let task = |(filter, only_uploads): &(String, bool)| {
-            // Each task of a client has one direction. Any other task has the direction of the synchronisation.
+        let Details { checkpoint, purposes } = sync_position.details;
+        let task = |((filter, only_uploads), purpose): (&(String, bool), Purpose)| {
+            // Each task of a client has one direction, and only tasks for events upload.
             let direction = if *only_uploads {
                 Direction::Up
-            } else if self.mode.is_client() {
+            } else if self.mode.is_client() || purpose != Purpose::Events {
                 Direction::Down
             } else {
                 self.options.direction
             };
-            Some(Task::new(parse_filter(filter)?, direction))
+            Some(Task::new(parse_filter(filter)?, direction).with_purpose(purpose))
         };
+        let purposes = purposes.into_iter().chain(repeat(Purpose::Events));
         // If any saved filter cannot be parsed, the whole position is ignored.
-        let Some(mut tasks) = sync_position.tasks.iter().map(task).collect::<Option<Vec<_>>>() else {
+        let tasks = sync_position.tasks.iter().zip(purposes).map(task);
+        let Some(mut tasks) = tasks.collect::<Option<Vec<_>>>() else {
             if self.mode.is_client() {
                 // Without a time of last contact, the client compares all events when it next connects.
                 self.state.contact = None;
@@ -139,18 +141,11 @@ impl Synchronisation<'_> {
             return Ok(None);
         };
 
-        for (task, purpose) in tasks.iter_mut().zip(sync_position.purposes) {
-            if purpose != Purpose::Events {
-                *task = Task::new(task.filter.clone(), Direction::Down).with_purpose(purpose);
-            }
-        }
         if let Mode::Client(client) = &mut self.mode {
-            let saved = sync_position.client.unwrap_or_default();
-            client.checkpoint = saved.checkpoint;
+            client.checkpoint = checkpoint.unwrap_or_default();
             client.saved_position.clone_from(&sync_position.position);
             // `normalise` sorts the tag conditions, so that equivalent filters compare equal.
-            for (task, purpose) in tasks.iter_mut().zip(saved.purposes) {
-                task.purpose = purpose;
+            for task in &mut tasks {
                 task.filter = sets::normalise(task.filter.clone());
             }
         }
@@ -246,21 +241,12 @@ impl Synchronisation<'_> {
             contact: self.state.contact,
             ..SyncPosition::default()
         };
-        let purposes: Vec<_> = self
-            .state
-            .catch_up
-            .tasks
-            .iter()
-            .map(|task| task.purpose)
-            .collect();
-        if let Mode::Mirror(mirror) = &self.mode {
-            sync_position.next_pass = mirror.next_pass;
-        }
-        if let Mode::Client(client) = &self.mode {
-            let checkpoint = client.checkpoint.clone();
-            sync_position.client = Some(ClientPosition { checkpoint, purposes });
-        } else if purposes.iter().any(|purpose| *purpose != Purpose::Events) {
-            sync_position.purposes = purposes;
+        let tasks = self.state.catch_up.tasks.iter();
+        sync_position.details.purposes = tasks.map(|task| task.purpose).collect();
+        match &self.mode {
+            Mode::SingleRun => {}
+            Mode::Mirror(mirror) => sync_position.next_pass = mirror.next_pass,
+            Mode::Client(client) => sync_position.details.checkpoint = Some(client.checkpoint.clone()),
         }
 
         // Every download advances the log position. That alone is no reason to write a client's long filters again.
