@@ -259,6 +259,11 @@ impl CatchUp {
         self.tasks.is_empty() && !self.owes_upload
     }
 
+    /// Returns `true` if a whole pass has begun, and the relay has neither served nor refused any of it.
+    pub(crate) fn is_unread_pass(&self) -> bool {
+        self.is_whole_pass && self.served_any == Err(None)
+    }
+
     /// Empties `handled`, so that later tasks do not skip the events that earlier ones have found.
     pub(crate) fn forget_handled(&mut self) {
         self.handled = Seen::default();

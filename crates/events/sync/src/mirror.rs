@@ -80,7 +80,9 @@ impl Mirror {
             state.plan_since_contact(Direction::Down);
         }
         state.contact = Some(now);
-        self.is_stale = true;
+        // A pass that has read nothing yet covers the gap. That is usual when its first request is challenged (NIP-42).
+        let is_covered = direction.downloads() && state.catch_up.is_unread_pass();
+        self.is_stale |= !is_covered;
     }
 
     /// Begins a pass if one is due. Returns the time at which to call again, if only a pause delays the next pass.

@@ -112,6 +112,18 @@ async fn relay_60_a_room_moves_into_an_open_relay_only_if_its_flags_explain_what
 }
 
 #[tokio::test]
+async fn relay_47_a_healthy_mirror_does_not_warn_at_its_first_start() {
+    let theirs = folder("");
+    let source = Relay::start(&theirs, &[]);
+    offer(&source, OWNER, &[sign(OWNER, 1, &[], "note")]).await;
+    let ours = folder(&format!("[[mirror]]\nurl = '{}'", source.url));
+    let mut relay = Relay::start(&ours, &[]);
+    let mut lines = std::io::BufRead::lines(&mut relay.stderr).map(Result::unwrap);
+    let first = lines.find(|line| line.contains("a mirror is")).unwrap();
+    assert!(first.contains("a mirror is up to date"), "{first}");
+}
+
+#[tokio::test]
 async fn relay_194_an_event_that_any_key_may_read_is_public() {
     let guarded = folder("policy.auth_to_read = true");
     let source = Relay::start(&guarded, &[]);
