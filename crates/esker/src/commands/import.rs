@@ -7,6 +7,7 @@ mod waiting;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use esker_db_sqlite::other_processes;
 use esker_events_import::{ImportError, ImportSource, import};
 
 use self::{privacy::Gate, report::Report};
@@ -64,11 +65,14 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
     };
     let rejects = args.rejects.map(create).transpose()?;
 
+    // Any process may serve a store that is not a file.
+    let is_shared = store::file(&context.config).is_none_or(|file| other_processes(&file).is_some());
     // `Announce` creates a missing store and says so, because the path may be mistyped.
     let store = store::open(&context.config, Purpose::Events, Access::Announce).await?;
     let readership = administration::readership(&context.config, store.events()).await;
     readership.record().await?;
-    let mut report = Report::new(rejects, Gate::new(readership, args.include_private), bar.clone());
+    let gate = Gate::new(readership, args.include_private, is_shared);
+    let mut report = Report::new(rejects, gate, bar.clone());
     let start = store.events().log().end().await?.offset();
     store.events().observe(report.count_removals());
     store.begin_bulk_load();

@@ -1,7 +1,8 @@
 //! Keeps imported events from gaining readers (RELAY-83).
 //!
 //! An export states each event's limits. In other files, only a room's metadata shows that the room is private, and it
-//! may follow the room's events. So those events wait until all files are read.
+//! may follow the room's events. So those events wait until all files are read. An answer may not name its room
+//! and may precede its parent, so all answers wait too if another process could serve them meanwhile.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -51,10 +52,13 @@ impl Room {
 }
 
 /// Decides about the events of one import.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Gate {
     readership: Readership,
     /// True if the operator has chosen to store everything.
     includes_private: bool,
+    /// True if another process may serve the store during the import.
+    is_shared: bool,
     rooms: HashMap<Arc<str>, Room>,
     /// The room of each waiting event that has one.
     waiting_ids: HashMap<EventId, Arc<str>>,
@@ -70,10 +74,11 @@ fn has_tag(event: &Event, names: &[&str]) -> bool {
 }
 
 impl Gate {
-    pub(super) fn new(readership: Readership, includes_private: bool) -> Self {
+    pub(super) fn new(readership: Readership, includes_private: bool, is_shared: bool) -> Self {
         Self {
             readership,
             includes_private,
+            is_shared,
             rooms: HashMap::new(),
             waiting_ids: HashMap::new(),
             waiting_addresses: HashMap::new(),
@@ -105,7 +110,8 @@ impl Gate {
 
         let id = audience::own(&event).map(Arc::from);
         let Some(id) = id.or_else(|| self.room_of_parents(&event)) else {
-            let may_answer_room = held::names_room_kind(&event);
+            let may_answer_room =
+                held::names_room_kind(&event) || self.is_shared && audience::is_reply(&event);
             return if may_answer_room {
                 Fate::Wait(event)
             } else {
@@ -195,13 +201,44 @@ impl Gate {
         Ok(())
     }
 
+    pub(super) fn may_have_private_events(&self) -> bool {
+        self.has_private_events || self.is_incomplete
+    }
+
+    /// Finds the waiting events that answer a private one, at any depth and in any order.
+    pub(super) fn trace_answers(
+        &mut self,
+        waiting: impl Iterator<Item = anyhow::Result<Event>>,
+    ) -> anyhow::Result<()> {
+        let mut answers = HashMap::<_, Vec<_>>::new();
+        for event in waiting {
+            let event = event?;
+            if let Some(room) = self.room_of_parents(&event) {
+                self.waiting_ids.entry(event.id()).or_insert(room);
+            }
+            for parent in audience::targets([&event]).ids {
+                answers.entry(parent).or_default().push(event.id());
+            }
+        }
+
+        let mut parents = self.private_ids();
+        while let Some(parent) = parents.pop() {
+            let room = Arc::clone(&self.waiting_ids[&parent]);
+            for answer in answers.remove(&parent).unwrap_or_default() {
+                self.waiting_ids.insert(answer, Arc::clone(&room));
+                parents.push(answer);
+            }
+        }
+        Ok(())
+    }
+
     /// Decides about an event that has waited. `None` if it must be left out.
     pub(super) fn admit_waiting(&self, event: Arc<Event>) -> Option<Arc<Event>> {
         let room = self.waiting_ids.get(&event.id()).cloned();
         match room.or_else(|| self.room_of_parents(&event)) {
             Some(id) if self.is_private(&id) => None,
             // Its parent is not among the waiting events, and may be private.
-            None if self.has_private_events || self.is_incomplete => {
+            None if self.may_have_private_events() && held::names_room_kind(&event) => {
                 let is_request = event.kind() == kind::DELETION;
                 (!is_request).then(|| held::mark(event))
             }

@@ -43,20 +43,35 @@ impl Spool {
     }
 }
 
+/// Reads the file of a `Spool` from its start.
+fn read(file: &mut File) -> io::Result<impl Iterator<Item = anyhow::Result<(Entry, Event)>>> {
+    file.rewind()?;
+    let mut lines = BufReader::new(file).split(b'\n');
+    let pairs = std::iter::from_fn(move || lines.next().zip(lines.next()));
+    Ok(pairs.map(|(entry, json)| {
+        Ok((
+            serde_json::from_slice(&entry?)?,
+            Event::from_canonical(json?.into())?,
+        ))
+    }))
+}
+
 /// Stores the waiting events that are not private. `start` is the offset at which the store's log ended before the import.
 pub(super) async fn finish(store: &dyn EventStore, report: &mut Report, start: i64) -> anyhow::Result<()> {
     let Some(file) = report.spool.0.take() else {
         return Ok(());
     };
     let mut file = file.into_inner()?;
-    file.rewind()?;
+    if report.gate.may_have_private_events() {
+        let events = read(&mut file)?.map(|waiting| Ok(waiting?.1));
+        report.gate.trace_answers(events)?;
+    }
 
-    let mut lines = BufReader::new(file).split(b'\n');
     let mut entries = Vec::new();
     let mut events = Vec::new();
-    while let Some((entry, json)) = lines.next().zip(lines.next()) {
-        let entry: Entry = serde_json::from_slice(&entry?)?;
-        let event = Arc::new(Event::from_canonical(json?.into())?);
+    for waiting in read(&mut file)? {
+        let (entry, event) = waiting?;
+        let event = Arc::new(event);
         if let Some(admitted) = report
             .gate
             .admit_waiting(Arc::clone(&event))

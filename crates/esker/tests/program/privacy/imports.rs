@@ -1,6 +1,8 @@
 //! Imports, merges and copies of private events (RELAY-83, 105, 209, 231).
 
-use esker_nostr::Event;
+use esker_events_api::EventStore as _;
+use esker_events_sqlite::{Settings, SqliteStore};
+use esker_nostr::{Event, EventFields as _};
 
 use super::{
     MEMBER, OWNER, STRANGER, answer, folder, offer, only_members, read, serve_once, sign, stored, words,
@@ -114,6 +116,36 @@ fn relay_83_a_file_shows_its_private_rooms_in_any_order() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn relay_83_a_served_store_never_has_an_answer_to_a_private_room() {
+    let mut events = foreign_rooms("private");
+    events.push(answer(MEMBER, 1, &events[0], "thanks"));
+    events.push(answer(MEMBER, 1, &sign(OWNER, 1, &[], "lost"), "orphan"));
+    events.reverse();
+    let folder = folder("");
+    let _relay = Relay::start(&folder, &[]);
+    assert_eq!(import(&folder, lines(&events), &[]), Some(3));
+    assert_eq!(stored(&folder), words(["greeting", "note", "orphan", "thanks"]));
+
+    // Each insert and each removal has taken an offset.
+    let options = esker_events_api::Options::default();
+    let store = SqliteStore::open(&folder.path("esker.db"), options, Settings::small()).unwrap();
+    let changes = store.log().end().await.unwrap().offset();
+    assert_eq!(changes.unsigned_abs(), store.stats().await.unwrap().events);
+    store.close().await;
+}
+
+#[test]
+fn relay_83_an_answer_to_a_waiting_answer_is_left_out_too() {
+    let mut events = foreign_rooms("private");
+    let reaction = sign(MEMBER, 7, &[&format!("e {}", events[2].id()), "k 9"], "like");
+    events.extend([reaction.clone(), answer(OWNER, 1, &reaction, "echo")]);
+    events.reverse();
+    let folder = folder("");
+    assert_eq!(import(&folder, lines(&events), &[]), Some(3));
+    assert_eq!(stored(&folder), words(["greeting", "note"]));
 }
 
 #[tokio::test]
