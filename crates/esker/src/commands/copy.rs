@@ -90,26 +90,19 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
         return Err(Usage(SAME_STORE.into()).into());
     }
 
-    // The copy saves its position in the source. `Access::Inspect` allows that for a live store, but opens a backup as
-    // a temporary copy. So an up-to-date backup gets `Access::Change`. A backup of an older release is only inspected,
-    // because writing would upgrade it.
-    let access = if args.follow || store::is_backup(&from) && store::is_up_to_date(&context.config) {
-        Access::Change
-    } else {
-        Access::Inspect
+    // The copy saves its position in a live source. A backup is only read, so the destination saves the position
+    // under the hash of the file. A job database is identified by the hash of its name.
+    let (access, mut kind) = match &from {
+        _ if args.follow => (Access::Change, CopySource::Relay),
+        Location::Sqlite { path, .. } if store::is_backup(&from) => {
+            (Access::Read, CopySource::Backup(hash(File::open(path)?)?))
+        }
+        _ => (Access::Inspect, CopySource::Relay),
     };
     let source = store::open(&context.config, Purpose::Administration, access).await?;
-    // `kind` decides where the position is saved. A job database and a temporary copy of a backup are identified by a
-    // hash: of the name, and of the file's content.
-    let kind = match &from {
-        _ if source.is_jobs_only => {
-            CopySource::JobDatabase(hash(store_name(&from).unwrap_or_default().as_bytes())?)
-        }
-        Location::Sqlite { path, .. } if access == Access::Inspect && store::is_backup(&from) => {
-            CopySource::Backup(hash(File::open(path)?)?)
-        }
-        _ => CopySource::Relay,
-    };
+    if source.is_jobs_only {
+        kind = CopySource::JobDatabase(hash(store_name(&from).unwrap_or_default().as_bytes())?);
+    }
 
     let target = open_target(&context.config, &to, kind).await?;
     // Two URLs may lead to one database.

@@ -76,8 +76,7 @@ pub enum CopySource {
     Relay,
     /// A store that has only the coordination side. The number is a hash of its location, which identifies it.
     JobDatabase(u64),
-    /// A backup, identified by this hash. Each run reads a new temporary copy of the backup, which cannot keep the
-    /// position for the next run. So the destination records the position.
+    /// A backup, identified by this hash. It is only read, so the destination records the position.
     Backup(u64),
 }
 

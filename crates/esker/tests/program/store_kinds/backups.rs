@@ -102,7 +102,7 @@ fn db_30_only_an_outdated_backup_needs_a_temporary_folder() {
 }
 
 #[test]
-fn db_30_a_copy_upgrades_no_backup_and_resumes_from_a_current_one() {
+fn db_30_a_copy_changes_no_backup_and_resumes_from_a_current_one() {
     let folder = released("084b191");
     folder.ok(&["backup", "old.db"]);
     let before = folder.read("old.db");
@@ -116,8 +116,10 @@ fn db_30_a_copy_upgrades_no_backup_and_resumes_from_a_current_one() {
     folder.ok(&["migrate"]);
     folder.ok(&["backup", "new.db"]);
     let copy = words("copy --store new.db second.db");
+    let before = folder.read("new.db");
     assert_ne!(folder.json(&copy)["copied"], 0);
     assert_eq!(folder.json(&copy)["copied"], 0);
+    assert!(folder.read("new.db") == before);
 }
 
 #[test]
