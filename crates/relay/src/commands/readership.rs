@@ -12,7 +12,7 @@ use esker_events_sync::HoldRule;
 use esker_nostr::{Canonical, Event, EventFields as _, SortedList, kind};
 use serde::{Deserialize, Serialize};
 
-use super::CommandError;
+use super::{Administration, CommandError};
 use crate::{
     community::Rooms,
     mirrors::Upload,
@@ -45,6 +45,15 @@ pub struct Readership {
     stranger: Visibility,
     /// True if the store may have rooms whose state cannot be read.
     doubts_rooms: bool,
+}
+
+impl Administration {
+    /// The limits of this relay.
+    pub async fn readership(&self) -> Result<Readership, CommandError> {
+        self.read_rooms().await?;
+        let doubts_rooms = self.node.part::<Rooms>().is_doubtful();
+        Ok(Readership::new(Arc::clone(&self.node), doubts_rooms))
+    }
 }
 
 impl Readership {
@@ -151,7 +160,7 @@ impl Readership {
         self.node.settings().read_limits().private_kinds
     }
 
-    /// The rule for the downloads of a sync into a store without rooms.
+    /// The rule for the downloads of a sync.
     pub fn hold_rule(&self, includes_private: bool) -> HoldRule {
         self.node.hold_rule(includes_private)
     }

@@ -9,7 +9,6 @@
 use std::collections::BTreeSet;
 
 use esker_events_api::audience::held::{self, HeldReplies};
-use esker_events_sync::HoldRule;
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use super::{Administration, CommandError};
@@ -18,14 +17,6 @@ use super::{Administration, CommandError};
 const REPLIES_PER_COMMIT: usize = 250;
 
 impl Administration {
-    /// Returns the rule by which a sync with another relay holds replies. The rule declines private events unless
-    /// `includes_private` is set.
-    ///
-    /// Call [`screen`](Self::screen) first, because it loads the rooms that the rule depends on.
-    pub fn hold_rule(&self, includes_private: bool) -> HoldRule {
-        self.node.hold_rule(includes_private)
-    }
-
     /// Starts to read the held replies.
     pub async fn held_replies(&self) -> Result<HeldReplies<'_>, CommandError> {
         Ok(HeldReplies::find(&*self.node.store).await?)

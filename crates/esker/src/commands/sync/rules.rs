@@ -41,7 +41,34 @@ impl SyncRules {
     ) -> anyhow::Result<(OpenStore, Self)> {
         let sends = args.direction != Direction::Down;
         let only_reads = args.dry_run || args.direction == Direction::Up;
-        let readership = administration::readership(config, store.events()).await;
+        // With rooms, downloads must pass the rooms' rules, and uploads see only the public events. A dry run that
+        // only downloads needs neither.
+        let obeys_rooms = sends || !args.dry_run;
+        let mut without_rooms = None;
+        if !obeys_rooms
+            || matches!(
+                administration::has_rooms(config, &**store.events()).await,
+                Ok(false)
+            )
+        {
+            // The store's recorded limits can still ask for rooms.
+            let readership = administration::readership(config, store.events()).await;
+            without_rooms = (!obeys_rooms || !readership.has_rooms()).then_some(readership);
+        }
+        let (readership, relay) = if let Some(readership) = without_rooms {
+            (readership, None)
+        } else {
+            store.close().await;
+            let access = if only_reads {
+                Access::Inspect
+            } else {
+                Access::Change
+            };
+            let relay;
+            (store, relay) = administration::open_for(config, access).await?;
+            (relay.readership().await?, Some(relay))
+        };
+
         if !only_reads {
             readership.record().await?;
         }
@@ -49,7 +76,6 @@ impl SyncRules {
             eprintln!("note: only members may read this relay, so nothing is sent without --for-member");
         }
 
-        let has_rooms = readership.has_rooms();
         let upload = Upload {
             filters: filters.clone(),
             is_for_member: args.for_member,
@@ -64,21 +90,8 @@ impl SyncRules {
             up: Arc::new(move |event| Box::pin(std::future::ready(readership.may_send(&upload, &event)))),
         };
 
-        // With rooms, downloads must pass the rooms' rules, and uploads see only the public events. A dry run that
-        // only downloads needs neither.
-        if has_rooms && (sends || !args.dry_run) {
-            store.close().await;
-            let access = if only_reads {
-                Access::Inspect
-            } else {
-                Access::Change
-            };
-            let relay;
-            (store, relay) = administration::open_for(config, access).await?;
-
-            rules.events = Arc::clone(store.events());
+        if let Some(relay) = relay {
             rules.down = relay.screen().await?;
-            rules.hold_rule = relay.hold_rule(args.include_private);
             if sends {
                 (rules.events, rules.filters) = relay.public_view(rules.filters).await?;
                 eprintln!("note: only what a stranger may read of the rooms is sent");
