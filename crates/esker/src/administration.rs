@@ -84,7 +84,7 @@ pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<
     };
 
     let relay =
-        Administration::open(Arc::clone(store.events()), coordination, policies::rules(config)).await?;
+        Administration::open(Arc::clone(store.events()), coordination, policies::setup(config)).await?;
     Ok((store, relay))
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn readership(config: &Config, events: &Arc<dyn EventStore>) ->
 
     // A store that is too damaged to answer is assumed to have rooms.
     let may_have_rooms = has_records(&**events).await.unwrap_or(true);
-    let readership = Readership::load(events, coordination, policies::rules(config), may_have_rooms).await;
+    let readership = Readership::load(events, coordination, policies::setup(config), may_have_rooms).await;
     if let Some(store) = settings {
         store.close().await;
     }
@@ -115,7 +115,7 @@ pub(crate) fn relay(config: &Config, store: &OpenStore) -> anyhow::Result<Relay>
     Ok(Relay(
         Arc::clone(store.events()),
         store.coordination()?.clone(),
-        policies::rules(config),
+        policies::setup(config),
     ))
 }
 
@@ -145,7 +145,7 @@ pub(crate) async fn access_after(
 
     let events = Arc::new(MemoryStore::open(Options::default()));
     let coordination = esker_coord::open("memory:").await?;
-    let empty = Administration::open(events, coordination, policies::rules(config)).await?;
+    let empty = Administration::open(events, coordination, policies::setup(config)).await?;
     // A store without a file, such as one on PostgreSQL, may exist and accept what the empty one has refused.
     match (trial(&empty).await, file) {
         (Ok(()), _) => Ok(Access::Announce),
@@ -191,9 +191,9 @@ async fn run_on(
     work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,
 ) -> anyhow::Result<Exit> {
     let events = Arc::clone(store.events());
-    let rules = policies::rules(&context.config);
+    let setup = policies::setup(&context.config);
     let working = async {
-        let relay = Administration::open(events, store.coordination()?.clone(), rules).await?;
+        let relay = Administration::open(events, store.coordination()?.clone(), setup).await?;
         let settings = Settings {
             relay,
             json: context.json,

@@ -38,7 +38,7 @@ use crate::{
         moderation::{self, Moderation},
         retention::Pruned,
     },
-    settings::{Change, Effect, Fixed, HistoryEntry, Operator, Rules, Settings, Subject, Target, Value},
+    settings::{Change, Effect, Fixed, HistoryEntry, Operator, Settings, Setup, Subject, Target, Value},
     state::{CopyError, CopySource, StoreCopy, inherit_access},
 };
 
@@ -79,13 +79,13 @@ pub struct Listed {
 }
 
 /// A node on these stores, without listeners or services.
-fn node(events: Arc<dyn EventStore>, coordination: Store, rules: Rules) -> Arc<Node> {
+fn node(events: Arc<dyn EventStore>, coordination: Store, setup: Setup) -> Arc<Node> {
     let fixed = Fixed {
-        private_kinds: rules.private_kinds.iter().copied().collect(),
-        has_read_policies: rules.has_read_plugin,
+        private_kinds: setup.private_kinds,
+        has_read_policies: setup.has_read_policies,
         ..Fixed::default()
     };
-    let settings = Settings::new(fixed, rules);
+    let settings = Settings::new(fixed, setup.rules);
     Node::new(
         events,
         coordination,
@@ -99,32 +99,26 @@ fn node(events: Arc<dyn EventStore>, coordination: Store, rules: Rules) -> Arc<N
 /// store. `kind` says whether the source is a relay's store, a store with only jobs, or a backup. With `takes_apps`,
 /// the queues, streams and schedules of applications are copied too.
 pub async fn copy_store(
-    Relay(events, coordination, rules): Relay,
+    Relay(events, coordination, mut setup): Relay,
     target: (Arc<dyn EventStore>, Store),
     kind: CopySource,
     takes_apps: bool,
 ) -> Result<StoreCopy, CopyError> {
     // The copy has the limits of both the source's record and its configuration.
-    let source = node(
-        events,
-        coordination,
-        Rules {
-            lifted: Vec::new(),
-            ..rules
-        },
-    );
-    let target = node(target.0, target.1, Rules::default());
+    setup.rules.lifted.clear();
+    let source = node(events, coordination, setup);
+    let target = node(target.0, target.1, Setup::default());
     StoreCopy::begin(source, target, kind, takes_apps).await
 }
 
 impl Administration {
-    /// Reads the settings. `rules` is the configuration, which names the operators and may allow or ban entries too.
+    /// Reads the settings. `setup` is the configuration, which names the operators and may allow or ban entries too.
     pub async fn open(
         events: Arc<dyn EventStore>,
         coordination: Store,
-        rules: Rules,
+        setup: Setup,
     ) -> Result<Self, ChangeError> {
-        let node = node(events, coordination, rules);
+        let node = node(events, coordination, setup);
         node.read_changes().await?;
         inherit_access(&node).await?;
         // `None`: a command listens on no address.

@@ -105,7 +105,7 @@ pub mod internal {
             leader::leader_address,
             retention::{Pruned, Pruning},
         },
-        settings::{Change, Effect, Operator, Subject, Value, author, event, retention_warnings},
+        settings::{Change, Effect, Operator, Setup, Subject, Value, author, event, retention_warnings},
         state::{
             AccessRule, CopyError, CopySource, LeftBehind, Merged, StoreCopy, is_same_store, rotate_sessions,
         },

@@ -80,6 +80,14 @@ pub(crate) struct Fixed {
     pub(crate) has_read_policies: bool,
 }
 
+/// The part of a [`Builder`](crate::Builder) that a command needs to decide as its relay would.
+#[derive(Debug, Clone, Default)]
+pub struct Setup {
+    pub(crate) rules: Rules,
+    pub(crate) private_kinds: SortedList<u16>,
+    pub(crate) has_read_policies: bool,
+}
+
 /// Everything that a decision depends on, at one moment. Clones share their parts.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {

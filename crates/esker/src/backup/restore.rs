@@ -30,12 +30,9 @@ use esker_coord::{
 use esker_db_sqlite::{Database, Error, Options, Schema, other_processes};
 use esker_events_api::{Check, CheckReport, EventStore, Part};
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
-use esker_relay::{
-    Rules,
-    internal::{
-        AccessRule, Carried, CopySource, Relay, SETTINGS_STREAM, carry_over, copy_store, finish_restore,
-        rotate_sessions,
-    },
+use esker_relay::internal::{
+    AccessRule, Carried, CopySource, Relay, SETTINGS_STREAM, Setup, carry_over, copy_store, finish_restore,
+    rotate_sessions,
 };
 
 use crate::backup::{
@@ -55,7 +52,7 @@ pub(crate) struct Restorer {
     /// The settings of the event store's SQLite engine.
     pub(crate) rows: esker_events_sqlite::Settings,
     /// The relay's configuration.
-    pub(crate) rules: Rules,
+    pub(crate) setup: Setup,
     /// The folder of the store's uploaded files, and the id of the system user who must own them, if any.
     pub(crate) media: Option<(PathBuf, Option<u32>)>,
     pub(crate) mode: RestoreMode,
@@ -301,7 +298,7 @@ impl Restorer {
     /// Opens the event store in `database`, and combines it with `coordination` and the configuration.
     fn relay(&self, coordination: Store, database: Database) -> Result<Relay> {
         let events = SqliteStore::on(database, self.events.clone(), &self.rows)?;
-        Ok(Relay(Arc::new(events), coordination, self.rules.clone()))
+        Ok(Relay(Arc::new(events), coordination, self.setup.clone()))
     }
 
     /// Fails if another process has the store open.

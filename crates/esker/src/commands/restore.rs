@@ -458,7 +458,7 @@ fn restorer(config: &Config, mode: RestoreMode) -> Result<Restorer, Usage> {
         database,
         events: options::events(config, Purpose::Administration),
         rows: options::rows(config, Purpose::Administration),
-        rules: policies::rules(config),
+        setup: policies::setup(config),
         media: config
             .media_folder()
             .map(|folder| (folder, store::user_of(&file))),

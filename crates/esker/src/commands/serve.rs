@@ -196,18 +196,13 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
 /// Gives a builder the settings of a relay whose store is open. `main` is the configuration of the main relay.
 fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, store: &OpenStore) -> Builder {
     service::step("starting the relay");
-    // `fixed` has the settings that need a restart, and `configured` those that SIGHUP reloads.
     let fixed = esker_relay::Config {
         limits,
-        private_kinds: config.events.private_kinds.clone(),
         coordination: store.coordination().ok().cloned(),
         proxies: proxies(main),
         ..esker_relay::Config::default()
     };
-    let mut configured = policies::rules(config);
-    // The list of values that the console shows. At the start, the first and the latest configuration are the same.
-    configured.configured = effective::values(config, config);
-
+    let builder = policies::add_rules(builder, fixed, config);
     let mut builder = backup::setup::add(policies::add(builder, config), config, store.database());
     // A probe is a check in the relay's health report.
     if let Ok(location) = store::configured(config) {
@@ -216,11 +211,10 @@ fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, s
     }
 
     builder
-        .config(fixed)
-        .rules(|rules| *rules = configured)
+        // The list of values that the console shows. At the start, the first and the latest configuration are the same.
+        .rules(|rules| rules.configured = effective::values(config, config))
         .indexes(config.indexes())
         .smallest_messages(config.relay.compression == "smallest")
-        .private_app_data(config.events.private_app_data)
 }
 
 /// A builder with the configured uploads, hooks and mirrors. None of them needs the store yet.

@@ -527,7 +527,6 @@ fn a_key_that_is_declared_with_an_option_sets_that_option() {
     ];
     for (text, set_option) in cases {
         let mut expected = esker_relay::Rules::default();
-        expected.private_kinds = vec![4, 1059, 21_059];
         set_option(&mut expected);
 
         let rules = crate::commands::serve::policies::rules(&read(text).0);

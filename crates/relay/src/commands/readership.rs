@@ -17,7 +17,7 @@ use crate::{
     community::Rooms,
     mirrors::Upload,
     node::{Node, Visibility},
-    settings::{AccessLimit, Rules},
+    settings::{AccessLimit, Setup},
     state,
 };
 
@@ -62,10 +62,10 @@ impl Readership {
     pub async fn load(
         events: &Arc<dyn EventStore>,
         coordination: Option<Store>,
-        rules: Rules,
+        setup: Setup,
         may_have_rooms: bool,
     ) -> Self {
-        let node = |coordination| super::node(Arc::clone(events), coordination, rules.clone());
+        let node = |coordination| super::node(Arc::clone(events), coordination, setup.clone());
         if let Some(node) = coordination.map(node)
             && node.inspect().await.is_ok()
         {
@@ -90,6 +90,11 @@ impl Readership {
     /// Makes the store keep the limits of the configuration. Call it before adding events.
     pub async fn record(&self) -> Result<(), CommandError> {
         Ok(state::keep_limits(&self.node).await?)
+    }
+
+    /// Fails if a relay would not start, because it can neither apply nor has lifted one of the store's limits.
+    pub fn check_access(&self) -> Result<(), crate::Error> {
+        state::check_access(&self.node)
     }
 
     /// True if the store may have events that a room hides.

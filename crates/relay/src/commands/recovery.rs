@@ -25,14 +25,14 @@ use crate::{
         leader::{is_leader_alive, leader_address},
         retention::Timeline,
     },
-    settings::Rules,
+    settings::Setup,
     state::{self, AccessRule, Merged},
 };
 
 /// A relay that is not running: its event store, its coordination store (which has its settings and key), and its
 /// configuration.
 #[derive(Clone)]
-pub struct Relay(pub Arc<dyn EventStore>, pub Store, pub Rules);
+pub struct Relay(pub Arc<dyn EventStore>, pub Store, pub Setup);
 
 impl Relay {
     /// Closes both stores.
@@ -43,8 +43,8 @@ impl Relay {
 
     /// A node that has read the relay's state, without changing it.
     async fn node(&self) -> Result<Arc<Node>, CommandError> {
-        let Self(events, coordination, rules) = self.clone();
-        let node = super::node(events, coordination, rules);
+        let Self(events, coordination, setup) = self.clone();
+        let node = super::node(events, coordination, setup);
         node.inspect().await?;
         Ok(node)
     }
@@ -106,8 +106,8 @@ pub async fn carry_over(
     let Ok(earlier) = previous.node().await else {
         // The previous store's state cannot be read, so only its deletion requests and requests to vanish are repeated.
         // The two flags below are `has_state` and `takes_grants`.
-        let Relay(events, coordination, rules) = previous.clone();
-        return Ok(state::carry_over(super::node(events, coordination, rules), node, false, false).await?);
+        let Relay(events, coordination, setup) = previous.clone();
+        return Ok(state::carry_over(super::node(events, coordination, setup), node, false, false).await?);
     };
 
     // Both stores must belong to the same relay, unless the backup has no key to tell by.

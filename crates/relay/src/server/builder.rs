@@ -41,7 +41,7 @@ use crate::{
     policy::{Policies, Policy, ReadPolicy},
     protocol::{Relay, store_watch},
     services::{self, Service, Services, activity::Activity, leader::Leadership},
-    settings::{Fixed, Rules, Settings},
+    settings::{Fixed, Rules, Settings, Setup},
     state,
     url::{OwnUrls, Url},
 };
@@ -184,6 +184,23 @@ impl Builder {
         self
     }
 
+    /// Returns what a command needs to decide as this relay would.
+    #[doc(hidden)]
+    pub fn setup(&self) -> Setup {
+        let app_data = kind::APP_DATA.iter().filter(|_| self.has_private_app_data);
+        Setup {
+            rules: self.rules.clone(),
+            private_kinds: self
+                .config
+                .private_kinds
+                .iter()
+                .chain(app_data)
+                .copied()
+                .collect(),
+            has_read_policies: !self.read_policies.is_empty(),
+        }
+    }
+
     /// Listens, and starts the relay's threads. Must be called from a tokio runtime.
     pub fn build(mut self, store: Arc<dyn EventStore>) -> Result<Server, Error> {
         let wanted = self.config.listen;
@@ -242,12 +259,16 @@ impl Builder {
         memory: &Arc<Budget>,
         address: SocketAddr,
     ) -> Result<Arc<Site>, Error> {
+        let Setup {
+            rules,
+            private_kinds,
+            has_read_policies,
+        } = self.setup();
         let config = self.config;
         if let Some((name, least)) = config.limits.too_small() {
             return Err(Error::Limit { name, least });
         }
 
-        let rules = self.rules;
         let urls = OwnUrls::new(&rules.info.url, &rules.info.other_urls);
         match Url::parse(&rules.info.url) {
             // Clients could not connect at a path that belongs to the console.
@@ -258,18 +279,17 @@ impl Builder {
         }
 
         let (write_policies, read_policies) = (self.write_policies, self.read_policies);
-        let app_data = kind::APP_DATA.into_iter().filter(|_| self.has_private_app_data);
 
         // The options that cannot change while the relay runs.
         let fixed = Fixed {
             is_serving: true,
             limits: config.limits,
             urls,
-            private_kinds: config.private_kinds.into_iter().chain(app_data).collect(),
+            private_kinds,
             indexes: self.indexes,
             has_search: store.has_search(),
             has_write_policies: !write_policies.is_empty() || !self.handlers.is_empty(),
-            has_read_policies: !read_policies.is_empty(),
+            has_read_policies,
         };
 
         // The node, with its stores and its settings. The coordination store has the job queues, streams and locks. One

@@ -31,12 +31,6 @@ pub struct Rules {
     /// The limits that these rules replace on purpose. A store keeps each other limit on reading under which it was
     /// served, and the relay serves nobody while it cannot apply one (RELAY-231).
     pub lifted: Vec<AccessLimit>,
-    /// The private kinds, for a command, which has no [`Builder`](crate::Builder).
-    #[doc(hidden)]
-    pub private_kinds: Vec<u16>,
-    /// Whether there is a read plugin, for a command.
-    #[doc(hidden)]
-    pub has_read_plugin: bool,
     /// Where only allowed authors may write, also accepts events that tag one of them, and what they send
     /// under one-time keys (RELAY-38).
     pub accept_replies: bool,
@@ -138,8 +132,6 @@ impl Default for Rules {
             retention: Retention::default(),
             only_allowed_read: false,
             lifted: Vec::new(),
-            private_kinds: Vec::new(),
-            has_read_plugin: false,
             accept_replies: false,
             accept_group_messages: true,
             auth_on_demand: true,

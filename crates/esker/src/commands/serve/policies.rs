@@ -6,10 +6,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_nostr::kind;
 use esker_relay::{
-    AccessLimit, Builder, Creators, Direction, Group, Keep, Mirror, Retention, Rules,
-    policy::{List, Lists, MaxAge, Plugin, Rate},
+    AccessLimit, Builder, Creators, Direction, Group, Keep, Mirror, Retention, Rules, Server,
+    internal::Setup,
+    policy::{List, Lists, MaxAge, Plugin, Rate, ReadRequest, ReadVerdict},
 };
 
 use crate::{
@@ -36,15 +36,6 @@ pub(crate) fn rules(config: &Config) -> Rules {
     rules.lists = lists(config);
     rules.only_allowed_read = config.policy.readers == Audience::Allowed;
     rules.lifted = lifted(config);
-    let app_data = kind::APP_DATA.iter().filter(|_| config.events.private_app_data);
-    rules.private_kinds = config
-        .events
-        .private_kinds
-        .iter()
-        .chain(app_data)
-        .copied()
-        .collect();
-    rules.has_read_plugin = config.policy.read_plugin.is_some();
     rules.demands.read_kinds = config.policy.read_kinds.iter().copied().collect();
     let words = config.policy.denied_words.iter();
     rules.denied_words = words.map(|word| word.to_lowercase()).collect();
@@ -174,6 +165,25 @@ fn lists(config: &Config) -> Lists {
         },
         only_allowed: policy.writers == Audience::Allowed,
     }
+}
+
+/// Adds the rules and the private kinds. `fixed` has the other options that need a restart.
+pub(super) fn add_rules(builder: Builder, mut fixed: esker_relay::Config, config: &Config) -> Builder {
+    fixed.private_kinds.clone_from(&config.events.private_kinds);
+    builder
+        .config(fixed)
+        .private_app_data(config.events.private_app_data)
+        .rules(|given| *given = rules(config))
+}
+
+/// The configured relay, as a command needs it.
+pub(crate) fn setup(config: &Config) -> Setup {
+    let mut builder = add_rules(Server::builder(), esker_relay::Config::default(), config);
+    if config.policy.read_plugin.is_some() {
+        // A command starts no plugin, and only has to know that there is one.
+        builder = builder.read_policy(|_: ReadRequest<'_>| ReadVerdict::Refuse(String::new()));
+    }
+    builder.setup()
 }
 
 /// Adds the policies that need a restart to change, in the order in which they run. A plugin is last, as it costs the most.

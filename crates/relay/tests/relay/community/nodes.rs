@@ -140,12 +140,17 @@ impl Nodes {
     /// The relay as its commands see it, with members and rooms.
     pub(super) async fn commands(&self) -> Administration {
         let node = self.node(0);
-        let mut rules = esker_relay::Rules::default();
-        (rules.has_members, rules.has_rooms) = (true, true);
-        rules.operators.push(Keys::from_seed(OPERATOR).public());
-        Administration::open(Arc::clone(node.store()), node.coordination().clone(), rules)
-            .await
-            .unwrap()
+        let builder = esker_relay::Server::builder().rules(|rules| {
+            (rules.has_members, rules.has_rooms) = (true, true);
+            rules.operators.push(Keys::from_seed(OPERATOR).public());
+        });
+        Administration::open(
+            Arc::clone(node.store()),
+            node.coordination().clone(),
+            builder.setup(),
+        )
+        .await
+        .unwrap()
     }
 
     /// Asserts that the signed lists agree with the state.

@@ -336,7 +336,7 @@ async fn relay_100_everything_in_a_busy_store_belongs_to_a_part_and_is_copied() 
     let path = nodes.folder.path().join("copy.db");
     let from = open(nodes.folder.path().join("esker.db").to_str().unwrap()).await;
     let mut copy = copy_store(
-        esker_relay::internal::Relay(from.0, from.1, esker_relay::Rules::default()),
+        esker_relay::internal::Relay(from.0, from.1, esker_relay::internal::Setup::default()),
         open(path.to_str().unwrap()).await,
         CopySource::Relay,
         true,

@@ -180,7 +180,7 @@ impl Cluster {
         let stores = [self.location.open().await, target.open().await];
         let [from, to] = stores.clone();
         let mut copy = copy_store(
-            esker_relay::internal::Relay(from.0, from.1, esker_relay::Rules::default()),
+            esker_relay::internal::Relay(from.0, from.1, esker_relay::internal::Setup::default()),
             to,
             CopySource::Relay,
             false,
