@@ -132,9 +132,9 @@ pub(crate) fn has_coordination(config: &Config) -> bool {
     !matches!(probe(config, &[COORDINATION]), Some(Err(Error::NoTables(_))))
 }
 
-/// True if the configured store is a relay's SQLite file that needs no upgrade.
-pub(crate) fn is_up_to_date(config: &Config) -> bool {
-    matches!(probe(config, &[COORDINATION, EVENTS]), Some(Ok(())))
+/// True if the configured store is a SQLite file whose tables of events need no upgrade.
+pub(crate) fn has_current_events(config: &Config) -> bool {
+    matches!(probe(config, &[EVENTS]), Some(Ok(())))
 }
 
 /// Tries to read these tables, if the configured store is a SQLite file.

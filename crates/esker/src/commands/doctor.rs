@@ -15,17 +15,18 @@ use std::path::Path;
 
 use esker_coord::Location;
 use esker_jobs::commands::doctor::{self as shared, Check, Finding, Status, report};
-use esker_relay::internal::retention_warnings;
+use esker_relay::internal::{Readership, retention_warnings};
 
 pub(crate) use self::local::health_report;
 use crate::{
     acme_checks,
+    commands::serve::policies,
     config::Config,
     context::Context,
     exit::Exit,
     free_space::FreeSpace,
     hosts, package,
-    store::{self, jobs_only::JobDatabase},
+    store::{self, Access, Purpose, jobs_only::JobDatabase},
     system::process::{Process, READ},
 };
 
@@ -115,6 +116,11 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
         ),
     }
 
+    let is_unusable = |finding: &Finding| finding.check == "store" && finding.status == Status::Problem;
+    if !findings.iter().any(is_unusable) {
+        findings.extend(kept_limits(config, store).await);
+    }
+
     if document.is_some() {
         local::add_report(&mut findings, listen, url.and_then(Result::ok)).await;
     }
@@ -147,9 +153,32 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
+/// Finds the limits of the store under which the relay would refuse to start (RELAY-231). It leaves out a store that
+/// is missing or needs an upgrade.
+async fn kept_limits(config: &Config, mut location: Location) -> Option<Finding> {
+    if let Location::Postgres(url) = &mut location {
+        url.push(if url.contains('?') { '&' } else { '?' });
+        url.push_str("migrate=false");
+    } else if !store::has_current_events(config) {
+        return None;
+    }
+
+    let store = store::open_engine(config, &location, Purpose::Events, Access::Read)
+        .await
+        .ok()?;
+    let readership = Readership::load(store.events(), None, policies::setup(config), false).await;
+    store.close().await;
+    let refusal = readership.check_access().err()?;
+    Some(
+        Check("access")
+            .problem("the relay would not start")
+            .remedy(refusal.to_string()),
+    )
+}
+
 /// Warns of the retention rules that are almost certainly mistakes.
 fn retention(config: &Config) -> impl Iterator<Item = Finding> {
-    let warnings = retention_warnings(&super::serve::policies::retention(config));
+    let warnings = retention_warnings(&policies::retention(config));
     let finding = |(found, remedy): (String, String)| Check("retention").warning(found).remedy(remedy);
     warnings.into_iter().map(finding)
 }

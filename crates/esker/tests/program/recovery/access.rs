@@ -157,6 +157,14 @@ async fn relay_231_a_limit_that_cannot_be_applied_stops_the_start_until_it_is_li
             .unwrap();
         let line = lifting.split('=').next().unwrap();
         assert!(refusal.contains(name) && refusal.contains(line), "{refusal}");
+        let doctor = ["doctor", "--set", "listen=127.0.0.1:0"];
+        let predicted = folder.run(&doctor);
+        assert!(
+            predicted.code == Some(1) && predicted.stdout.contains("would not start"),
+            "{predicted:?}"
+        );
+        let lifted = folder.run(&[&doctor[..], &["--set", lifting]].concat());
+        assert!(!lifted.stdout.contains("would not start"), "{lifted:?}");
 
         let relay = Relay::start(&folder, &["--set", lifting]);
         assert!(health(&relay, "access").is_null());
