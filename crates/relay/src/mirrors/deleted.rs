@@ -174,7 +174,7 @@ impl Part for DeletedEvents {
     fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(async {
             let added = add(&*restore.node.store, read(&*restore.previous.store).await?).await?;
-            restore.keep("deletions that mirrors obey", added);
+            restore.keep("filters that keep deleted events out of mirrors", added);
             Ok(())
         })
     }
