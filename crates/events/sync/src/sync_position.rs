@@ -48,6 +48,7 @@ struct SyncPosition {
     contact: Option<i64>,
     /// The earliest time for a mirror's next pass, in unix seconds.
     next_pass: i64,
+    /// Released clients have saved these under the name `client`.
     #[serde(rename = "client")]
     details: Details,
 }
