@@ -22,7 +22,7 @@ macro_rules! first_of_line {
     };
 }
 /// These find the line after that of the tenant `?2` with the limit `?3`.
-const NEXT_LINE: &str = concat!(
+pub(crate) const NEXT_LINE: &str = concat!(
     "SELECT * FROM (",
     first_of_line!("tenant = ?2 AND tenant_limit > ?3"),
     ") UNION ALL SELECT * FROM (",
@@ -30,10 +30,10 @@ const NEXT_LINE: &str = concat!(
     ") LIMIT 1"
 );
 /// The unclaimed jobs outside the queue `?1` that have places of the tenant `?2` with the limit `?3`.
-const UNCLAIMED_HOLDERS: &str = "SELECT job_id FROM esker_job_keys k INDEXED BY esker_job_keys_tenant CROSS JOIN esker_jobs ON id = job_id \
+pub(crate) const UNCLAIMED_HOLDERS: &str = "SELECT job_id FROM esker_job_keys k INDEXED BY esker_job_keys_tenant CROSS JOIN esker_jobs ON id = job_id \
      WHERE tenant = ?2 AND key_space = ?4 AND tenant_limit = ?3 AND tenant_waits = 0 AND k.queue_id <> ?1 AND token IS NULL";
 /// The first job of the queue `?1` that is due at the time `?3`, and waits for the place of the unclaimed job `?2`.
-const TAKER: &str = "SELECT t.job_id FROM esker_job_keys h CROSS JOIN esker_jobs ON id = h.job_id \
+pub(crate) const TAKER: &str = "SELECT t.job_id FROM esker_job_keys h CROSS JOIN esker_jobs ON id = h.job_id \
      CROSS JOIN esker_job_keys t INDEXED BY esker_job_keys_behind_tenant \
      WHERE h.job_id = ?2 AND h.tenant_waits = 0 AND h.queue_id <> ?1 AND token IS NULL AND t.queue_id = ?1 AND t.tenant_waits = 1 \
      AND t.tenant = h.tenant AND t.tenant_limit = h.tenant_limit AND t.key_space = h.key_space AND t.run_at <= ?3 \
