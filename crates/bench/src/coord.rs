@@ -1,10 +1,9 @@
 //! Shared parts of the measurements of a coordination store: the store, concurrent callers, and the table of figures.
 //!
-//! A *coordination store* holds job queues, streams and locks. `bench queue`, `bench stream` and `bench wake` measure
-//! it.
+//! A *coordination store* holds job queues, streams and locks. `bench queue`, `tenants`, `stream` and `wake` measure it.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -240,12 +239,12 @@ impl Figures {
     pub(crate) fn report(
         self,
         program: &dyn Program,
-        load: &LoadArgs,
+        out: Option<&Path>,
         bench: &str,
         measured: &MeasuredStore,
     ) -> anyhow::Result<()> {
         self.bar.finish_and_clear();
         let figures = json!({"bench": bench, "engine": measured.store.kind(), "figures": self.values});
-        measure::report(program, load.out.as_deref(), &figures, &self.rows)
+        measure::report(program, out, &figures, &self.rows)
     }
 }

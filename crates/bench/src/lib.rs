@@ -32,6 +32,7 @@ mod shapes;
 mod soak;
 mod stream;
 mod system;
+mod tenants;
 mod wake;
 mod zlib;
 
@@ -46,7 +47,7 @@ pub use crate::program::Program;
 `ingest`, `query`, `app`, `fanout`, `broadcast`, `rooms`, `hostile`, `ban` and `soak` measure a relay. Without --url, they start this program on a new store in a \
 temporary folder, with the keys that --set gives; client and relay then share the machine.
 
-`queue`, `stream` and `wake` measure a coordination store: a new SQLite file in a temporary folder, or the one that \
+`queue`, `tenants`, `stream` and `wake` measure a coordination store: a new SQLite file in a temporary folder, or the one that \
 --store names. Their jobs and events stay there, so name a store that has no other use.
 
 Results vary: quote the median of several runs.
@@ -93,6 +94,8 @@ enum Command {
     Soak(soak::SoakArgs),
     /// Enqueue, claim and acknowledge jobs: rates, and latency in a long queue
     Queue(queue::QueueArgs),
+    /// List one tenant's jobs among many, and start jobs beside another tenant's backlog: latency
+    Tenants(tenants::TenantsArgs),
     /// Publish, read and follow events of a stream: rates and latency
     Stream(stream::StreamArgs),
     /// Wake another process: latency, and the cost of idle listeners
@@ -124,6 +127,7 @@ impl Bench {
                 Command::Ban(args) => hostile::ban::run(program, args).await,
                 Command::Soak(args) => soak::run(program, args).await,
                 Command::Queue(args) => queue::run(program, args).await,
+                Command::Tenants(args) => tenants::run(program, args).await,
                 Command::Stream(args) => stream::run(program, args).await,
                 Command::Wake(args) => wake::run(program, args).await,
             }

@@ -107,7 +107,7 @@ pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Resul
         }
     }
 
-    figures.report(program, &args.load, "queue", &measured)?;
+    figures.report(program, args.load.out.as_deref(), "queue", &measured)?;
     measured.store.close().await;
     Ok(())
 }

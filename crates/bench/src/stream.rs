@@ -67,7 +67,7 @@ pub(crate) async fn run(program: &dyn Program, args: StreamArgs) -> anyhow::Resu
     read(&stream, &args.load, time, &mut figures).await?;
     follow(&stream, args.events, args.messages, &mut figures).await?;
 
-    figures.report(program, &args.load, "stream", &measured)?;
+    figures.report(program, args.load.out.as_deref(), "stream", &measured)?;
     measured.store.close().await;
     Ok(())
 }

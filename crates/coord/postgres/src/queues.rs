@@ -29,7 +29,7 @@ pub(crate) mod settings;
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
-    CheckedJob, Claim, ClaimEnd, Crash, Enqueued, JobExtras, KeyKind, Name, NextTime, channels,
+    CheckedJob, Claim, ClaimEnd, Crash, Enqueued, JobExtras, JobState, KeyKind, Name, NextTime, channels,
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
@@ -270,7 +270,7 @@ impl<'a> Claims<'a> {
 /// Returns whether the job is pending again, or null if the claim is not valid.
 const END: &str = "SELECT {schema}.end_claim($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
-/// Ends a claim, and returns whether it was valid. `crash` is stored with the job if the attempt has crashed. The
+/// Ends a claim, and returns the job's new state if the claim was valid. `crash` is stored with the job if the attempt has crashed. The
 /// queue's listeners are woken if the job is pending again.
 pub(crate) async fn end(
     database: &Database,
@@ -278,7 +278,7 @@ pub(crate) async fn end(
     claim: &Claim,
     end: ClaimEnd,
     crash: Option<Crash>,
-) -> Result<bool, Error> {
+) -> Result<Option<JobState>, Error> {
     let (verb, error, delay) = match end {
         ClaimEnd::Retry { error, delay } => ("retry", error, Some(delay)),
         ClaimEnd::Fail(error) => ("fail", error, None),
@@ -303,7 +303,13 @@ pub(crate) async fn end(
     if pending == Some(true) {
         database.wake([channels::queue(queue)]);
     }
-    Ok(pending.is_some())
+    Ok(pending.map(|is_pending| {
+        if is_pending {
+            JobState::Pending
+        } else {
+            JobState::Dead
+        }
+    }))
 }
 
 /// The state `final_attempt` makes the job dead if its claim expires.

@@ -35,6 +35,10 @@ pub(crate) const NOW: &str = "SELECT {schema}.clock($1::bigint)::text";
 pub(crate) const STORE: &str = "SELECT coalesce({schema}.store_schedule($1::json)::text, 'null')";
 pub(crate) const REMOVE: &str = "SELECT {schema}.remove_schedule($1)::text";
 
+/// The store's own commits send their wakes afterwards (CW-05).
+const STORE_QUIETLY: &str = "SELECT {schema}.store_schedule($1::json, false)";
+const REMOVE_QUIETLY: &str = "SELECT {schema}.remove_schedule($1, false)";
+
 /// The time of the store's clock.
 pub(crate) async fn now(database: &Database) -> Result<i64, Error> {
     match database.now() {
@@ -46,15 +50,17 @@ pub(crate) async fn now(database: &Database) -> Result<i64, Error> {
 /// Adds or changes a schedule, and returns its next boundary. The boundary moves only if the specification changes.
 pub(crate) async fn set(database: &Database, schedule: &CheckedSchedule) -> Result<Option<i64>, Error> {
     let row = schedule.to_json(now(database).await?);
-    let rows = database.write(STORE, &[(&row, Type::TEXT)]).await?;
+    let rows = database.write(STORE_QUIETLY, &[(&row, Type::TEXT)]).await?;
     database.wake([channels::schedules()]);
-    Ok(one::<&str>(&rows)?.parse().ok())
+    Ok(one(&rows)?)
 }
 
 /// Removes a schedule, and returns whether it existed.
 pub(crate) async fn remove(database: &Database, name: &Name) -> Result<bool, Error> {
-    let rows = database.write(REMOVE, &[(&name.as_str(), Type::TEXT)]).await?;
-    let existed = one::<&str>(&rows)? == "true";
+    let rows = database
+        .write(REMOVE_QUIETLY, &[(&name.as_str(), Type::TEXT)])
+        .await?;
+    let existed: bool = one(&rows)?;
     database.wake(existed.then(channels::schedules));
     Ok(existed)
 }
@@ -133,7 +139,9 @@ pub(crate) async fn retract(
 
     if options.declared_by.is_empty() {
         transaction.wake(channels::schedules());
-        transaction.commit_with(REMOVE, &[(&name, Type::TEXT)]).await?;
+        transaction
+            .commit_with(REMOVE_QUIETLY, &[(&name, Type::TEXT)])
+            .await?;
         return Ok(true);
     }
     transaction

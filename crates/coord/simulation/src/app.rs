@@ -16,7 +16,7 @@ use esker_db_api::{panic_message, random};
 use futures_util::{FutureExt as _, future::join};
 
 pub(crate) use self::{
-    chores::{Chore, Ending, Tick},
+    chores::{Chore, Ending, Errand, Tick},
     orders::{APPROVAL, Flow, Lenient, Order, PARCELS, Strict},
 };
 use crate::{
@@ -138,6 +138,7 @@ impl App {
             })
             .options(self.options.clone())
             .task(async |chore, job: JobContext<Arc<Self>>| job.state().do_chore(chore, &job).await)
+            .task(async |Errand(chore), job| job.state().do_chore(chore, &job).await)
             .task(async |Tick, job| job.state().tick(&job).await)
             .workflow(|Strict(order), job| orders::fulfil(order, job))
             .workflow(|Lenient(order), job| {

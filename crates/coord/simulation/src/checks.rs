@@ -2,6 +2,7 @@
 
 mod claims;
 mod endings;
+mod keys;
 mod lock_guards;
 mod projection;
 mod workflows;
@@ -94,7 +95,11 @@ pub fn check(history: &History) -> Vec<Violation> {
     if history.pace == Pace::Simulated {
         results.extend([claims::check_expiries(&entries), check_stops(&entries)]);
         // In real time, a job can change between its failure and the read that describes it.
-        results.extend([endings::check_hooks(&entries), endings::check_held_keys(&entries)]);
+        results.extend([
+            endings::check_hooks(&entries),
+            keys::check_held_keys(&entries),
+            keys::check_order(&entries),
+        ]);
     }
 
     let violation = |breach: Breach| Violation {

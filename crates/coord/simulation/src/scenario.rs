@@ -16,7 +16,7 @@ use esker_db_api::{Instant, since_epoch};
 use fastrand::Rng;
 
 use crate::{
-    app::{APPROVAL, App, Chore, Ending, Flow, Lenient, Order, PARCELS, Release, Strict, Tick, Work},
+    app::{APPROVAL, App, Chore, Ending, Errand, Flow, Lenient, Order, PARCELS, Release, Strict, Tick, Work},
     clock::Pace,
     cluster::Cluster,
     history::{CLIENT, Event, History, ProcessId},
@@ -34,7 +34,13 @@ const SETTLE_TIMEOUT: Duration = Duration::from_mins(20);
 /// The interval of the schedule, in the scenario's seconds.
 pub(crate) const TICK_INTERVAL_S: u32 = 20;
 
-const QUEUES: [&str; 4] = [Chore::QUEUE, Strict::QUEUE, Lenient::QUEUE, Tick::QUEUE];
+const QUEUES: [&str; 5] = [
+    Chore::QUEUE,
+    Errand::QUEUE,
+    Strict::QUEUE,
+    Lenient::QUEUE,
+    Tick::QUEUE,
+];
 
 /// A machine, by its position. It runs one process at a time, except while an old one stops.
 type Host = usize;
@@ -248,6 +254,7 @@ impl Scenario<'_> {
     fn enqueue(&mut self) {
         let work = self.draw_work();
         let (name, job) = match &work {
+            Work::Chore(chore) if self.rng.u8(..3) == 0 => (Errand::QUEUE, Errand(chore.clone()).job()),
             Work::Chore(chore) => (Chore::QUEUE, chore.job()),
             Work::Strict(order) => (Strict::QUEUE, Strict(*order).job()),
             Work::Lenient(order) => (Lenient::QUEUE, Lenient(*order).job()),
@@ -264,13 +271,14 @@ impl Scenario<'_> {
             }
             if chore.expires {
                 job = job.expires_in(self.pace.duration(10));
-            } else if self.rng.u8(..10) == 0 {
+            } else if chore.is_delayed {
                 job = job.start(Start::After(self.pace.seconds(10)));
             }
         }
 
         let queue = self.queue(name);
         let has_declared_options = name == Strict::QUEUE && self.has_declared();
+        let is_order = !matches!(work, Work::Chore(_));
         let id = self
             .cluster
             .call(async move { queue.enqueue(job).await.unwrap() });
@@ -280,7 +288,7 @@ impl Scenario<'_> {
         }
         match self.rng.u8(..16) {
             0 => self.plan(10_000, Action::Cancel(name, id)),
-            1..=8 if name != Chore::QUEUE => self.plan(20_000, Action::Signal(name, id)),
+            1..=8 if is_order => self.plan(20_000, Action::Signal(name, id)),
             _ => {}
         }
     }
@@ -302,6 +310,7 @@ impl Scenario<'_> {
                 serial: rng.choice([None, None, Some(1), Some(1), Some(2)]).unwrap(),
                 tenant: rng.choice([None, None, Some(1), Some(2)]).unwrap(),
                 expires: rng.u8(..10) == 0,
+                is_delayed: rng.u8(..10) == 0,
             });
         }
 

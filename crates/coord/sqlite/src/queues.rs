@@ -29,7 +29,8 @@ pub(crate) mod settings;
 pub(crate) mod state;
 
 use esker_coord_api::{
-    CheckedJob, Claim, ClaimEnd, Crash, Job, JobExtras, Name, channels, last_attempt_error, last_error,
+    CheckedJob, Claim, ClaimEnd, Crash, Job, JobExtras, JobState, Name, channels, last_attempt_error,
+    last_error,
 };
 use rusqlite::{Connection, params};
 
@@ -167,7 +168,7 @@ pub(crate) fn delete_claimed(
 
 /// Makes a claimed job pending again, or moves it to the dead ones (CQ-03, CQ-15).
 ///
-/// Returns `false` if the claim is no longer valid. `crash` is stored with the job if a crash has ended the attempt.
+/// Returns the job's new state, or `None` if the claim is no longer valid. `crash` is stored with the job if a crash has ended the attempt.
 pub(crate) fn end_claim(
     tx: &mut Savepoint<'_>,
     queue: &Name,
@@ -175,8 +176,9 @@ pub(crate) fn end_claim(
     end: ClaimEnd,
     crash: Option<Crash>,
     now: i64,
-) -> Result<bool, Error> {
-    with_claimed(tx, queue, claim, now, |tx, queue_id, mut job| {
+) -> Result<Option<JobState>, Error> {
+    let mut state = JobState::Dead;
+    let was_valid = with_claimed(tx, queue, claim, now, |tx, queue_id, mut job| {
         // A *snooze* puts a job back for a delay, and a *decline* is a snooze with an error. A *release* puts it back
         // at once.
         let snoozes = matches!(end, ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. });
@@ -206,8 +208,10 @@ pub(crate) fn end_claim(
                 job.run_at = now.saturating_add(delay);
             }
         }
+        state = JobState::Pending;
         make_pending(tx, &job, snoozes, crash)
-    })
+    })?;
+    Ok(was_valid.then_some(state))
 }
 
 /// Sets the number of attempts that a claimed job has used (CJ-21).

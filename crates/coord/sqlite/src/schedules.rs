@@ -187,7 +187,7 @@ type Due = (i64, CheckedSchedule, CatchUp);
 
 /// Returns as many due schedules as one transaction may fire, the longest overdue first. The second list names
 /// the *unknown* schedules, which are skipped because this process cannot parse their specification, keys or options.
-fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), Error> {
+pub(crate) fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), Error> {
     let mut found = Vec::new();
     let mut unknown = Vec::new();
     // The budget limits the number and the size of the jobs in one transaction. `fire` spends it.
@@ -216,7 +216,7 @@ fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), E
 }
 
 /// The earliest next boundary of the schedules that are not `unknown`.
-fn next(conn: &Connection, unknown: &[String]) -> rusqlite::Result<Option<i64>> {
+pub(crate) fn next(conn: &Connection, unknown: &[String]) -> rusqlite::Result<Option<i64>> {
     let mut select = conn.prepare_cached(NEXT)?;
     let mut rows = select.query([])?;
     while let Some(row) = rows.next()? {

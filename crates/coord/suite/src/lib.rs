@@ -381,6 +381,7 @@ macro_rules! all_rules {
                 ci_03_jobs_are_listed_by_phase_in_pages,
             ],
             recovering: [
+                cj_45_the_store_says_whether_a_retry_has_killed_its_job,
                 cq_03_the_claims_of_a_call_are_found_by_its_token,
                 cj_21_a_crash_is_stored_until_the_next_claim_ends,
                 cj_21_only_a_last_attempt_after_a_crash_of_the_worker_is_a_suspect,
@@ -443,7 +444,7 @@ macro_rules! all_rules {
                 cp_04_no_wake_is_lost_while_jobs_fall_asleep_and_their_children_end,
                 cp_05_a_join_returns_when_each_child_is_done_dead_or_cancelled,
                 cp_05_children_that_could_never_be_joined_are_refused,
-                cp_05_a_child_may_share_its_parents_queue_or_its_serial_key,
+                cp_05_a_child_may_share_its_parents_queue_or_have_another_serial_key,
                 cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_loses_them,
             ],
             combining: [

@@ -383,8 +383,7 @@ pub async fn ci_04_a_search_finds_live_dead_and_done_jobs(world: World) {
     let id = ids[1].to_string();
     for (text, expected) in [
         ("needle é", &[2, 0][..]),
-        ("acme", &[0]),
-        ("k", &[1]),
+        ("acme", &[]),
         ("stock", &[1]),
         (&id, &[1]),
         ("%", &[]),

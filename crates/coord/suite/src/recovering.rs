@@ -36,6 +36,7 @@ async fn end_claim(world: &World, claim: Claim, end: ClaimEnd, crash: Option<Cra
         .end_claim(name("q"), claim, end, crash)
         .await
         .unwrap()
+        .is_some()
 }
 
 /// Claims the next job, and ends that claim.
@@ -534,4 +535,29 @@ pub async fn cq_03_the_claims_of_a_call_are_found_by_its_token(world: World) {
     assert_eq!(find("other").await, []);
     world.advance(1).await;
     assert_eq!(find("q").await, []);
+}
+
+pub async fn cj_45_the_store_says_whether_a_retry_has_killed_its_job(world: World) {
+    let jobs = world.queue("q");
+    jobs.enqueue(NewJob::new("x").max_attempts(2)).await.unwrap();
+    // The second claim is the last attempt, but its count is lowered behind the worker's back.
+    for (attempts, state) in [
+        (1, JobState::Pending),
+        (1, JobState::Pending),
+        (2, JobState::Dead),
+    ] {
+        let (engine, claim) = (world.inner(), claim(&world).await);
+        engine
+            .set_attempts(name("q"), claim.clone(), attempts)
+            .await
+            .unwrap();
+        let retry = ClaimEnd::Retry {
+            error: None,
+            delay: 0,
+        };
+        for expected in [Some(state), None] {
+            let ending = engine.end_claim(name("q"), claim.clone(), retry.clone(), None);
+            assert_eq!(ending.await.unwrap(), expected);
+        }
+    }
 }

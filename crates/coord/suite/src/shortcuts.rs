@@ -35,7 +35,8 @@ pub trait Shortcuts: Engine {
 
     /// Ends a claim whose process has not crashed.
     fn end(&self, queue: Name, claim: Claim, end: ClaimEnd) -> impl Future<Output = Result<bool>> + Send {
-        self.end_claim(queue, claim, end, None)
+        let ending = self.end_claim(queue, claim, end, None);
+        async move { Ok(ending.await?.is_some()) }
     }
 
     /// Returns when a queue next has a job to claim or to mark as dead (CQ-07).

@@ -280,14 +280,14 @@ pub async fn cp_05_children_that_could_never_be_joined_are_refused(world: World)
     assert_eq!((report.claimed, report.failed), (2, 2));
 }
 
-pub async fn cp_05_a_child_may_share_its_parents_queue_or_its_serial_key(world: World) {
+pub async fn cp_05_a_child_may_share_its_parents_queue_or_have_another_serial_key(world: World) {
     let jobs = world.queue("q");
     let keyed = |payload: &str, key: Option<&str>| match key {
         Some(key) => NewJob::new(payload).serial(key, 1),
         None => NewJob::new(payload),
     };
     for case @ (parent_key, child_queue, child_key) in [
-        (Some("s"), "parts", Some("s")),
+        (Some("s"), "parts", Some("t")),
         (Some("s"), "q", Some("t")),
         (Some("s"), "q", None),
         (None, "q", None),

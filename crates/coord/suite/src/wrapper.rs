@@ -7,12 +7,12 @@ use esker_coord_runtime::{
     CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerChange, ConsumerDeletion, ConsumerQuery,
     ConsumerStatus, Controls, Crash, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued,
     Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job,
-    JobCount, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, KeyKind, LocalName,
-    LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine,
-    QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, ScheduleQuery, SettingsEdit,
-    SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer, StoredFailure,
-    StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables, TransactionEngine, WakeEngine,
-    WakeReceiver, WorkerEngine, WorkflowEngine,
+    JobCount, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, JobState, KeyKind,
+    LocalName, LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload,
+    QueueEngine, QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, ScheduleQuery,
+    SettingsEdit, SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer,
+    StoredFailure, StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables, TransactionEngine,
+    WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine,
 };
 
 type Reply<'e, T> = BoxFuture<'e, Result<T>>;
@@ -99,7 +99,7 @@ calls! {
         longest_turn() -> usize;
         exchange(exchange: Exchange) -> Reply<'_, ExchangeReply>;
         find_claims(queue: Name, worker: LocalName, token: i64) -> Reply<'_, Vec<(i64, Option<Crash>)>>;
-        end_claim(queue: Name, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> Reply<'_, bool>;
+        end_claim(queue: Name, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> Reply<'_, Option<JobState>>;
         set_attempts(queue: Name, claim: Claim, attempts: i64) -> Reply<'_, ()>;
         add_options(queue: Name, claim: Claim, options: JobExtras) -> Reply<'_, ()>;
         was_cancelled(claim: Claim) -> Reply<'_, bool>;

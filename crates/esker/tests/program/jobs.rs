@@ -395,3 +395,39 @@ fn cd_07_a_worker_runs_the_schedules_of_the_store() {
     assert_eq!(worker.stop(), Some(0));
     assert_eq!(folder.json(&words("lock list")), json!([]));
 }
+
+#[test]
+fn ci_29_the_command_lists_and_counts_the_jobs_of_all_queues_by_tenant_and_key() {
+    let folder = Folder::new();
+    for arguments in [
+        "csv 1 --tenant acme --tenant-limit 1",
+        "pdf 2 --tenant acme --tenant-limit 1 --serial-key ada --delay 1h",
+        "pdf 3 --tenant other --tenant-limit 1 --unique-key ada",
+    ] {
+        folder.run(&words(&format!("queue enqueue {arguments}")));
+    }
+
+    let listed = |arguments: &str| folder.json(&words(&format!("queue jobs {arguments}")));
+    for (arguments, expected) in [
+        ("--tenant acme", vec![1, 2]),
+        ("--key ada", vec![2, 3]),
+        ("--tenant acme --key ada", vec![2]),
+        ("csv --tenant acme", vec![1]),
+        ("--tenant acme --state scheduled", vec![2]),
+        ("--tenant nobody", vec![]),
+    ] {
+        let jobs = listed(arguments);
+        let ids: Vec<_> = jobs.as_array().unwrap().iter().map(|job| &job["id"]).collect();
+        assert_eq!(json!(ids), json!(expected), "{arguments}");
+    }
+    let job = &listed("--key ada")[0];
+    assert_eq!(
+        [&job["queue"], &job["tenant"], &job["serial_key"]],
+        ["pdf", "acme", "ada"]
+    );
+    let counts = listed("--tenant acme --count");
+    assert_eq!(
+        [&counts["ready"], &counts["scheduled"], &counts["dead"]],
+        [1, 1, 0]
+    );
+}

@@ -5,6 +5,7 @@ mod files;
 mod mirror;
 mod new_defaults;
 mod requests;
+mod shared_keys;
 mod steps;
 mod worker;
 

@@ -1,8 +1,8 @@
 //! The calls of an engine for queues and their claims.
 
 use crate::{
-    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, Controls, Job, LocalName, Name, NextTime,
-    QueueSettings, Result, StreamEvent,
+    AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, Controls, Job, JobState, LocalName, Name,
+    NextTime, QueueSettings, Result, StreamEvent,
     queues::{
         checked_job::JobExtras,
         claim_end::{ClaimEnd, Crash},
@@ -105,14 +105,14 @@ pub trait QueueEngine: Send + Sync {
     /// Ends a valid claim without acknowledging its job. If the job stays live, `crash` becomes its stored crash until
     /// its next claim ends. Every other way to end a claim clears the stored crash (CJ-21).
     ///
-    /// Returns `false` if the claim is no longer valid.
+    /// Returns the job's new state, or `None` if the claim is no longer valid.
     fn end_claim(
         &self,
         queue: Name,
         claim: Claim,
         end: ClaimEnd,
         crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>>;
+    ) -> BoxFuture<'_, Result<Option<JobState>>>;
 
     /// Sets the number of attempts that the job of a valid claim has used (CJ-21).
     fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>>;

@@ -14,6 +14,7 @@ mod lost_claims;
 mod result_waits;
 mod retry_warnings;
 mod scheduling;
+mod shared_places;
 mod standby;
 mod stepping;
 mod stopping;

@@ -2,8 +2,8 @@
 
 use esker_coord_api::{
     AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, Enqueued, Exchange,
-    ExchangeReply, Job, JobChange, JobExtras, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll,
-    QueueSettings, Result, SettingsEdit, StepReset, StreamEvent, channels,
+    ExchangeReply, Job, JobChange, JobExtras, JobState, KeyKind, LocalName, Name, NextTime, QueueEngine,
+    QueuePoll, QueueSettings, Result, SettingsEdit, StepReset, StreamEvent, channels,
 };
 
 use crate::{
@@ -197,10 +197,16 @@ impl QueueEngine for MemoryEngine {
         claim: Claim,
         end: ClaimEnd,
         crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |jobs, now| {
-            jobs.end_claim(claim.id, end, crash, now)
-        })
+    ) -> BoxFuture<'_, Result<Option<JobState>>> {
+        let mut state = JobState::Dead;
+        let ending = self.with_claim(&queue, &claim, |jobs, now| {
+            let is_pending = jobs.end_claim(claim.id, end, crash, now);
+            if is_pending {
+                state = JobState::Pending;
+            }
+            is_pending
+        });
+        Box::pin(async move { Ok(ending.await?.then_some(state)) })
     }
 
     fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use esker_coord_api::{
     AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, Enqueued, Exchange,
-    ExchangeReply, Job, JobExtras, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll, QueueSettings,
-    Result, SettingsEdit, StreamEvent,
+    ExchangeReply, Job, JobExtras, JobState, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll,
+    QueueSettings, Result, SettingsEdit, StreamEvent,
 };
 use tokio_postgres::types::Type;
 
@@ -143,7 +143,7 @@ impl QueueEngine for PostgresEngine {
         claim: Claim,
         end: ClaimEnd,
         crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>> {
+    ) -> BoxFuture<'_, Result<Option<JobState>>> {
         self.run(move |database| async move { queues::end(&database, &queue, &claim, end, crash).await })
     }
 

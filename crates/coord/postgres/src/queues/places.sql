@@ -266,6 +266,7 @@ BEGIN
                 AND t.tenant_limit = holder.tenant_limit AND t.run_at <= now_s ORDER BY t.run_at, t.id LIMIT 1 FOR UPDATE SKIP LOCKED);
         CONTINUE WHEN NOT FOUND;
         UPDATE {schema}.jobs j SET state = 'tenant_waiting', turn = 0 WHERE j.id = holder.id;
+        PERFORM {schema}.note_tenant(queue_name, holder.tenant);
         has_taken := true;
     END LOOP;
     RETURN has_taken;

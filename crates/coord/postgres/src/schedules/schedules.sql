@@ -2,7 +2,7 @@
 
 -- Adds or replaces a schedule, and returns its next boundary, which stays unless the specification changes (CD-03). Returns null if it
 -- may not replace the schedule of another queue (CD-09). `schedule` is the JSON of `CheckedSchedule` in Rust.
-CREATE OR REPLACE FUNCTION {schema}.store_schedule(schedule json) RETURNS bigint LANGUAGE plpgsql VOLATILE
+CREATE OR REPLACE FUNCTION {schema}.store_schedule(schedule json, wakes boolean DEFAULT true) RETURNS bigint LANGUAGE plpgsql VOLATILE
 AS $$
 DECLARE
     next_boundary bigint;
@@ -21,12 +21,12 @@ BEGIN
             payload = excluded.payload, keys = excluded.keys, options = excluded.options
             WHERE s.queue = excluded.queue OR (schedule ->> 'may_change_queue')::boolean
         RETURNING s.next_at INTO next_boundary;
-    PERFORM {schema}.wake_own('schedules');
+    PERFORM {schema}.wake_own('schedules') WHERE wakes;
     RETURN next_boundary;
 END $$;
 
 -- Removes a schedule, and returns whether it existed.
-CREATE OR REPLACE FUNCTION {schema}.remove_schedule(name text) RETURNS boolean LANGUAGE plpgsql VOLATILE
+CREATE OR REPLACE FUNCTION {schema}.remove_schedule(name text, wakes boolean DEFAULT true) RETURNS boolean LANGUAGE plpgsql VOLATILE
 SET enable_seqscan = off
 AS $$
 BEGIN
@@ -34,7 +34,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN false;
     END IF;
-    PERFORM {schema}.wake_own('schedules');
+    PERFORM {schema}.wake_own('schedules') WHERE wakes;
     RETURN true;
 END $$;
 

@@ -1,10 +1,12 @@
 //! The cost of an inspection on Postgres, and the size of the store.
 
+use std::time::Duration;
+
 use esker_coord_postgres::Options;
-use esker_coord_runtime::{Clock, NewJob, QueueOptions, Start, Store};
+use esker_coord_runtime::{Clock, JobQuery, NewJob, QueueOptions, SettingsChange, Start, Store};
 use tokio_postgres::types::{ToSql, Type};
 
-use crate::support::{Database, pages};
+use crate::support::{Database, pages, rows_read};
 
 async fn size(store: &Store) -> u64 {
     store.inspect().await.unwrap().size_bytes.unwrap()
@@ -90,4 +92,34 @@ async fn ci_01_counting_jobs_reads_the_indexes_not_the_jobs() {
     pages(&client, count).await;
     let read = pages(&client, count).await;
     assert!(read < table / 4, "{read} pages, of {table} with jobs");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn ci_29_a_listing_by_tenant_or_key_reads_only_its_jobs() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let queue = store.queue("q", QueueOptions::default()).unwrap();
+    let keep = SettingsChange::new().keep_done(Duration::from_hours(1));
+    queue.configure(keep).await.unwrap();
+    let job = |number: i32| {
+        let owner = (number % 100).to_string();
+        NewJob::new("x").tenant(&owner, 100).serial(owner, 100)
+    };
+    queue.enqueue_batch((0..900).map(job)).await.unwrap();
+    let done = queue.claim_batch("w", 300).await.unwrap();
+    assert_eq!(queue.ack_batch(&done).await.unwrap(), 300);
+    for held in queue.claim_batch("w", 300).await.unwrap() {
+        assert!(held.fail(None).await.unwrap());
+    }
+    store.close().await;
+    drop((queue, done, store));
+    let vacuum = "VACUUM ANALYZE esker.jobs, esker.dead_jobs, esker.done_jobs";
+    database.client().await.batch_execute(vacuum).await.unwrap();
+
+    for query in [JobQuery::default().tenant("7"), JobQuery::default().key("7")] {
+        let list = async |store: &Store| assert_eq!(store.jobs(query).await.unwrap().jobs.len(), 9);
+        let read = rows_read(&database, list).await;
+        assert!((9..100).contains(&read), "{read} rows");
+    }
 }

@@ -215,37 +215,18 @@ async fn cj_37_one_call_enqueues_100_000_keys_on_a_server_with_the_default_lock_
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
-async fn cj_38_a_transaction_settles_a_limited_number_of_keys_in_all_queues_together() {
+async fn cj_38_all_keys_share_1024_locks_for_which_nobody_waits() {
     let database = Database::with_tables();
-    let client = database.client().await;
-    // A limit of 0 stands for a tenant.
-    let unsettled = "INSERT INTO esker.unsettled_keys (queue, serial_key, serial_limit) \
-        SELECT queue, key, key % 2 FROM generate_series(1, 6) queue, generate_series(1, 250) key";
-    client.batch_execute(unsettled).await.unwrap();
-
-    let settle = "SELECT esker.settle_keys(0, queue::text) FROM generate_series(1, 6) queue";
-    for left in [500, 0] {
-        client.batch_execute(settle).await.unwrap();
-        assert_eq!(
-            count(&client, "SELECT count(*) FROM esker.unsettled_keys").await,
-            left
-        );
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL"]
-async fn cj_38_the_keys_of_a_queue_share_256_locks_for_which_nobody_waits() {
-    let database = Database::with_tables();
-    let settle = "SELECT esker.settle_key('q', key::text, 1) FROM generate_series(1, 1000) key";
+    let settle =
+        "SELECT esker.settle_key((key % 9)::text, key::text, key % 2) FROM generate_series(1, 4000) key";
     let holder = begin(&database, settle).await;
-    assert!((200..=256).contains(&count(&holder, OWN_LOCKS).await));
+    assert!((900..=1024).contains(&count(&holder, OWN_LOCKS).await));
 
     let other = begin(&database, &format!("SET LOCAL lock_timeout = '10s'; {settle}")).await;
     assert_eq!(count(&other, OWN_LOCKS).await, 0);
     assert_eq!(
         count(&other, "SELECT count(*) FROM esker.unsettled_keys").await,
-        1000
+        4000
     );
 }
 

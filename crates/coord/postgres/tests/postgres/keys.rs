@@ -233,7 +233,7 @@ async fn cj_12_a_job_that_a_transaction_has_met_neither_loses_its_turn_nor_keeps
     let store = database.open().await;
     for delay in [0, 3600] {
         let queue = store.queue(&delay.to_string(), QueueOptions::default()).unwrap();
-        let job = || NewJob::new("x").serial("key", 1);
+        let job = || NewJob::new("x").serial(delay.to_string(), 1);
         let unique = || job().unique("only", Repeat::Skip).start(Start::After(delay));
         let first = queue.enqueue(job()).await.unwrap();
         let met = queue.enqueue(unique()).await.unwrap();
@@ -268,13 +268,13 @@ async fn cj_12_a_commit_settles_its_keys_whatever_its_role() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL; slow"]
 async fn cq_08_a_commit_and_a_claim_settle_a_limited_number_of_keys() {
     let database = Database::with_tables();
     let (_store, client) = (database.open().await, database.client().await);
-    let settle = "SELECT esker.settle_keys(0, '4')";
-    let enqueue =
-        "SELECT esker.enqueue_job((n % 5)::text, 'x', serial_key => n::text) FROM generate_series(1, 1500) n";
+    let settle = "SELECT esker.settle_keys(0, 'q')";
+    let enqueue = "SELECT esker.enqueue_jobs('q', array_agg('x'::text), jsonb_agg(jsonb_build_object('serial_key', n::text))) \
+        FROM generate_series(1, 10300) n";
     for (work, left) in [
         ("VACUUM ANALYZE esker.unsettled_keys", 0),
         (settle, 0),
@@ -287,5 +287,35 @@ async fn cq_08_a_commit_and_a_claim_settle_a_limited_number_of_keys() {
             .await
             .unwrap();
         assert_eq!(found, left, "{work}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_65_a_key_that_a_commit_has_left_reaches_the_queue_of_its_next_job() {
+    let database = Database::with_tables();
+    let (store, client) = (database.open().await, database.client().await);
+    let [unserved, served] =
+        ["unserved", "served"].map(|name| store.queue(name, QueueOptions::default()).unwrap());
+
+    for job in [
+        NewJob::new("x").serial("key", 1),
+        NewJob::new("x").tenant("acme", 1),
+    ] {
+        for level in ["REPEATABLE READ", "SERIALIZABLE"] {
+            let first = unserved.enqueue(job.clone()).await.unwrap();
+            let next = served.enqueue(job.clone()).await.unwrap();
+            let cancel = format!("BEGIN ISOLATION LEVEL {level}; SELECT esker.cancel_job({first}); COMMIT");
+            client.batch_execute(&cancel).await.unwrap();
+
+            // Such a commit may not look for the next job, so the upkeep of its queue fetches the key.
+            if level == "SERIALIZABLE" {
+                assert_eq!(claim(&served).await, None);
+                let adopt = "SELECT esker.adopt_keys('served', 1000)";
+                client.batch_execute(adopt).await.unwrap();
+            }
+            assert_eq!(claim(&served).await, Some(next), "{level}");
+            assert!(served.cancel(next).await.unwrap());
+        }
     }
 }

@@ -2,7 +2,8 @@
 
 use esker_coord_postgres::Options;
 use esker_coord_runtime::{
-    Budget, CancellationToken, Clock, Firing, Lock, MAX_FIRED, Name, ScheduleEngine as _, Store,
+    AdminEngine as _, Budget, CancellationToken, Clock, Firing, Lock, MAX_FIRED, Name, ScheduleEngine as _,
+    ScheduleQuery, Store,
 };
 use esker_testing::poll_while;
 use tokio_postgres::{
@@ -10,7 +11,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use crate::support::{Database, engine};
+use crate::support::{Database, engine, rows_read};
 
 const NOW: i64 = 1_700_000_000;
 
@@ -150,4 +151,28 @@ async fn cj_13_schedules_in_unknown_time_zones_do_not_block_the_others() {
     client.execute(mend, &[]).await.unwrap();
     let fired = fire_all(&store, &lock).await;
     assert_eq!(fired.iter().sum::<u64>(), u64::try_from(unknown).unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cd_11_an_idle_runner_and_a_page_do_not_read_50_000_schedules() {
+    let database = Database::with_tables();
+    let later = "'s' || n, '@every 100s', $1 + 9000000000 + n";
+    add_many(&database.client().await, later, 50_000).await;
+
+    let idle = async |store: &Store| {
+        let lock = store.try_lock("l", "runner", 100).await.unwrap().unwrap();
+        assert_eq!(fire_all(store, &lock).await.iter().sum::<u64>(), 0);
+        assert!(engine(store).owners().await.unwrap().schedules.is_empty());
+        assert_eq!(
+            store
+                .schedules(ScheduleQuery::default().after("s4").limit(5))
+                .await
+                .unwrap()
+                .len(),
+            5
+        );
+    };
+    let read = rows_read(&database, idle).await;
+    assert!((5..50).contains(&read), "{read} rows");
 }

@@ -87,3 +87,23 @@ pub(crate) async fn pages(client: &Client, sql: &str) -> i64 {
     });
     numbers.sum()
 }
+
+/// The rows and index entries that a new store reads during some work.
+pub(crate) async fn rows_read(database: &Database, work: impl AsyncFnOnce(&Store)) -> i64 {
+    let client = database.client().await;
+    let number = async |sql| client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0);
+    let total = async || {
+        // A session has reported its statistics once it has ended.
+        let others = "SELECT count(*) FROM pg_stat_activity \
+            WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
+        esker_testing::poll_while!(number(others).await > 0);
+        number("SELECT ((SELECT sum(idx_tup_read) FROM pg_stat_user_indexes) + sum(seq_tup_read))::bigint FROM pg_stat_user_tables").await
+    };
+
+    let before = total().await;
+    let store = database.open().await;
+    work(&store).await;
+    store.close().await;
+    drop(store);
+    total().await - before
+}

@@ -171,6 +171,29 @@ impl Declarations {
     }
 }
 
+/// What a declaration does to an earlier one of its queue.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Earlier {
+    Replace,
+    Keep,
+}
+
+/// Declares a handle's options for the jobs of its queue, as the start of a `Worker` does.
+pub(crate) async fn declare_options(queue: &Queue, earlier: Earlier) -> Result<()> {
+    let stored = queue.engine.owners().await?;
+    let is_declared =
+        (stored.queues.get(queue.name())).is_some_and(|(_, owners)| owners.job_options.is_some());
+    if is_declared && earlier == Earlier::Keep {
+        return Ok(());
+    }
+    let declaration = QueueDeclaration {
+        queue: queue.clone(),
+        settings: SettingsChange::new(),
+        job_options: JobOptions::of_queue(queue.options()).into_declared()?,
+    };
+    declaration.store(UNNAMED, &stored).await
+}
+
 impl QueueDeclaration {
     async fn store(&self, app: &str, stored: &Owners) -> Result<()> {
         let queue = &self.queue;

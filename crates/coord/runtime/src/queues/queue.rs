@@ -336,9 +336,8 @@ impl JobHandle {
     }
 
     async fn end(&self, end: ClaimEnd) -> Result<bool> {
-        self.engine
-            .end_claim(self.queue(), self.claim.clone(), end, None)
-            .await
+        let ending = self.engine.end_claim(self.queue(), self.claim.clone(), end, None);
+        Ok(ending.await?.is_some())
     }
 
     pub(crate) fn queue(&self) -> Name {

@@ -12,7 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Attempt, Effects, Enqueued, JobError, Name, NewJob, Payload, Queue, QueueOptions, Result, Schedule,
-    Store, WorkOptions, WorkReport, schedule_task,
+    Store, WorkOptions, WorkReport,
+    admin::declarations::{Earlier, declare_options},
+    schedule_task,
     schedules::schedule::{taken_name, task_schedule},
 };
 
@@ -171,6 +173,8 @@ impl<T: Task> Tasks<T> {
     /// Each job gets the [options](Task::options) that the task's workers have declared last (CD-12).
     pub async fn schedule(&self, name: &str, spec: &str, task: impl Borrow<T>) -> Result<Schedule> {
         let job = self.job_of(task)?;
+        // The schedule may fire before the task's first worker starts.
+        declare_options(&self.queue, Earlier::Keep).await?;
         schedule_task(&self.queue, name, spec, job).await
     }
 
@@ -210,6 +214,11 @@ impl<T: Task> Tasks<T> {
         // This closure is repeated in `work_ready`, because a shared function that returned it would hide from the
         // compiler that its future is `Send`.
         let typed = async move |job: &Attempt| handler(job.task()?, job).await;
+        // `work` outlasts a database that is down, and so must this.
+        let declaring = declare_options(&self.queue, Earlier::Replace);
+        if let Some(Err(error)) = stop.run_until_cancelled(declaring).await {
+            tracing::warn!(error = error.report(), "could not store the task's options");
+        }
         self.queue.work(options, typed, stop).await
     }
 

@@ -20,10 +20,19 @@ pub(crate) struct Chore {
     /// Its tenant, which is also that tenant's limit.
     pub(crate) tenant: Option<u8>,
     pub(crate) expires: bool,
+    pub(crate) is_delayed: bool,
 }
 
 impl Task for Chore {
     const QUEUE: &'static str = "chores";
+}
+
+/// A chore in another queue, which not every worker serves. It has the same serial keys and tenants.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Errand(pub(crate) Chore);
+
+impl Task for Errand {
+    const QUEUE: &'static str = "errands";
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +62,10 @@ impl App {
         let groups = [
             ("serial key", chore.serial.map(usize::from)),
             ("tenant", chore.tenant.map(usize::from)),
-            ("queue", self.chore_limit),
+            (
+                "queue",
+                self.chore_limit.filter(|_| job.queue.as_str() == Chore::QUEUE),
+            ),
         ];
         let limit = |(kind, most): (&str, Option<usize>)| {
             most.map(|most| Limit {

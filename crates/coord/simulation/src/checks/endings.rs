@@ -6,7 +6,6 @@ use esker_coord_runtime::{Outcome, last_error};
 
 use super::Breach;
 use crate::{
-    app::Work,
     faults::Delivery,
     history::{Entry, Event, Failure, ProcessId},
 };
@@ -89,31 +88,6 @@ pub(super) fn check_last_attempts(entries: &[Entry]) -> Result<(), Breach> {
             .any(|entry| matches!(entry.event, Event::Dead(job, _) if job == failure.job));
         if stays_dead && latest.is_some_and(|latest| unended == [latest]) {
             Breach::at(position, "CJ-47: a job dies of one crash without a run alone", "")?;
-        }
-    }
-    Ok(())
-}
-
-/// While a job with a serial limit of 1 is dead of a failure, no other job with its key is claimed.
-pub(super) fn check_held_keys(entries: &[Entry]) -> Result<(), Breach> {
-    let mut with_key = BTreeSet::new();
-    let mut holders = BTreeSet::new();
-    let mut last_claimed = None;
-    for (position, entry) in entries.iter().enumerate() {
-        match &entry.event {
-            Event::Enqueued(job, Work::Chore(chore)) if chore.serial == Some(1) => {
-                with_key.insert(*job);
-                holders.extend((!chore.expires).then_some(*job));
-            }
-            Event::Claimed { claim, .. } if with_key.contains(&claim.job) => last_claimed = Some(claim.job),
-            Event::Dead(job, _) if holders.contains(job) && last_claimed.is_some_and(|last| last != *job) => {
-                Breach::at(
-                    position,
-                    "CJ-64: a job overtakes a dead one with its serial key",
-                    "",
-                )?;
-            }
-            _ => {}
         }
     }
     Ok(())

@@ -7,12 +7,12 @@ use esker_coord_runtime::{
     CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerChange, ConsumerDeletion, ConsumerQuery,
     ConsumerStatus, Controls, Crash, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued,
     Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job,
-    JobCount, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, KeyKind, LocalName,
-    LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload, QueueEngine,
-    QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, ScheduleQuery, SettingsEdit,
-    SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer, StoredFailure,
-    StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables, TransactionEngine, WakeEngine,
-    WakeReceiver, WorkerEngine, WorkflowEngine, engine,
+    JobCount, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, JobState, KeyKind,
+    LocalName, LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload,
+    QueueEngine, QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, ScheduleQuery,
+    SettingsEdit, SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer,
+    StoredFailure, StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables, TransactionEngine,
+    WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine, engine,
 };
 
 use super::{Effect, FaultyEngine, transaction::FaultyTransaction};
@@ -166,11 +166,12 @@ impl QueueEngine for FaultyEngine {
         claim: Claim,
         end: ClaimEnd,
         crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>> {
+    ) -> BoxFuture<'_, Result<Option<JobState>>> {
         let answer = send!(self, end_claim, |inner, faults| {
-            let was_valid = inner
+            let state = inner
                 .end_claim(queue.clone(), claim.clone(), end.clone(), crash)
                 .await?;
+            let was_valid = state.is_some();
             if was_valid {
                 faults.observe(Effect::Ended(&claim, &end));
             }
@@ -181,15 +182,15 @@ impl QueueEngine for FaultyEngine {
             } else {
                 None
             };
-            Ok((was_valid, failed))
+            Ok((state, failed))
         });
 
         Box::pin(async move {
-            let (was_valid, failed) = answer.await?;
+            let (state, failed) = answer.await?;
             if let Some(job) = &failed {
                 self.layer.0.observe(Effect::FailureHeard(job));
             }
-            Ok(was_valid)
+            Ok(state)
         })
     }
 

@@ -2,8 +2,8 @@
 
 use esker_coord_api::{
     AbsenceReason, BlockedKeys, BoxFuture, CheckedJob, Claim, ClaimEnd, Controls, Crash, Enqueued, Exchange,
-    ExchangeReply, Job, JobExtras, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll, QueueSettings,
-    Result, SettingsEdit, StreamEvent, channels,
+    ExchangeReply, Job, JobExtras, JobState, KeyKind, LocalName, Name, NextTime, QueueEngine, QueuePoll,
+    QueueSettings, Result, SettingsEdit, StreamEvent, channels,
 };
 
 use crate::{
@@ -134,7 +134,7 @@ impl QueueEngine for SqliteEngine {
         claim: Claim,
         end: ClaimEnd,
         crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>> {
+    ) -> BoxFuture<'_, Result<Option<JobState>>> {
         self.write_at(move |tx, now| queues::end_claim(tx, &queue, &claim, end, crash, now))
     }
 

@@ -22,7 +22,7 @@ macro_rules! first_of_line {
     };
 }
 /// These find the line after that of the tenant `?2` with the limit `?3`.
-pub(crate) const NEXT_LINE: &str = concat!(
+const NEXT_LINE: &str = concat!(
     "SELECT * FROM (",
     first_of_line!("tenant = ?2 AND tenant_limit > ?3"),
     ") UNION ALL SELECT * FROM (",
@@ -43,6 +43,8 @@ const SET_PLACE: [&str; 2] = [
     "UPDATE esker_jobs SET turn = ?2 WHERE id = ?1",
     "UPDATE esker_job_keys SET has_turn = ?2, tenant_waits = NOT ?2 WHERE job_id = ?1",
 ];
+/// Gives the remaining places of the tenant of the job `?1` to its earliest jobs.
+const SETTLE: &str = "INSERT INTO esker_settle_tenant SELECT key_space, tenant, tenant_limit FROM esker_job_keys WHERE job_id = ?1";
 
 /// Returns the unclaimed jobs of other queues whose places due jobs of this queue wait for.
 pub(crate) fn unused(conn: &Connection, queue: &Name, now: i64) -> Result<Vec<i64>, Error> {
@@ -74,7 +76,7 @@ pub(crate) fn unused(conn: &Connection, queue: &Name, now: i64) -> Result<Vec<i6
 pub(crate) fn take(conn: &Connection, queue: &Name, holders: &[i64], now: i64) -> Result<bool, Error> {
     let queue = find_queue(conn, queue)?;
     let mut find = conn.prepare_cached(TAKER)?;
-    let mut has_taken = false;
+    let mut takers = Vec::new();
     for holder in holders {
         let taker: Option<i64> = find
             .query_one(params![queue, holder, now], |row| row.get(0))
@@ -85,7 +87,10 @@ pub(crate) fn take(conn: &Connection, queue: &Name, holders: &[i64], now: i64) -
             set_place.execute(params![holder, false])?;
             set_place.execute(params![taker, true])?;
         }
-        has_taken = true;
+        takers.push(taker);
     }
-    Ok(has_taken)
+    for taker in &takers {
+        conn.prepare_cached(SETTLE)?.execute([taker])?;
+    }
+    Ok(!takers.is_empty())
 }

@@ -35,8 +35,9 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
     let job = "SEARCH esker_jobs USING INTEGER PRIMARY KEY (rowid=?)";
     let payload_of_job = "SEARCH esker_job_payloads USING INTEGER PRIMARY KEY (rowid=?)";
     let payload = format!("CORRELATED SCALAR SUBQUERY 1; {payload_of_job}");
-    let key_of_job =
-        "CORRELATED SCALAR SUBQUERY 1; SEARCH esker_job_keys USING INTEGER PRIMARY KEY (rowid=?)";
+    let keys = "SEARCH esker_job_keys USING INTEGER PRIMARY KEY (rowid=?)";
+    let key_of_job = format!("CORRELATED SCALAR SUBQUERY 1; {keys}");
+    let payload_and_keys = format!("{payload}; CORRELATED SCALAR SUBQUERY 2; {keys}");
     let claimable = "SEARCH esker_jobs USING INDEX esker_jobs_claimable";
     let priorities = "SEARCH esker_jobs USING COVERING INDEX esker_jobs_claimable";
     let claimed = "SEARCH esker_jobs USING INDEX esker_jobs_claimed";
@@ -48,7 +49,7 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
         ),
         (
             claims::EXPIRED_CLAIMS,
-            format!("{claimed} (queue_id=? AND state=? AND claim_expires_at<?)"),
+            format!("{claimed} (queue_id=? AND state=? AND claim_expires_at<?); {key_of_job}"),
         ),
         (
             claims::CLAIMS_OF_CALL,
@@ -66,7 +67,7 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
         ),
         (
             claims::EXPIRED_JOBS,
-            format!("{expiring} (queue_id=? AND state=? AND expires_at<?)"),
+            format!("{expiring} (queue_id=? AND state=? AND expires_at<?); {key_of_job}"),
         ),
         (claims::MARK_CLAIM_EXPIRED, job.into()),
         (claims::FIRST_PRIORITY, format!("{priorities} (queue_id=?)")),
@@ -76,7 +77,7 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
         ),
         (
             claims::DUE,
-            format!("{claimable} (queue_id=? AND priority=? AND run_at<?); {payload}"),
+            format!("{claimable} (queue_id=? AND priority=? AND run_at<?); {payload_and_keys}"),
         ),
         (claims::CLAIM, job.into()),
         (
@@ -103,8 +104,8 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
         (queues::EXTEND, job.into()),
         (jobs::DELETE, job.into()),
         (jobs::DELETE_PAYLOAD, payload_of_job.into()),
-        (jobs::LIVE, format!("{job}; {payload}")),
-        (jobs::CLAIMED, job.into()),
+        (jobs::LIVE, format!("{job}; {payload_and_keys}")),
+        (jobs::CLAIMED, format!("{job}; {key_of_job}")),
         (
             jobs::INSERT_DEAD,
             format!("{job}; SEARCH esker_job_keys USING INTEGER PRIMARY KEY (rowid=?) LEFT-JOIN; {payload}"),
@@ -120,11 +121,11 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
         ),
         (
             dead::EXPIRED,
-            format!("{expiring} (queue_id=? AND state=? AND expires_at<?)"),
+            format!("{expiring} (queue_id=? AND state=? AND expires_at<?); {key_of_job}"),
         ),
         (
             dead::OUT_OF_ATTEMPTS,
-            format!("{claimed} (queue_id=? AND state=? AND claim_expires_at<?)"),
+            format!("{claimed} (queue_id=? AND state=? AND claim_expires_at<?); {key_of_job}"),
         ),
     ];
     for (statement, plan) in expected {
@@ -186,7 +187,6 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         maintenance::PAST_OWN_RETENTION,
         maintenance::OLD_CHANGES,
         places::FIRST_WAITING,
-        places::NEXT_LINE,
         places::UNCLAIMED_HOLDERS,
         places::TAKER,
         inspect::QUEUES,

@@ -1,8 +1,9 @@
 //! The steps of a history that use queue settings, snoozes, and the steps of jobs.
 
 use esker_coord_runtime::{
-    Claim, ClaimEnd, Crash, Engine, JobExtras, JobList, JobListing, JobQuery, Name, QueueEngine as _, Result,
-    SettingsChange, SettingsEdit, StepAction, StepCall, StepReply, StepReset, Timer, WorkflowEngine as _,
+    Claim, ClaimEnd, Crash, Engine, JobExtras, JobList, JobListing, JobQuery, JobState, Name,
+    QueueEngine as _, Result, SettingsChange, SettingsEdit, StepAction, StepCall, StepReply, StepReset,
+    Timer, WorkflowEngine as _,
 };
 use esker_testing::random::Random;
 
@@ -237,7 +238,7 @@ async fn run(
                 delay: 0,
             };
             let ending = engine.end_claim(queue.clone(), claim.clone(), end, Some(*crash));
-            told(ending.await?)
+            told(ending.await? == Some(JobState::Pending))
         }
         Act::CountAttemptsPerStep => {
             let options = JobExtras {

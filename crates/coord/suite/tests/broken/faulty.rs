@@ -11,9 +11,9 @@ use esker_coord_memory::{MemoryEngine, Options};
 use esker_coord_runtime::{
     AdminEngine as _, BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, ClaimEnd, Claimed, Clock,
     Crash, Engine, EngineEffects, EngineTransaction, Exchange, ExchangeReply, Firing, Job, JobListing,
-    JobQuery, LocalName, LockAttempt, LockEngine as _, Name, NewEvent, NextTime, Payload, QueueEngine as _,
-    ReadFrom, Result, SavedOffset, ScheduleEngine as _, StepCall, StepReply, Store, StreamEngine as _,
-    StreamEvent, TransactionEngine as _, WakeEngine as _, WorkflowEngine as _,
+    JobQuery, JobState, LocalName, LockAttempt, LockEngine as _, Name, NewEvent, NextTime, Payload,
+    QueueEngine as _, ReadFrom, Result, SavedOffset, ScheduleEngine as _, StepCall, StepReply, Store,
+    StreamEngine as _, StreamEvent, TransactionEngine as _, WakeEngine as _, WorkflowEngine as _,
 };
 use esker_coord_suite::{Wrapped, Wrapper};
 
@@ -272,7 +272,7 @@ impl<F: Fault> Wrapper for Inner<F> {
         claim: Claim,
         end: ClaimEnd,
         crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>> {
+    ) -> BoxFuture<'_, Result<Option<JobState>>> {
         Box::pin(async move {
             let claim = F::held(&self.memory, &queue, claim, &self.tokens).await;
             self.memory.end_claim(queue, claim, F::end(end), crash).await

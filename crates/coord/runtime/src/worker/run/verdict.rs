@@ -23,7 +23,7 @@ use futures_util::future::select;
 
 use super::RunContext;
 use crate::{
-    ClaimEnd, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff, last_error,
+    ClaimEnd, JobState, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff, last_error,
     worker::{
         attempt::{Attempt, Interruption},
         error::{FailureAction, FailureCause, JobError, JobFailure},
@@ -113,10 +113,11 @@ impl VerdictWriter<'_> {
         let assignment = self.context.assignment();
         let ack = || async move {
             // A job that a dispatcher has assigned to a slot is acknowledged through that slot.
-            match assignment {
-                Some(assignment) => assignment.slot.ack(handle).await,
-                None => handle.ack().await,
-            }
+            let was_valid = match assignment {
+                Some(assignment) => assignment.slot.ack(handle).await?,
+                None => handle.ack().await?,
+            };
+            Ok(was_valid.then_some(RunOutcome::Acked))
         };
         self.store(RunOutcome::Acked, ack).await
     }
@@ -127,7 +128,10 @@ impl VerdictWriter<'_> {
         self.prepare(false).await;
 
         let engine = &self.job.handle.engine;
-        let sleep = || async move { Ok(engine.step(call.clone()).await? != StepReply::Refused) };
+        let sleep = || async move {
+            let reply = engine.step(call.clone()).await?;
+            Ok((reply != StepReply::Refused).then_some(RunOutcome::Snoozed))
+        };
         self.store(RunOutcome::Snoozed, sleep).await
     }
 
@@ -200,16 +204,19 @@ impl VerdictWriter<'_> {
 
         // `error.step` names a step whose saved value the handler could not decode. (If the step's own work has failed,
         // `workflows/retries.rs` clears the field first.) The mark needs the claim, so it precedes the last write.
-        let is_dead = matches!(outcome, RunOutcome::Failed { .. });
-        if is_dead && let Some(step) = &error.step {
+        if let (RunOutcome::Failed { .. }, Some(step)) = (outcome, &error.step) {
             self.mark_unreadable(step).await;
         }
 
         let handle = &job.handle;
-        let write = || {
-            handle
-                .engine
-                .end_claim(handle.queue(), handle.claim.clone(), end.clone(), crash)
+        // A late write may have changed the count of attempts, so the store says whether the job has died (CJ-45).
+        let write = || async {
+            let ending = (handle.engine).end_claim(handle.queue(), handle.claim.clone(), end.clone(), crash);
+            Ok(ending.await?.map(|state| match outcome {
+                _ if state == JobState::Dead => RunOutcome::Failed { panicked },
+                RunOutcome::Failed { .. } => RunOutcome::Retried { panicked },
+                other => other,
+            }))
         };
         let outcome = self.store(outcome, write).await?;
 
@@ -218,7 +225,7 @@ impl VerdictWriter<'_> {
                 error: error.text.unwrap_or_default(),
                 cause,
                 attempt,
-                is_dead,
+                is_dead: matches!(outcome, RunOutcome::Failed { .. }),
             };
             // `facts` holds what the worker reports to its metrics and error hooks after the run.
             job.facts.failure.get_or_init(|| failure);
@@ -280,21 +287,22 @@ impl VerdictWriter<'_> {
         }
     }
 
-    /// Runs `write`, which returns whether the claim was valid. Returns `outcome` if it was, and otherwise `Lost`.
+    /// Runs `write`, which returns the stored outcome, or `None` if the claim was not valid.
     ///
     /// A transient error is retried until the claim has certainly expired, or the worker's grace period is over.
-    async fn store<F>(&self, outcome: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
+    async fn store<F>(&self, expected: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
     where
-        F: Future<Output = Result<bool>>,
+        F: Future<Output = Result<Option<RunOutcome>>>,
     {
         let grace_expired = self.context.grace_expired;
         let mut backoff = Backoff::default();
         let mut may_be_stored = false;
         loop {
             let error = match write().await {
+                Ok(Some(outcome)) => return Ok(outcome),
                 // If an earlier call lost its answer and the claim is gone now, that call did the work.
-                Ok(was_valid) if was_valid || may_be_stored => return Ok(outcome),
-                Ok(_) => return Ok(RunOutcome::Lost),
+                Ok(None) if may_be_stored => return Ok(expected),
+                Ok(None) => return Ok(RunOutcome::Lost),
                 Err(error) => error,
             };
             if !error.is_transient() || !self.job.lease.may_be_valid() || grace_expired.is_cancelled() {
