@@ -683,7 +683,7 @@ impl Row {
         self.crash = None;
         self.sleeps_on = (has_begun || self.sleeps_on.is_some()).then(String::new);
         if self.extras.tenant.is_some() {
-            self.fair_round = 0;
+            self.lose_turn();
         }
     }
 

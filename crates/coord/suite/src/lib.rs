@@ -483,6 +483,7 @@ macro_rules! all_rules {
                 cq_16_tenants_take_turns_in_a_fair_queue_also_from_a_schedule,
             ],
             shared_keys: [
+                cj_12_a_job_that_loses_its_turn_in_a_fair_queue_keeps_its_serial_key,
                 cj_65_a_serial_key_orders_the_jobs_of_all_queues,
                 cj_65_a_tenant_has_one_limit_for_all_queues,
                 cj_65_each_outbox_and_hook_has_keys_of_its_own,

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use esker_coord_runtime::{
-    Attempt, Error, JobError, JobHandle, NewJob, Queue, QueuePoll, channels, job_reasons,
+    Attempt, Error, JobError, JobHandle, NewJob, Queue, QueuePoll, SettingsChange, channels, job_reasons,
 };
 
 use crate::{
@@ -44,6 +44,32 @@ pub async fn cj_65_a_serial_key_orders_the_jobs_of_all_queues(world: World) {
     assert!(claim_all(&create).await.is_empty());
     assert!(delete.cancel(second).await.unwrap());
     assert_eq!(ids(&claim_all(&create).await), [third]);
+}
+
+pub async fn cj_12_a_job_that_loses_its_turn_in_a_fair_queue_keeps_its_serial_key(world: World) {
+    let (jobs, other) = (world.queue("q"), world.queue("other"));
+    jobs.configure(SettingsChange::new().fair(true)).await.unwrap();
+    let both = in_order().tenant("acme", 1);
+    let ids = jobs.enqueue_batch([both.clone(), both]).await.unwrap();
+
+    // Each turn moves the start of the first job behind that of the second.
+    world.advance(10).await;
+    assert!(claim(&jobs, "w").await.release().await.unwrap());
+    world.advance(10).await;
+    let held = claim(&jobs, "w").await;
+    assert!(held.job().id == ids[0] && held.release().await.unwrap());
+
+    other.enqueue(of_tenant(1)).await.unwrap();
+    assert!(
+        world
+            .inner()
+            .take_places(name("other"), ids.clone())
+            .await
+            .unwrap()
+    );
+    assert!(claim_all(&jobs).await.is_empty());
+    assert!(claim(&other, "w").await.ack().await.unwrap());
+    assert_eq!(claim(&jobs, "w").await.job().id, ids[0]);
 }
 
 pub async fn cj_65_a_tenant_has_one_limit_for_all_queues(world: World) {

@@ -401,10 +401,10 @@ fn ci_29_the_command_lists_and_counts_the_jobs_of_all_queues_by_tenant_and_key()
     let folder = Folder::new();
     for arguments in [
         "csv 1 --tenant acme --tenant-limit 1",
-        "pdf 2 --tenant acme --tenant-limit 1 --serial-key ada --delay 1h",
-        "pdf 3 --tenant other --tenant-limit 1 --unique-key ada",
+        "pdf 2 --tenant acme --tenant-limit 1 --serial ada --delay 1h",
+        "pdf 3 --tenant other --tenant-limit 1 --unique ada",
     ] {
-        folder.run(&words(&format!("queue enqueue {arguments}")));
+        folder.json(&words(&format!("queue enqueue {arguments}")));
     }
 
     let listed = |arguments: &str| folder.json(&words(&format!("queue jobs {arguments}")));

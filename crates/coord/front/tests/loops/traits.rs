@@ -100,6 +100,9 @@ fn cj_31_a_job_is_serialised_with_all_its_fields() {
             "last_error": null,
             "died_at": null,
             "trace_context": null,
+            "tenant": null,
+            "serial_key": null,
+            "unique_key": null,
         });
         assert_eq!(json!(queue.get_job(id).await.unwrap()), expected);
     });
@@ -118,10 +121,16 @@ fn cj_31_each_optional_field_of_a_job_has_its_own_name() {
         job.died_at = Some(4);
         job.last_error = Some("down".into());
         job.trace_context = Some("00-ab".into());
+        job.tenant = Some("acme".into());
+        job.serial_key = Some("user 7".into());
+        job.unique_key = Some("once".into());
 
         let found = json!(job);
         for (field, value) in [
             ("state", json!("dead")),
+            ("tenant", json!("acme")),
+            ("serial_key", json!("user 7")),
+            ("unique_key", json!("once")),
             ("dead_letter_retention_s", json!(1)),
             ("expires_at", json!(2)),
             ("boundary", json!(3)),

@@ -62,7 +62,7 @@ impl Jobs {
             claimable.sort_by_key(|row| row.job.run_at);
             let new = claimable
                 .iter_mut()
-                .filter(|row| row.needs_slot() && row.fair_round == 0 && row.job.state == JobState::Pending);
+                .filter(|row| row.needs_slot() && row.fair_round <= 0 && row.job.state == JobState::Pending);
             for row in new.take(MAX_TURNS_PER_CLAIM) {
                 row.job.run_at = now;
                 row.fair_round = gate.round + 1;
@@ -189,7 +189,7 @@ impl Jobs {
 
         for row in self
             .rows_mut(queue)
-            .filter(|row| row.fair_round != 0 && row.job.state == JobState::Pending)
+            .filter(|row| row.fair_round > 0 && row.job.state == JobState::Pending)
         {
             // The start of a job that was retried or snoozed is a real delay, and must stay. A tenant's job loses its
             // turn when its claim ends, so its start always comes from the turn.

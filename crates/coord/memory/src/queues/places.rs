@@ -12,6 +12,12 @@ impl Row {
     fn tenant(&self) -> Option<(&String, i64)> {
         self.extras.tenant.as_ref().zip(self.extras.tenant_limit)
     }
+
+    /// Makes the job compete for its tenant's places again. A turn may have moved its start, so the round -1 keeps its serial
+    /// key from going to a later job.
+    pub(super) fn lose_turn(&mut self) {
+        self.fair_round = -i64::from(self.fair_round != 0);
+    }
 }
 
 impl Jobs {
@@ -31,7 +37,7 @@ impl Jobs {
 
     /// The jobs that lack a place of their tenant. Those in `behind_key` wait for their serial key, and do not compete.
     fn behind_tenant(&self, queue: &Name, behind_key: &BTreeSet<i64>) -> BTreeSet<i64> {
-        let has_no_turn = |row: &Row| row.job.state == JobState::Pending && row.fair_round == 0;
+        let has_no_turn = |row: &Row| row.job.state == JobState::Pending && row.fair_round <= 0;
 
         let mut tenants: BTreeMap<_, Vec<&Row>> = BTreeMap::new();
         for row in self.sharing_keys(queue) {
@@ -150,7 +156,7 @@ impl Jobs {
         let mut has_taken = false;
         for holder in holders {
             if let Some(taker) = self.takers(queue, now).get(holder) {
-                self.rows.entry(*holder).and_modify(|row| row.fair_round = 0);
+                self.rows.entry(*holder).and_modify(Row::lose_turn);
                 self.rows.entry(*taker).and_modify(|row| row.fair_round = 1);
                 has_taken = true;
             }

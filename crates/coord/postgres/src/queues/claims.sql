@@ -451,7 +451,7 @@ BEGIN
         UPDATE {schema}.jobs j SET state = 'pending', token = NULL, worker = NULL, claimed_at = NULL,
             claim_expires_at = NULL, crash = new_crash,
             attempts = CASE verb WHEN 'retry' THEN j.attempts ELSE j.attempts - 1 END,
-            sleeps_on = CASE WHEN has_begun THEN '' END, turn = CASE WHEN j.tenant IS NULL THEN j.turn ELSE 0 END,
+            sleeps_on = CASE WHEN has_begun THEN '' END, turn = CASE WHEN j.tenant IS NULL THEN j.turn ELSE -(j.turn <> 0)::int END,
             run_at = CASE verb WHEN 'release' THEN j.run_at ELSE {schema}.after(now_s, delay) END,
             last_error = coalesce(error, j.last_error)
             WHERE j.id = job RETURNING {schema}.changed(j) INTO job;

@@ -36,7 +36,7 @@ BEGIN
                 ORDER BY j.tenant_limit LIMIT 1) FROM limits l WHERE l.most IS NOT NULL)
         SELECT r.id FROM (
             SELECT k.*, row_number() OVER (PARTITION BY k.tenant_limit ORDER BY k.is_free, k.run_at, k.id) <= k.tenant_limit AS fits FROM (
-                SELECT j.id, j.run_at, j.tenant_limit, j.token IS NULL AND j.turn = 0 AS is_free, false AS waits FROM {schema}.jobs j
+                SELECT j.id, j.run_at, j.tenant_limit, j.token IS NULL AND j.turn <= 0 AS is_free, false AS waits FROM {schema}.jobs j
                     WHERE j.tenant = key AND {schema}.key_space(j.queue) = space AND j.state < 'tenant_waiting'
                 UNION ALL SELECT w.*, l.most, true, true FROM limits l, LATERAL (SELECT j.id, j.run_at FROM {schema}.jobs j
                     WHERE j.tenant = key AND {schema}.key_space(j.queue) = space AND j.state = 'tenant_waiting' AND j.tenant_limit = l.most
@@ -78,8 +78,8 @@ BEGIN
         IF misplaced = '{}' THEN
             RETURN;
         END IF;
-        PERFORM FROM {schema}.jobs j WHERE j.id = ANY (misplaced) AND j.turn = 0
-            AND CASE WHEN most = 0 THEN j.token IS NULL AND j.state <> 'waiting' ELSE j.attempts = 0 AND j.sleeps_on IS NULL END
+        PERFORM FROM {schema}.jobs j WHERE j.id = ANY (misplaced) AND j.turn <= 0
+            AND CASE WHEN most = 0 THEN j.token IS NULL AND j.state <> 'waiting' ELSE j.turn = 0 AND j.attempts = 0 AND j.sleeps_on IS NULL END
             FOR UPDATE SKIP LOCKED;
         GET DIAGNOSTICS locked = ROW_COUNT;
     END IF;
@@ -265,7 +265,7 @@ BEGIN
             WHERE t.queue = queue_name AND t.state = 'tenant_waiting' AND t.id > 0 AND t.tenant = holder.tenant
                 AND t.tenant_limit = holder.tenant_limit AND t.run_at <= now_s ORDER BY t.run_at, t.id LIMIT 1 FOR UPDATE SKIP LOCKED);
         CONTINUE WHEN NOT FOUND;
-        UPDATE {schema}.jobs j SET state = 'tenant_waiting', turn = 0 WHERE j.id = holder.id;
+        UPDATE {schema}.jobs j SET state = 'tenant_waiting', turn = -(j.turn <> 0)::int WHERE j.id = holder.id;
         PERFORM {schema}.note_tenant(queue_name, holder.tenant);
         has_taken := true;
     END LOOP;

@@ -51,7 +51,7 @@ AS $$ SELECT NOT gate.paused AND (gate.fair OR gate.rate_jobs IS NOT NULL) AND g
 CREATE OR REPLACE FUNCTION {schema}.rewind_gate(now_s bigint, gate {schema}.queue_settings) RETURNS {schema}.queue_settings LANGUAGE plpgsql
 AS $$
 BEGIN
-    UPDATE {schema}.jobs j SET run_at = now_s WHERE j.queue = gate.queue AND j.state = 'pending' AND j.run_at > now_s AND j.turn <> 0
+    UPDATE {schema}.jobs j SET run_at = now_s WHERE j.queue = gate.queue AND j.state = 'pending' AND j.run_at > now_s AND j.turn > 0
         AND (j.tenant IS NOT NULL OR j.attempts = 0 AND j.sleeps_on IS NULL);
     UPDATE {schema}.queue_settings s SET slot_second = 0, slot_part = 0 WHERE s.queue = gate.queue RETURNING * INTO gate;
     RETURN gate;

@@ -43,7 +43,7 @@ AS $$ SELECT CASE WHEN serial_key IS NOT NULL THEN 'waiting' WHEN {schema}.tenan
 
 -- The condition of the index `jobs_without_turn`. The planner puts the text of this function into the statement.
 CREATE OR REPLACE FUNCTION {schema}.lacks_turn(job {schema}.jobs) RETURNS boolean LANGUAGE sql IMMUTABLE
-AS $$ SELECT job.state IN ('pending', 'waiting', 'tenant_waiting') AND (job.serial_key IS NOT NULL OR job.tenant IS NOT NULL) AND job.turn = 0 $$;
+AS $$ SELECT job.state IN ('pending', 'waiting', 'tenant_waiting') AND (job.serial_key IS NOT NULL OR job.tenant IS NOT NULL) AND job.turn <= 0 $$;
 
 -- Stores jobs, and returns their ids in order. For a job whose unique key is taken, it is that of the job that has the key.
 -- A null stands for an omitted option.

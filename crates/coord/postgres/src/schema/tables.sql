@@ -190,7 +190,7 @@ CREATE TABLE {schema}.jobs (
     serial_limit bigint,
     in_journal boolean,
     trace_context text,
-    -- The claim that has put the job in line in a fair queue, or 0.
+    -- The claim that has put the job in line in a fair queue, or 0. After a job has lost its turn, -1 keeps its place of the serial key.
     turn bigint NOT NULL DEFAULT 0,
     -- The steps that end the job's latest sleep, one in each line. Any value, even '', also means that the job
     -- has begun: it has snoozed, or was put back with steps.
@@ -234,7 +234,7 @@ CREATE INDEX jobs_of_serial_key ON {schema}.jobs (serial_key, {schema}.key_space
 CREATE INDEX jobs_of_tenant ON {schema}.jobs (tenant, {schema}.key_space(queue), state, tenant_limit, run_at, id)
     WHERE tenant IS NOT NULL;
 CREATE INDEX jobs_without_turn ON {schema}.jobs (queue, state, run_at, id)
-    WHERE state IN ('pending', 'waiting', 'tenant_waiting') AND (serial_key IS NOT NULL OR tenant IS NOT NULL) AND turn = 0;
+    WHERE state IN ('pending', 'waiting', 'tenant_waiting') AND (serial_key IS NOT NULL OR tenant IS NOT NULL) AND turn <= 0;
 CREATE INDEX jobs_behind_tenant ON {schema}.jobs (queue, tenant, tenant_limit, run_at, id) WHERE state = 'tenant_waiting' AND id > 0;
 
 -- The row locks for unique keys (see `queues/key_locks.sql`). No row is ever committed.

@@ -98,7 +98,7 @@ async fn ci_01_counting_jobs_reads_the_indexes_not_the_jobs() {
 #[ignore = "needs PostgreSQL"]
 async fn ci_29_a_listing_by_tenant_or_key_reads_only_its_jobs() {
     let database = Database::with_tables();
-    let store = database.open().await;
+    let store = database.open_ready(Options::default()).await;
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     let keep = SettingsChange::new().keep_done(Duration::from_hours(1));
     queue.configure(keep).await.unwrap();

@@ -37,7 +37,7 @@ const CUT_CLAIMS: &str = concat!(
 /// Sets a job's future start time to the present time `?2`, if the job got that start time with its round.
 ///
 /// `claimable!()` selects the jobs that are pending or whose claim has expired, and `token IS NULL` excludes those that
-/// still carry a claim. A job with a round has `turn <> 0`. Its start time is known to come from that round in two
+/// still carry a claim. A job with a round has `turn > 0`. Its start time is known to come from that round in two
 /// cases:
 ///
 /// - The job has never run: it has no attempts and has never slept (`sleeps_on IS NULL`).
@@ -47,7 +47,7 @@ const CUT_CLAIMS: &str = concat!(
 const REWIND_ROUNDS: &str = concat!(
     "UPDATE esker_jobs SET run_at = ?2 WHERE queue_id = ?1 AND ",
     claimable!(),
-    " AND run_at > ?2 AND turn <> 0 AND token IS NULL \
+    " AND run_at > ?2 AND turn > 0 AND token IS NULL \
      AND (attempts = 0 AND sleeps_on IS NULL OR options ->> 'tenant' IS NOT NULL)"
 );
 const SCHEDULES: &str = "SELECT id, spec, next_at FROM esker_schedules";

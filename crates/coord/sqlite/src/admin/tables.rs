@@ -147,7 +147,7 @@ fn inserts(table: Table) -> &'static [&'static str] {
             "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, serial_limit, run_at, waits, \
                 former_key, has_turn, tenant, tenant_limit, tenant_waits, key_space) \
              SELECT :id, {queue}, :unique_key, :key_until_done, :serial_key, :serial_limit, :run_at, :state = 'waiting', \
-                :former_key, :turn <> 0, :options ->> 'tenant', :options ->> 'tenant_limit', \
+                :former_key, :turn > 0, :options ->> 'tenant', :options ->> 'tenant_limit', \
                 iif(:options ->> 'tenant' IS NULL OR :state = 'waiting', NULL, :state = 'tenant_waiting'), key_space \
              FROM esker_queues WHERE name = :object AND coalesce(:unique_key, :serial_key, :former_key, :options ->> 'tenant') IS NOT NULL",
         ],

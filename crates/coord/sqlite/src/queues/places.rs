@@ -40,7 +40,7 @@ pub(crate) const TAKER: &str = "SELECT t.job_id FROM esker_job_keys h CROSS JOIN
      ORDER BY t.run_at, t.job_id LIMIT 1";
 /// Gives the job `?1` a place if `?2` is true, and otherwise takes it. With a turn, a job keeps its place until its claim ends.
 const SET_PLACE: [&str; 2] = [
-    "UPDATE esker_jobs SET turn = ?2 WHERE id = ?1",
+    "UPDATE esker_jobs SET turn = iif(?2, 1, -(turn <> 0)) WHERE id = ?1",
     "UPDATE esker_job_keys SET has_turn = ?2, tenant_waits = NOT ?2 WHERE job_id = ?1",
 ];
 /// Gives the remaining places of the tenant of the job `?1` to its earliest jobs.

@@ -7,7 +7,7 @@ CREATE TRIGGER esker_settle_tenant_insert INSTEAD OF INSERT ON esker_settle_tena
 BEGIN
     UPDATE esker_job_keys SET tenant_waits = NOT tenant_waits WHERE job_id IN (SELECT job_id FROM (
         SELECT job_id, is_free, tenant_waits, row_number() OVER (ORDER BY is_free, run_at, job_id) <= NEW.tenant_limit AS fits FROM (
-            SELECT job_id, k.run_at, tenant_waits, token IS NULL AND turn = 0 AS is_free
+            SELECT job_id, k.run_at, tenant_waits, token IS NULL AND turn <= 0 AS is_free
                 FROM esker_job_keys k INDEXED BY esker_job_keys_tenant CROSS JOIN esker_jobs ON id = job_id
                 WHERE tenant = NEW.tenant AND key_space = NEW.key_space AND tenant_limit = NEW.tenant_limit AND tenant_waits = 0
             UNION ALL SELECT * FROM (SELECT job_id, run_at, tenant_waits, true FROM esker_job_keys INDEXED BY esker_job_keys_tenant
@@ -32,7 +32,7 @@ CREATE VIEW esker_rejoin_tenant (id) AS SELECT NULL WHERE false;
 CREATE TRIGGER esker_rejoin_tenant_insert INSTEAD OF INSERT ON esker_rejoin_tenant
 WHEN (SELECT tenant IS NOT NULL FROM esker_job_keys WHERE job_id = NEW.id)
 BEGIN
-    UPDATE esker_jobs SET turn = 0 WHERE id = NEW.id;
+    UPDATE esker_jobs SET turn = -(turn <> 0) WHERE id = NEW.id;
     UPDATE esker_job_keys SET has_turn = 0, run_at = (SELECT run_at FROM esker_jobs WHERE id = NEW.id) WHERE job_id = NEW.id;
     INSERT INTO esker_settle_tenant SELECT key_space, tenant, tenant_limit FROM esker_job_keys WHERE job_id = NEW.id;
 END;

@@ -129,7 +129,7 @@ CREATE TABLE esker_jobs (
     payload BLOB,
     in_journal INTEGER,
     trace_context TEXT,
-    -- The claim that has put the job in line in a fair queue, or 0.
+    -- The claim that has put the job in line in a fair queue, or 0. After a job has lost its turn, -1 keeps its place of the serial key.
     turn INTEGER NOT NULL DEFAULT 0,
     -- The steps that end the job's latest sleep, one in each line. Any value, even '', also means that the job
     -- has begun: it has snoozed, or was put back with steps.
