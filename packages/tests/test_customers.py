@@ -183,11 +183,13 @@ def test_work_71_a_wrong_or_missing_filter_is_refused(on_sqlite: World) -> None:
             app.jobs(**query)
     with pytest.raises(TypeError, match="filter"):
         app.schedules(prefix=None)
+    for name, value in [("tenant", 7), ("key", 7), ("after", "5"), ("limit", "2")]:
+        with pytest.raises(TypeError, match=f"{name} must be a"):
+            app.jobs(**{name: value})
     for query, error in [
         ({"state": "pending"}, "the state must be"),
         ({"state": []}, "is empty"),
         ({"limit": 1001}, "from 0 to 1000"),
-        ({"tenant": 7}, "expected a string"),
     ]:
         with pytest.raises(esker.Error, match=error):
             app.jobs(**query)

@@ -342,6 +342,7 @@ def test_cs_24_a_batch_is_published_whole_and_in_order_or_not_at_all(world, way)
             (("s", [1, 2], ["k"]), "one entry for each"),
             (("s", [1], []), "one entry for each"),
             (("s", [1, 2], ["k", ""]), "must not be empty"),
+            (("s", [1, 2], ["k", "é" * 1025]), "longer than 2048 bytes"),
             ((" ", []), "blank"),
         ]:
             with pytest.raises(REFUSALS, match=error):

@@ -116,12 +116,14 @@ export function dateOf(seconds: number): Date {
 export function jobsRequest(query: JobQuery, queueOf: QueueOf): Fields {
   const { task, state, oldestFirst, ...rest } = only(query, ['tenant', 'key', 'task', 'state', 'after', 'limit', 'oldestFirst'], '`jobs`');
   refuseMissing(query, ['tenant', 'key', 'task', 'state']);
+  requireTypes(rest, { tenant: 'string', key: 'string', after: 'number', limit: 'number' });
   return { ...rest, queue: queueIn(task, queueOf), states: state === undefined ? undefined : [state].flat(), oldest_first: oldestFirst };
 }
 
 export function schedulesRequest(query: ScheduleQuery, queueOf: QueueOf): Fields {
   const { task, ...rest } = only(query, ['prefix', 'task', 'after', 'limit'], '`schedules`');
   refuseMissing(query, ['prefix', 'task']);
+  requireTypes(rest, { prefix: 'string', after: 'string', limit: 'number' });
   return { ...rest, queue: queueIn(task, queueOf) };
 }
 
@@ -129,6 +131,14 @@ export function schedulesRequest(query: ScheduleQuery, queueOf: QueueOf): Fields
 function refuseMissing<Query extends object>(query: Query, filters: (keyof Query & string)[]): void {
   const missing = filters.find((name) => name in query && (query[name] ?? null) === null);
   if (missing) throw new TypeError(`the filter ${missing} has no value; leave it out to match everything`);
+}
+
+/** Names the option, because a customer's id or a query string's cursor easily has the other type. */
+function requireTypes(options: Fields, types: Record<string, 'string' | 'number'>): void {
+  for (const [name, wanted] of Object.entries(types)) {
+    const value = options[name] ?? null;
+    if (value !== null && typeof value !== wanted) throw new TypeError(`${name} must be a ${wanted}, not a ${typeof value}`);
+  }
 }
 
 function queueIn(task: TaskOrName | undefined, queueOf: QueueOf): string | undefined {

@@ -3,7 +3,7 @@ import type { Channel } from './channel.js';
 import { scope } from './context.js';
 import { EskerError, JobFailed } from './errors.js';
 import { decodePayload, withPayload } from './json.js';
-import { type JobState, type ListedJob, type StoredJob, dateOf, listedJob } from './listing.js';
+import { type ListedJob, type StoredJob, dateOf, listedJob } from './listing.js';
 import { type Fields, type JobOptions, booleanOption, merged, only, onlyGiven, refuseInapplicable, translate } from './options.js';
 import { PreparedSchedule } from './prepared-schedule.js';
 import type { Run } from './run.js';
@@ -91,7 +91,7 @@ export class Task<P, R> {
   }
 
   /** A page of at most 1,000 jobs, ordered by id. Pass the last id as `after` until a page is empty. The default limit is 100. */
-  async jobs(state: JobState, options: { after?: number; limit?: number } = {}): Promise<ListedJob[]> {
+  async jobs(state: 'ready' | 'scheduled' | 'running' | 'dead' | 'done', options: { after?: number; limit?: number } = {}): Promise<ListedJob[]> {
     const jobs = await this.ask<StoredJob[]>('jobs', { ...only(options, ['after', 'limit'], '`jobs`'), state, limit: options.limit ?? 100 });
     return jobs.map(listedJob);
   }
@@ -115,7 +115,7 @@ export class Task<P, R> {
    * so this throws if another task's schedule has it. The schedule stays until `App.unschedule`, whatever you deploy.
    * It keeps the given options. Each job takes the others from the task as it is then.
    */
-  async schedule(name: string, spec: string, payload: P, options: ScheduleOptions = {}): Promise<Date> {
+  async schedule(name: string, spec: string, payload: P, options: JobOptions & { latestOnly?: boolean } = {}): Promise<Date> {
     return dateOf(await this.ask('schedule', this.scheduling(name, spec, payload, options)));
   }
 

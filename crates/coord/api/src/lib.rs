@@ -93,7 +93,7 @@ pub use streams::{
         ConsumerChange, ConsumerDeletion, FIRST_CONSUMER_VERSION, SavedOffset, StoredConsumer, StoredFailure,
         StreamEngine,
     },
-    event::{NewEvent, ReadFrom, StreamEvent},
+    event::{NewEvent, ReadFrom, StreamEvent, events_to_read},
     offset_advance::OffsetAdvance,
     status::{ConsumerFailure, ConsumerQuery, ConsumerStatus, MAX_LISTED_CONSUMERS},
 };

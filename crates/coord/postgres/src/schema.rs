@@ -95,7 +95,7 @@ pub const SCHEMA: Schema = Schema {
         // For lists of jobs (CI-29).
         DeferredIndex {
             name: "jobs_by_tenant",
-            on: "jobs (tenant, id) WHERE tenant IS NOT NULL AND id > 0",
+            on: "jobs (tenant, id) WHERE tenant IS NOT NULL AND id <> 0",
         },
         DeferredIndex {
             name: "jobs_by_unique_key",
@@ -107,11 +107,11 @@ pub const SCHEMA: Schema = Schema {
         },
         DeferredIndex {
             name: "dead_jobs_by_serial_key",
-            on: "dead_jobs (serial_key, id) WHERE serial_key IS NOT NULL AND id > 0",
+            on: "dead_jobs (serial_key, id) WHERE serial_key IS NOT NULL AND id <> 0",
         },
         DeferredIndex {
             name: "dead_jobs_by_unique_key",
-            on: "dead_jobs (unique_key, id) WHERE unique_key IS NOT NULL AND id > 0",
+            on: "dead_jobs (unique_key, id) WHERE unique_key IS NOT NULL AND id <> 0",
         },
         DeferredIndex {
             name: "done_jobs_by_tenant",
@@ -119,11 +119,11 @@ pub const SCHEMA: Schema = Schema {
         },
         DeferredIndex {
             name: "done_jobs_by_serial_key",
-            on: "done_jobs (serial_key, id) WHERE serial_key IS NOT NULL AND id > 0",
+            on: "done_jobs (serial_key, id) WHERE serial_key IS NOT NULL AND id <> 0",
         },
         DeferredIndex {
             name: "done_jobs_by_unique_key",
-            on: "done_jobs (unique_key, id) WHERE unique_key IS NOT NULL AND id > 0",
+            on: "done_jobs (unique_key, id) WHERE unique_key IS NOT NULL AND id <> 0",
         },
         DeferredIndex {
             name: "schedules_next",

@@ -24,7 +24,10 @@ use esker_coord_runtime::{
     Attempt, ConsumerFailure, FailureCause, FailureObserver, JobFailure, Name, Payload, Remote,
 };
 use serde::Serialize;
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
 
 use super::{
     link::{InUse, Link, OnHang, RunChannel},
@@ -34,7 +37,44 @@ use super::{
 /// The longest wait for a program to confirm a report.
 const CONFIRM_TIMEOUT: Duration = Duration::from_mins(1);
 
-pub(super) type ReportSender = mpsc::UnboundedSender<FailureReport>;
+/// No job starts while the reports that the program has not confirmed have this size (WORK-78).
+const MAX_BACKLOG_BYTES: usize = 16 << 20;
+
+/// What a report costs besides its texts.
+const REPORT_BYTES: usize = 1024;
+
+/// Queues reports for delivery.
+#[derive(Clone)]
+pub(super) struct ReportSender {
+    queue: mpsc::UnboundedSender<FailureReport>,
+    /// The bytes of the reports that exist.
+    backlog: watch::Sender<usize>,
+}
+
+impl ReportSender {
+    pub(super) fn channel() -> (Self, mpsc::UnboundedReceiver<FailureReport>) {
+        let (queue, reports) = mpsc::unbounded_channel();
+        let backlog = watch::Sender::default();
+        (Self { queue, backlog }, reports)
+    }
+
+    /// Waits until the program has caught up with its reports.
+    pub(super) async fn room(&self) {
+        let mut backlog = self.backlog.subscribe();
+        let _sender_lives = backlog.wait_for(|bytes| *bytes < MAX_BACKLOG_BYTES).await.is_ok();
+    }
+
+    fn send(&self, failure: FailedMessage, origin: Option<InUse>) {
+        self.backlog.send_modify(|bytes| *bytes += failure.bytes());
+        // If the receiver is gone, the report is dropped, which logs it.
+        let _stopped = self.queue.send(FailureReport {
+            failure,
+            origin,
+            backlog: self.backlog.clone(),
+            is_delivered: false,
+        });
+    }
+}
 
 /// The field `cause` of a report.
 #[derive(Clone, Copy, Serialize)]
@@ -70,6 +110,13 @@ pub(super) struct FailedMessage {
     /// run, or the report goes to another process.
     run: Option<String>,
     payload_json: Option<String>,
+}
+
+impl FailedMessage {
+    fn bytes(&self) -> usize {
+        let texts = [self.stack.as_ref(), self.payload_json.as_ref(), Some(&self.error)];
+        REPORT_BYTES + texts.into_iter().flatten().map(String::len).sum::<usize>()
+    }
 }
 
 /// Collects what is known about the end of a run. If the run has failed, dropping this sends the report.
@@ -164,12 +211,7 @@ impl Drop for RunObserver {
             payload_json: text_of(&self.payload),
         };
 
-        // If the receiver is gone, the report is dropped, which logs it.
-        let _stopped = self.reports.send(FailureReport {
-            failure,
-            origin: Some(self.process.clone()),
-            is_delivered: false,
-        });
+        self.reports.send(failure, Some(self.process.clone()));
     }
 }
 
@@ -202,12 +244,7 @@ impl FailureObserver for WorkerObserver {
             payload_json: text_of(&job.payload),
         };
 
-        // If the receiver is gone, the report is dropped, which logs it.
-        let _stopped = self.0.send(FailureReport {
-            failure,
-            origin: None,
-            is_delivered: false,
-        });
+        self.0.send(failure, None);
     }
 }
 
@@ -248,12 +285,7 @@ impl FailedBatch {
             payload_json: Some(batch.to_string()),
         };
 
-        // If the receiver is gone, the report is dropped, which logs it.
-        let _stopped = reports.send(FailureReport {
-            failure,
-            origin: self.origin.map(|(link, _)| link.keep_in_use()),
-            is_delivered: false,
-        });
+        reports.send(failure, self.origin.map(|(link, _)| link.keep_in_use()));
     }
 }
 
@@ -262,6 +294,7 @@ pub(super) struct FailureReport {
     failure: FailedMessage,
     /// The process of the run, if there was one.
     origin: Option<InUse>,
+    backlog: watch::Sender<usize>,
     is_delivered: bool,
 }
 
@@ -294,6 +327,7 @@ impl FailureReport {
 
 impl Drop for FailureReport {
     fn drop(&mut self) {
+        self.backlog.send_modify(|bytes| *bytes -= self.failure.bytes());
         if !self.is_delivered {
             let FailedMessage {
                 id,
@@ -310,5 +344,39 @@ impl Drop for FailureReport {
                 "a job has failed, and no process was left to log it"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::{FailedMessage, ReportSender, ReportedCause};
+
+    #[test]
+    fn work_78_reports_of_16_mib_leave_no_room_until_one_is_gone() {
+        let (sender, mut reports) = ReportSender::channel();
+        let mut sent = 0;
+        while sender.room().now_or_never().is_some() && sent < 99 {
+            let failure = FailedMessage {
+                id: sent,
+                queue: "q".to_owned(),
+                attempt: 1,
+                max_attempts: 1,
+                state: "dead",
+                cause: ReportedCause::Handler,
+                error: "x".repeat(1 << 19),
+                stack: None,
+                trace_context: None,
+                run: None,
+                payload_json: Some("x".repeat(1 << 19)),
+            };
+            sender.send(failure, None);
+            sent += 1;
+        }
+        assert_eq!(sent, 16);
+
+        reports.try_recv().unwrap().is_delivered = true;
+        assert!(sender.room().now_or_never().is_some());
     }
 }

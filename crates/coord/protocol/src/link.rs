@@ -36,6 +36,9 @@ use super::messages::{CancelReason, Hello, Outgoing, Request, RunMessage, to_jso
 /// The longest line from a program, without its line feed.
 const MAX_LINE_BYTES: usize = 16 << 20;
 
+/// Subscriptions wait while so much is not written yet.
+const MAX_UNSENT_BYTES: usize = 4 << 20;
+
 /// The time in which a program must end a run that was cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -57,6 +60,8 @@ pub(crate) struct Link {
     unsent: Mutex<Vec<u8>>,
     /// Wakes `write` when a line was added.
     has_unsent: Notify,
+    /// Wakes the callers of `room` when `unsent` was emptied.
+    has_room: Notify,
     runs: Mutex<RunTable>,
     /// The program's registration with its dispatcher, while it takes jobs.
     executor: Mutex<Option<Executor>>,
@@ -158,6 +163,17 @@ impl Link {
         self.send(REQUEST_PREFIX, request, message);
     }
 
+    /// Waits until the program has read enough for another large message.
+    pub(super) async fn room(&self) {
+        loop {
+            let emptied = self.has_room.notified();
+            if self.unsent.lock().len() < MAX_UNSENT_BYTES {
+                return;
+            }
+            emptied.await;
+        }
+    }
+
     /// Answers `hello`, the first request of a worker's process.
     pub(super) fn welcome(&self, hello: &Hello) {
         self.answer(hello.tag, &Outgoing::Ok { value: to_json(&()) });
@@ -224,6 +240,7 @@ impl Link {
                 .is_some();
 
             let lines = std::mem::take(&mut *self.unsent.lock());
+            self.has_room.notify_waiters();
             output.write_all(&lines).await?;
             output.flush().await?;
 
@@ -373,4 +390,33 @@ fn parse<T: serde::de::DeserializeOwned>(line: &[u8], body: &[u8]) -> Parsed<T> 
         let reason: String = error.to_string().chars().take(500).collect();
         format!("the message is malformed: {reason}")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+
+    use super::{Link, MAX_UNSENT_BYTES, Outgoing};
+
+    #[tokio::test]
+    async fn work_77_many_readers_of_a_large_event_keep_a_few_copies_of_it() {
+        let link = Link::default();
+        let text = "x".repeat(MAX_UNSENT_BYTES / 4);
+        let reader = async |tag| {
+            link.room().await;
+            link.answer(tag, &Outgoing::Error { text: text.clone() });
+            link.unsent.lock().len() / text.len()
+        };
+        let reading = async {
+            let copies = join_all((0..12).map(reader)).await;
+            link.close();
+            copies
+        };
+
+        let mut output = Vec::new();
+        let (copies, written) = tokio::join!(reading, link.write(&mut output));
+        written.unwrap();
+        assert_eq!(copies.into_iter().max(), Some(4));
+        assert_eq!(output.len() / text.len(), 12);
+    }
 }

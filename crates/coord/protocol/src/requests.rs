@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     consumers::{BatchForwarder, consumers_of},
-    failures::{FailureReport, WorkerObserver},
+    failures::{FailureReport, ReportSender, WorkerObserver},
     link::{Link, OnHang, Parsed},
     messages::{Hello, Json, Outgoing, Request, to_json},
     options::{QueueSpec, ceil_seconds, duration},
@@ -379,7 +379,7 @@ impl Session<'_> {
         // Store the settings and schedules of the queues, as a worker does when it starts.
         let (queues, _) = declare(self.store, app, specs).await?;
 
-        let (report_sender, mut reports) = mpsc::unbounded_channel();
+        let (report_sender, mut reports) = ReportSender::channel();
         // The forwarder sends a job to the program. `OnHang::Wait` leaves the program alive if it ignores a
         // cancellation.
         let forwarder = Forwarder {

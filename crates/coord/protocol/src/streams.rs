@@ -18,6 +18,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use super::link::Link;
 use super::{
     messages::{Json, json_of, text_of, to_json},
     options::duration,
@@ -247,7 +248,9 @@ impl Session<'_> {
         self.reply(tag, Ok(to_json(&after)));
 
         while closed.run_until_cancelled(more.notified()).await.is_some()
-            && let Some(batch) = closed.run_until_cancelled(next_batch(&mut receiver)).await
+            && let Some(batch) = closed
+                .run_until_cancelled(next_batch(&mut receiver, &self.link))
+                .await
         {
             self.reply(tag, Ok(batch?));
         }
@@ -273,10 +276,12 @@ impl Session<'_> {
     }
 }
 
-/// Waits for an event, and adds those that were read with it.
-async fn next_batch(receiver: &mut EventReceiver) -> anyhow::Result<Json> {
+/// Waits for an event, and adds those that were read with it. Subscriptions share their events, but each answer is a copy, so
+/// it also waits for room on the link (WORK-77).
+async fn next_batch(receiver: &mut EventReceiver, link: &Link) -> anyhow::Result<Json> {
     let missed_before = receiver.missed();
     let first = next_event(receiver).await?;
+    link.room().await;
 
     let mut bytes = first.payload.as_bytes().len();
     let mut events = vec![first];

@@ -113,7 +113,7 @@ impl Supervisor<'_> {
         drop(retire);
         let retiring = for_each_received(retiring, async |process: Process<'_>| drop(process.ended().await));
 
-        let (report_sender, reports) = mpsc::unbounded_channel();
+        let (report_sender, reports) = ReportSender::channel();
         // This token is cancelled when `working` ends, which starts the time limit for the last reports.
         let has_worked = CancellationToken::new();
         let working = async {
@@ -283,6 +283,9 @@ impl Supervisor<'_> {
         };
 
         let handler = async |job: &Attempt| {
+            if let Some(reports) = reports {
+                reports.room().await;
+            }
             let spec = specs[job.queue.as_str()];
             let forward = async |link: &Arc<Link>| {
                 if let Some(seconds) = spec.timeout {

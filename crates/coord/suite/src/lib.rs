@@ -192,6 +192,7 @@ macro_rules! all_rules {
                 cs_01_a_key_is_carried_and_orders_nothing,
                 cs_01_streams_and_transactions_publish_with_a_key,
                 cs_01_an_empty_key_is_refused,
+                cs_01_a_key_has_at_most_2048_bytes,
                 cs_02_an_event_is_read_as_it_was_published,
                 cs_02_an_event_has_the_time_of_its_call,
                 cs_03_offsets_count_from_one_in_each_stream,

@@ -49,6 +49,14 @@ pub async fn cs_01_an_empty_key_is_refused(world: World) {
     assert!(events(&world.stream("s")).await.is_empty());
 }
 
+pub async fn cs_01_a_key_has_at_most_2048_bytes(world: World) {
+    let (stream, longest) = (world.stream("s"), "é".repeat(1024));
+    assert_eq!(stream.publish_with_key(Some(&longest), "x").await.unwrap(), 1);
+    let refused = stream.publish_with_key(Some(&format!("x{longest}")), "x").await;
+    assert!(matches!(refused, Err(Error::InvalidName { .. })));
+    assert_eq!(events(&stream).await[0].key, Some(longest));
+}
+
 pub async fn cs_02_an_event_is_read_as_it_was_published(world: World) {
     let stream = world.stream("orders/é");
     world.advance(3).await;

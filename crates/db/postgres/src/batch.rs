@@ -9,20 +9,30 @@
 //!
 //! A *lane* is such a queue. Normally there is only the shared lane. A call that needs a lock of a held transaction
 //! would stall its whole batch, so it moves to a lane named after what it waits for ([`Call::lane`]). Later calls with
-//! that name queue behind it. A named lane runs one batch at a time, and is removed when it is empty.
+//! that name queue behind it. A named lane runs one batch at a time, and is removed when it is empty. Only a few
+//! lanes wait on the server, because each takes a connection there. The others ask again from time to time.
 
 use std::{
     borrow::Cow,
     collections::{HashMap, VecDeque},
     future::Future,
     mem,
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use futures_util::future::BoxFuture;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    time::timeout,
+};
 
 use crate::{Database, Error, eager};
+
+/// The pause of a lane that cannot wait on the server doubles within these limits.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// A call that can share its commit with others of its kind.
 pub trait Call: Send + Sync + Sized + 'static {
@@ -287,10 +297,22 @@ impl<C: Call> RunningBatch<C> {
     /// lane, a call that would have to wait gets `None`.
     async fn execute(&self, calls: &[&C]) -> Result<Vec<Option<C::Answer>>, Error> {
         let database = &self.batches.database;
-        if self.lane.is_some() {
-            Ok(C::run(database, calls).await?.into_iter().map(Some).collect())
-        } else {
-            C::run_unless_held(database, calls).await
+        if self.lane.is_none() {
+            return C::run_unless_held(database, calls).await;
+        }
+
+        let mut permit = pin!(database.shared().connections.permit_for_lane());
+        let mut pause = FIRST_PAUSE;
+        loop {
+            if let Ok(permit) = timeout(pause, &mut permit).await {
+                let _permit = permit?;
+                return Ok(C::run(database, calls).await?.into_iter().map(Some).collect());
+            }
+            let answers = C::run_unless_held(database, calls).await?;
+            if answers.iter().any(Option::is_some) {
+                return Ok(answers);
+            }
+            pause = LONGEST_PAUSE.min(2 * pause);
         }
     }
 

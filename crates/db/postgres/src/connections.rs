@@ -71,6 +71,8 @@ pub(crate) struct Connections {
     /// Permits for held transactions, and for work that may wait for one. There are fewer permits than
     /// connections, so that other work can always get a connection.
     wait_permits: Arc<Semaphore>,
+    /// Limits the lanes of `batch.rs` to half of the `wait_permits`, so that transactions can still begin.
+    lane_permits: Arc<Semaphore>,
     /// The TLS configuration, for the extra connection that cancels a statement.
     tls: Arc<Connector>,
     /// The time limit of an operation.
@@ -134,10 +136,12 @@ impl Connections {
 
         // `Options` allows no schema name that would need escaping inside the quotes.
         let quoted = format!("\"{}\"", options.schema);
+        let waiting = options.pool_size - options.reserved();
         Self {
             pool,
             sessions,
-            wait_permits: Arc::new(Semaphore::new(options.pool_size - options.reserved())),
+            wait_permits: Arc::new(Semaphore::new(waiting)),
+            lane_permits: Arc::new(Semaphore::new((waiting / 2).max(1))),
             tls: target.tls.clone(),
             timeout: options.operation_timeout,
             schema: Arc::new(SchemaName {
@@ -183,7 +187,20 @@ impl Connections {
 
     /// Takes a permit for work that may wait for a held transaction. Call this before taking a connection.
     pub(crate) async fn permit_to_wait(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, Error> {
-        match timeout_at(deadline, self.wait_permits.clone().acquire_owned()).await {
+        self.permit(&self.wait_permits, deadline).await
+    }
+
+    /// Takes a permit for a batch that waits for a held transaction. It needs a [`permit_to_wait`](Self::permit_to_wait) too.
+    pub(crate) async fn permit_for_lane(&self) -> Result<OwnedSemaphorePermit, Error> {
+        self.permit(&self.lane_permits, self.deadline()).await
+    }
+
+    async fn permit(
+        &self,
+        permits: &Arc<Semaphore>,
+        deadline: Instant,
+    ) -> Result<OwnedSemaphorePermit, Error> {
+        match timeout_at(deadline, permits.clone().acquire_owned()).await {
             Ok(permit) => permit.map_err(|_| Error::Closed),
             Err(_) => Err(self.timed_out(CommitPhase::BeforeCommit)),
         }
@@ -631,6 +648,7 @@ impl Connections {
     /// Closes the idle connections now, and the others when they return to the pool.
     pub(crate) fn close(&self) {
         self.wait_permits.close();
+        self.lane_permits.close();
         self.pool.close();
     }
 }

@@ -104,6 +104,7 @@ class _ListingCalls:
         """A page of at most 1,000 jobs that match all filters, newest first. A `limit` of 0 only counts."""
         body = self._filters(filters, JobFilter)
         body |= {"after": after, "limit": limit, "oldest_first": oldest_first}
+        _require(body, tenant=str, key=str, after=int, limit=int)
         if (state := body.pop("state", None)) is not None:
             body["states"] = [state] if isinstance(state, str) else list(state)
 
@@ -121,6 +122,7 @@ class _ListingCalls:
     ) -> list[Schedule]:
         """A page of at most 1,000 run-time schedules, by name. Pass the last name as `after` until a page is empty."""
         body = self._filters(filters, ScheduleFilter) | {"after": after, "limit": limit}
+        _require(body, prefix=str, after=str, limit=int)
         return [self._listed_schedule(each) for each in self._channel().ask("list_schedules", body)]
 
     async def aschedules(
@@ -182,6 +184,13 @@ class _ListingCalls:
 
     def _write(self, kind: str, body: Body) -> Any:
         raise NotImplementedError
+
+
+def _require(body: Body, **types: type[str] | type[int]) -> None:
+    """Names the argument, because a customer's id or a query string's cursor easily has the other type."""
+    for name, wanted in types.items():
+        if (value := body.get(name)) is not None and not isinstance(value, wanted):
+            raise TypeError(f"{name} must be {'a text' if wanted is str else 'a whole number'}, not {value!r}")
 
 
 def _build(record: type[T], fields: Body) -> T:

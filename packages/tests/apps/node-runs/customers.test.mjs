@@ -59,7 +59,7 @@ test("WORK-71, WORK-72: one call lists and counts a customer's jobs, and a dead 
   ]) {
     assert.deepEqual((await app.jobs(query)).jobs.map(({ id }) => id), expected.map(({ id }) => id));
   }
-  for (const query of [{ tenant: undefined }, { tenant: null }, { customer: 'ada' }, { task: 7 }]) await assert.rejects(app.jobs(query), TypeError);
+  for (const query of [{ tenant: undefined }, { tenant: null }, { customer: 'ada' }, { task: 7 }, { tenant: 7 }, { after: '5' }]) await assert.rejects(app.jobs(query), TypeError);
   await assert.rejects(app.jobs({ state: 'pending' }), /the state must be/);
 
   const handle = app.queue(failed.queue).job(failed.id);

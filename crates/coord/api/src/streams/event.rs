@@ -7,6 +7,16 @@ use serde::de::DeserializeOwned;
 
 use crate::{Error, LocalName, Name, Payload, Result};
 
+const MAX_KEY_BYTES: usize = 2048;
+
+/// The most events in one read. The limit in bytes alone would admit millions of tiny ones.
+const MAX_EVENTS_PER_READ: usize = 50_000;
+
+/// Converts a caller's limit to the number of events to read (CX-05).
+pub fn events_to_read(limit: i64) -> usize {
+    crate::clamp_limit(limit).min(MAX_EVENTS_PER_READ)
+}
+
 /// An event in a stream (CS-02).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamEvent {
@@ -46,12 +56,18 @@ impl NewEvent {
     }
 
     /// Creates an event with a key. Consumers receive the key, but the store does not interpret it (CS-01). Returns
-    /// [`Error::InvalidName`] if the key is empty.
+    /// [`Error::InvalidName`] if the key is empty, or longer than 2,048 bytes.
     pub fn with_key(key: &str, payload: impl Into<Payload>) -> Result<Self> {
         if key.is_empty() {
             return Err(Error::InvalidName {
                 name: String::new(),
                 reason: "a key must not be empty",
+            });
+        }
+        if key.len() > MAX_KEY_BYTES {
+            return Err(Error::InvalidName {
+                name: key[..key.floor_char_boundary(40)].to_owned(),
+                reason: "a key must not be longer than 2048 bytes",
             });
         }
         Ok(Self {

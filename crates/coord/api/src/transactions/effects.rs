@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::{
     CheckedJob, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent, NewJob, Payload,
-    QueueOptions, ReadFrom, Result, SavedOffset, StreamEvent, clamp_limit,
+    QueueOptions, ReadFrom, Result, SavedOffset, StreamEvent, events_to_read,
 };
 
 /// Changes that commit with a transaction, and reads that include them.
@@ -193,7 +193,7 @@ impl<'t> Effects<'t> {
     }
 
     async fn read(&mut self, stream: Name, from: ReadFrom, limit: i64) -> Result<Vec<StreamEvent>> {
-        match clamp_limit(limit) {
+        match events_to_read(limit) {
             0 => Ok(Vec::new()),
             limit => self.engine().read(stream, from, limit).await,
         }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use esker_coord::{JobContext, JobError, NewJob, QueueOptions, Task, WorkOptions, Worker};
+use esker_coord::{CancellationToken, JobContext, JobError, NewJob, QueueOptions, Task, WorkOptions, Worker};
+use esker_coord_simulation::Fault;
 use esker_testing::log::Log;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -105,4 +106,36 @@ fn cj_66_a_worker_fails_one_run_if_its_waiting_handlers_have_all_places_of_a_ten
             .filter(|line| line.contains("all places of the tenant"));
         assert_eq!(stalls.count() as u64, failures, "{text}");
     }
+}
+
+#[test]
+fn cj_66_with_a_limit_of_1_the_handler_gets_the_error_however_slow_the_store_is() {
+    run(async {
+        let world = World::new();
+        let handler = async |Report, job: JobContext| {
+            let parts = job.store().tasks::<Part>()?.using(|job, _| job.serial("key", 1));
+            assert!(parts.queue().outcome(parts.enqueue(Part).await?).await.is_err());
+            Ok(())
+        };
+        let reports = world.store.tasks::<Report>().unwrap();
+        reports
+            .using(|job, _| job.serial("key", 1))
+            .enqueue(Report)
+            .await
+            .unwrap();
+
+        let answered = CancellationToken::new();
+        world
+            .script
+            .fail("job_details", [Fault::Halted(answered.clone())]);
+        tokio::spawn(async move {
+            sleep(Duration::from_secs(6)).await;
+            answered.cancel();
+        });
+        let worker = Worker::new(&world.store)
+            .task(handler)
+            .task(async |Part, _| Ok(()));
+        let report = worker.run_until(sleep(Duration::from_secs(10))).await.unwrap();
+        assert_eq!((report.claimed, report.acked), (2, 2));
+    });
 }

@@ -159,7 +159,7 @@ fn select(query: &JobQuery, tables: &Tables, order: &str) -> String {
         // Each condition with its order. A comparison of rows has only the index of this column and the id to use.
         let by = |column: &str, value: &str| {
             let bounds = format!("({column}, id) >= ({value}, $7) AND ({column}, id) <= ({value}, $8)");
-            (format!("{bounds} AND {column} IS NOT NULL AND id > 0"), format!("{column} {order}, id {order}"))
+            (format!("{bounds} AND {column} IS NOT NULL AND id <> 0"), format!("{column} {order}, id {order}"))
         };
         let sorted = |condition: &str| (format!("{condition} AND (id BETWEEN $7 AND $8) IS TRUE"), format!("id + 0 {order}"));
         let searches = match (&query.key, &query.tenant) {

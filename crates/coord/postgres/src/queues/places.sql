@@ -237,7 +237,7 @@ BEGIN
     RETURN ARRAY(
         WITH RECURSIVE lines (tenant, tenant_limit, run_at) AS (SELECT '' COLLATE "C", 0::bigint, NULL::bigint
             UNION ALL SELECT n.* FROM lines l, LATERAL (SELECT j.tenant, j.tenant_limit, j.run_at FROM {schema}.jobs j
-                WHERE j.queue = queue_name AND j.state = 'tenant_waiting' AND j.id > 0
+                WHERE j.queue = queue_name AND j.state = 'tenant_waiting' AND j.id <> 0
                     AND (j.tenant, j.tenant_limit, j.run_at, j.id) > (l.tenant, l.tenant_limit, 9223372036854775807, 9223372036854775807)
                 ORDER BY j.tenant, j.tenant_limit, j.run_at LIMIT 1) n)
         SELECT h.id FROM lines l, LATERAL (SELECT j.id FROM {schema}.jobs j
@@ -262,7 +262,7 @@ BEGIN
     LOOP
         CONTINUE WHEN {schema}.try_places(holder.tenant) IS NOT TRUE;
         UPDATE {schema}.jobs j SET state = 'pending', turn = 1 WHERE j.id = (SELECT t.id FROM {schema}.jobs t
-            WHERE t.queue = queue_name AND t.state = 'tenant_waiting' AND t.id > 0 AND t.tenant = holder.tenant
+            WHERE t.queue = queue_name AND t.state = 'tenant_waiting' AND t.id <> 0 AND t.tenant = holder.tenant
                 AND t.tenant_limit = holder.tenant_limit AND t.run_at <= now_s ORDER BY t.run_at, t.id LIMIT 1 FOR UPDATE SKIP LOCKED);
         CONTINUE WHEN NOT FOUND;
         UPDATE {schema}.jobs j SET state = 'tenant_waiting', turn = -(j.turn <> 0)::int WHERE j.id = holder.id;

@@ -279,8 +279,8 @@ END $$;
 CREATE OR REPLACE FUNCTION {schema}.check_key(key text) RETURNS void LANGUAGE plpgsql STABLE
 AS $$
 BEGIN
-    IF key = '' THEN
-        RAISE EXCEPTION 'the key of an event must not be empty' USING ERRCODE = 'invalid_parameter_value';
+    IF key = '' OR octet_length(key) > 2048 THEN
+        RAISE EXCEPTION 'the key of an event must not be empty, nor longer than 2048 bytes' USING ERRCODE = 'invalid_parameter_value';
     END IF;
 END $$;
 

@@ -227,7 +227,7 @@ CREATE INDEX jobs_final_attempt ON {schema}.jobs (queue, claim_expires_at) WHERE
 -- The condition keeps the planner from using this index for other searches in a queue.
 CREATE INDEX jobs_written ON {schema}.jobs (queue, written_by) WHERE written_by IS NOT NULL;
 -- These have only jobs with keys or tenants. A waiting job never has a turn. The states with a place sort before `tenant_waiting`, and
--- that before `waiting`. The condition `id > 0` is always true, and keeps the planner from using an index for other searches.
+-- that before `waiting`. The condition `id <> 0` is always true, and keeps the planner from using an index for other searches.
 CREATE UNIQUE INDEX jobs_unique ON {schema}.jobs (queue, unique_key) WHERE unique_key IS NOT NULL;
 CREATE INDEX jobs_of_serial_key ON {schema}.jobs (serial_key, {schema}.key_space(queue), serial_limit, state, run_at, id)
     WHERE serial_key IS NOT NULL;
@@ -235,7 +235,7 @@ CREATE INDEX jobs_of_tenant ON {schema}.jobs (tenant, {schema}.key_space(queue),
     WHERE tenant IS NOT NULL;
 CREATE INDEX jobs_without_turn ON {schema}.jobs (queue, state, run_at, id)
     WHERE state IN ('pending', 'waiting', 'tenant_waiting') AND (serial_key IS NOT NULL OR tenant IS NOT NULL) AND turn <= 0;
-CREATE INDEX jobs_behind_tenant ON {schema}.jobs (queue, tenant, tenant_limit, run_at, id) WHERE state = 'tenant_waiting' AND id > 0;
+CREATE INDEX jobs_behind_tenant ON {schema}.jobs (queue, tenant, tenant_limit, run_at, id) WHERE state = 'tenant_waiting' AND id <> 0;
 
 -- The row locks for unique keys (see `queues/key_locks.sql`). No row is ever committed.
 CREATE UNLOGGED TABLE {schema}.locked_keys (

@@ -16,7 +16,7 @@ BEGIN
     IF cardinality(keys) <> cardinality(payloads) THEN
         RAISE EXCEPTION 'a list of keys must have one entry for each payload' USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    PERFORM {schema}.check_key('') WHERE '' = ANY (keys);
+    PERFORM {schema}.check_key(k) FROM unnest(keys) k WHERE octet_length(k) NOT BETWEEN 1 AND 2048;
     RETURN ARRAY(SELECT {schema}.escaped(unnest(keys)));
 END $$;
 

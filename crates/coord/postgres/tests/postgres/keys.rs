@@ -152,7 +152,7 @@ async fn ct_06_callers_of_many_held_unique_keys_delay_no_free_one() {
     }
     let client = database.client().await;
     let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'";
-    poll_while!(client.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) < 6);
+    poll_while!(client.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) < 3);
     queue.enqueue(job(20)).await.unwrap();
     transaction.commit().await.unwrap();
     for caller in callers {

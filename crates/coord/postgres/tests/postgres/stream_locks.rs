@@ -149,3 +149,50 @@ async fn cs_25_a_transaction_holds_exactly_its_consumers_with_few_advisory_locks
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn ct_06_publishers_that_wait_for_one_transaction_stop_neither_transactions_nor_each_other() {
+    const WAITERS: i32 = 12;
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let (long, short, observer) = (
+        database.client().await,
+        database.client().await,
+        database.client().await,
+    );
+    let create = publish("publish_event", WAITERS) + "SELECT esker.publish_event('brief', 'x');";
+    observer.batch_execute(&create).await.unwrap();
+    long.batch_execute(&format!("BEGIN; {}", publish("publish_event", WAITERS)))
+        .await
+        .unwrap();
+    short
+        .batch_execute("BEGIN; SELECT esker.publish_event('brief', 'x')")
+        .await
+        .unwrap();
+
+    let publisher = |name: &str| {
+        let stream = store.stream(name).unwrap();
+        tokio::spawn(async move { stream.publish("x").await.unwrap() })
+    };
+    let waiters: Vec<_> = (1..=WAITERS)
+        .map(|number| publisher(&number.to_string()))
+        .collect();
+    poll_while!(count(&observer, WAITING_SESSIONS).await < 3);
+    let brief = publisher("brief");
+
+    let transactions = join_all((0..4).map(|_| store.begin())).await;
+    for transaction in transactions {
+        let mut transaction = transaction.unwrap();
+        transaction.publish("free", "x").await.unwrap();
+        transaction.commit().await.unwrap();
+    }
+    short.batch_execute("COMMIT").await.unwrap();
+    assert_eq!(brief.await.unwrap(), 3);
+    assert_eq!(count(&observer, WAITING_SESSIONS).await, 3);
+
+    long.batch_execute("COMMIT").await.unwrap();
+    for waiter in waiters {
+        assert_eq!(waiter.await.unwrap(), 3);
+    }
+}

@@ -5,7 +5,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 use super::{feed::FeedReader, receiver::EventReceiver};
 use crate::{
     Engine, LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StreamEvent, WakeReceiver,
-    channels, clamp_limit,
+    channels, events_to_read,
 };
 
 /// A handle to a stream. Cloning is cheap.
@@ -163,7 +163,7 @@ impl Stream {
     }
 
     async fn read(&self, from: ReadFrom, limit: i64) -> Result<Vec<StreamEvent>> {
-        match clamp_limit(limit) {
+        match events_to_read(limit) {
             0 => Ok(Vec::new()),
             limit => self.engine.read(self.name.clone(), from, limit).await,
         }

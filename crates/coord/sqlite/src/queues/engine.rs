@@ -13,6 +13,9 @@ use crate::{
     workflows::repair,
 };
 
+/// With more unique keys, a batch gets a transaction of its own (CX-18).
+const MAX_KEYS_IN_SAVEPOINT: usize = 100;
+
 impl QueueEngine for SqliteEngine {
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
@@ -85,6 +88,9 @@ impl QueueEngine for SqliteEngine {
     }
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        if jobs.iter().filter(|job| job.keys.unique().is_some()).count() > MAX_KEYS_IN_SAVEPOINT {
+            return self.write_alone_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now));
+        }
         self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
     }
 

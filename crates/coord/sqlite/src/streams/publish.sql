@@ -8,8 +8,8 @@ CREATE TRIGGER esker_publish_event_insert INSTEAD OF INSERT ON esker_publish_eve
 BEGIN
     INSERT INTO esker_check_name (name) VALUES (NEW.stream);
     SELECT RAISE(ABORT, 'an event needs a payload') WHERE NEW.payload IS NULL;
-    SELECT RAISE(ABORT, 'the key of an event must be text, and it must not be empty')
-        WHERE NEW.key IS NOT NULL AND (typeof(NEW.key) <> 'text' OR NEW.key = '');
+    SELECT RAISE(ABORT, 'the key of an event must be text, and it must not be empty, nor longer than 2048 bytes')
+        WHERE NEW.key IS NOT NULL AND (typeof(NEW.key) <> 'text' OR length(CAST(NEW.key AS BLOB)) NOT BETWEEN 1 AND 2048);
     INSERT INTO esker_streams (name)
         SELECT NEW.stream WHERE NOT EXISTS (SELECT 1 FROM esker_streams WHERE name = NEW.stream);
     UPDATE esker_streams SET last_offset = last_offset + 1 WHERE name = NEW.stream;
@@ -35,8 +35,8 @@ BEGIN
     -- Older versions of SQLite would cut the string there.
     SELECT RAISE(ABORT, 'the strings in payloads and keys must not contain NUL')
         WHERE instr(replace(NEW.payloads || ifnull(NEW.keys, ''), '\\', ''), '\u0000');
-    SELECT RAISE(ABORT, 'the key of an event must be text, and it must not be empty') FROM json_each(NEW.keys)
-        WHERE type NOT IN ('text', 'null') OR value = '';
+    SELECT RAISE(ABORT, 'the key of an event must be text, and it must not be empty, nor longer than 2048 bytes') FROM json_each(NEW.keys)
+        WHERE type NOT IN ('text', 'null') OR length(CAST(value AS BLOB)) NOT BETWEEN 1 AND 2048;
     SELECT RAISE(IGNORE) WHERE json_array_length(NEW.payloads) = 0;
 
     INSERT INTO esker_streams (name)

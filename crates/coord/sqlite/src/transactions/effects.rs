@@ -5,7 +5,7 @@
 
 use esker_coord_api::{
     CheckedJob, Job, LocalName, Name, NewEvent, NewJob, OffsetAdvance, Payload, QueueOptions, ReadFrom,
-    Result, SavedOffset, StreamEvent, channels, clamp_limit,
+    Result, SavedOffset, StreamEvent, channels, events_to_read,
 };
 use esker_db_sqlite::Savepoint;
 
@@ -187,7 +187,7 @@ impl<'t, 'c> Effects<'t, 'c> {
             self.savepoint.connection(),
             &stream,
             from,
-            clamp_limit(limit),
+            events_to_read(limit),
         )?)
     }
 }

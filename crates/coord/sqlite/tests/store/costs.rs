@@ -207,3 +207,16 @@ async fn ci_01_a_job_with_an_expired_claim_counts_as_running_until_the_next_clai
     assert_eq!(of.oldest_ready_s, Some(0));
     assert!(inspection.size_bytes.unwrap() > 0);
 }
+
+#[tokio::test]
+async fn cx_05_a_read_of_tiny_events_stops_at_50_000() {
+    let fx = Fixture::new();
+    let stream = fx.store.stream("events").unwrap();
+    stream.publish_batch(vec!["x"; 50_001]).await.unwrap();
+    assert_eq!(stream.read_since(0, i64::MAX).await.unwrap().len(), 50_000);
+    let mut transaction = fx.store.begin().await.unwrap();
+    assert_eq!(
+        transaction.read_since("events", 0, i64::MAX).await.unwrap().len(),
+        50_000
+    );
+}

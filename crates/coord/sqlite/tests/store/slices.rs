@@ -164,3 +164,26 @@ async fn cx_18_a_bulk_call_has_its_own_transaction_and_no_savepoint() {
     });
     assert!(!has_savepoint.await.unwrap());
 }
+
+#[tokio::test]
+async fn cx_18_a_batch_with_over_100_unique_keys_has_its_own_transaction() {
+    for (keys, commits) in [(100, 1), (101, 3)] {
+        let fx = Fixture::new();
+        let jobs = fx.queue();
+        let batch = (0..keys).map(|key| NewJob::new("x").unique(key.to_string(), Repeat::Replace));
+        let held = fx.store.begin().await.unwrap();
+        let before = fx.stats().commits;
+        let release = async {
+            drop(held);
+            Ok(())
+        };
+        tokio::try_join!(
+            jobs.enqueue("x"),
+            jobs.enqueue_batch(batch),
+            jobs.enqueue("x"),
+            release
+        )
+        .unwrap();
+        assert_eq!(fx.stats().commits, before + commits, "{keys} keys");
+    }
+}

@@ -127,4 +127,4 @@ CREATE INDEX jobs_of_tenant ON {schema}.jobs (tenant, {schema}.key_space(queue),
     WHERE tenant IS NOT NULL;
 CREATE INDEX jobs_without_turn ON {schema}.jobs (queue, state, run_at, id)
     WHERE state IN ('pending', 'waiting', 'tenant_waiting') AND (serial_key IS NOT NULL OR tenant IS NOT NULL) AND turn <= 0;
-CREATE INDEX jobs_behind_tenant ON {schema}.jobs (queue, tenant, tenant_limit, run_at, id) WHERE state = 'tenant_waiting' AND id > 0;
+CREATE INDEX jobs_behind_tenant ON {schema}.jobs (queue, tenant, tenant_limit, run_at, id) WHERE state = 'tenant_waiting' AND id <> 0;

@@ -98,7 +98,8 @@ impl Dispatcher {
                 _ => continue,
             };
             let is_shared = key == *own_key && holders.iter().all(|holder| open.contains_key(holder));
-            let Some((key, limit)) = key.zip(limit).filter(|_| is_shared) else {
+            // With a limit of 1, the wait itself fails, which the handler can catch.
+            let Some((key, limit)) = key.zip(limit).filter(|(_, limit)| is_shared && *limit > 1) else {
                 continue;
             };
 
