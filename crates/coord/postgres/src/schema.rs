@@ -103,7 +103,7 @@ pub const SCHEMA: Schema = Schema {
         },
         DeferredIndex {
             name: "dead_jobs_by_tenant",
-            on: "dead_jobs (((options::json ->> 'tenant') COLLATE \"C\"), id) WHERE options::json ->> 'tenant' IS NOT NULL",
+            on: "dead_jobs (((options::json ->> 'tenant') COLLATE \"C\"), id) WHERE (options::json ->> 'tenant') COLLATE \"C\" IS NOT NULL",
         },
         DeferredIndex {
             name: "dead_jobs_by_serial_key",
@@ -115,7 +115,7 @@ pub const SCHEMA: Schema = Schema {
         },
         DeferredIndex {
             name: "done_jobs_by_tenant",
-            on: "done_jobs (((options::json ->> 'tenant') COLLATE \"C\"), id) WHERE options::json ->> 'tenant' IS NOT NULL",
+            on: "done_jobs (((options::json ->> 'tenant') COLLATE \"C\"), id) WHERE (options::json ->> 'tenant') COLLATE \"C\" IS NOT NULL",
         },
         DeferredIndex {
             name: "done_jobs_by_serial_key",
