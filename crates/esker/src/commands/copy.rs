@@ -43,7 +43,7 @@ use crate::{
 Copies all events from the configured store (or --store) to a destination store, which is created if it \
 does not exist. It also copies the relay's state: its key, the operators' settings, the rooms, the quarantine, the uploaded files, and the keys, \
 positions and jobs of hooks. Later runs copy only what has changed, including removals, and an interrupted run is resumed. \
-The backup of an older release or of a job database is never changed.
+Without --follow, a backup is never changed.
 
 The destination keeps any state that it has changed itself, and the command then exits with 3. It is refused if its rooms \
 have changed, if it holds another state of the same relay, or if it was served to more readers than the source.
