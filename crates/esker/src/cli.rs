@@ -13,7 +13,7 @@ use crate::{
     commands::{
         admin, backup, ban_allow, bench, changes, check, compact, config, copy, count, delete, doctor,
         export, follow, import, import_config, init, invite, prune, query, reindex, restore, role, room,
-        rotate, serve, stats, sync,
+        rotate, serve, stats, sync, versions,
     },
     config::{Config, Sources, sections::LogFormat},
     context::Context,
@@ -110,6 +110,8 @@ enum Command {
     Follow(follow::Follow),
     /// Count the events that match filters
     Count(count::Count),
+    /// List the old versions of an author's profile and lists
+    Versions(versions::Versions),
     /// Delete events by filter or id
     Delete(delete::Delete),
     /// Remove old events according to the retention rules
@@ -245,6 +247,7 @@ impl Command {
             Self::Query(args) => Box::pin(query::run(context, args)),
             Self::Follow(args) => Box::pin(follow::run(context, args)),
             Self::Count(args) => Box::pin(count::run(context, args)),
+            Self::Versions(args) => Box::pin(versions::run(context, args)),
             Self::Delete(args) => Box::pin(delete::run(context, args)),
             Self::Prune(args) => Box::pin(prune::run(context, args)),
             Self::Stats => Box::pin(stats::run(context)),

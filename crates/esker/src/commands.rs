@@ -29,3 +29,4 @@ pub(crate) mod rotate;
 pub(crate) mod serve;
 pub(crate) mod stats;
 pub(crate) mod sync;
+pub(crate) mod versions;

@@ -5,7 +5,7 @@
 
 use esker_events_api::{
     Error, EventStore, PageLimits,
-    quarantine::{Destination, Held},
+    quarantine::{Destination, Held, all_cases},
 };
 use esker_nostr::Filter;
 
@@ -17,7 +17,7 @@ pub(crate) async fn count(store: &dyn EventStore) -> Result<u64, Error> {
     }
 }
 
-/// Deletes the hidden events that match a filter, or only counts them.
+/// Deletes the hidden events and the old versions that match a filter, or only counts them.
 ///
 /// Filters with a `limit` or a `search` are ignored, because they select among the visible events.
 pub(crate) async fn delete(
@@ -40,9 +40,9 @@ pub(crate) async fn delete(
 
     // Read each case page by page. Releasing an event to `Nowhere` deletes it.
     let mut deleted = 0;
-    for case in quarantine.cases().await? {
+    for case in all_cases(quarantine).await? {
         let mut after = 0;
-        while let page @ [.., last] = &*quarantine.read(case.number, after, PageLimits::default()).await? {
+        while let page @ [.., last] = &*quarantine.read(case, after, PageLimits::default()).await? {
             after = last.cursor;
             let ids: Vec<_> = page.iter().filter(is_selected).map(|held| held.id).collect();
             deleted += if only_count || ids.is_empty() {

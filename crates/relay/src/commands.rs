@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use esker_coord_runtime::Store;
 use esker_events_api::{Clock, EventStore};
-use esker_nostr::EventId;
+use esker_nostr::{EventId, PublicKey};
 
 pub use self::{
     error::CommandError,
@@ -32,7 +32,7 @@ pub use self::{
 };
 use crate::{
     features,
-    node::{ChangeError, Item, Node, Problem},
+    node::{ChangeError, Item, Node, Problem, Version},
     services::{
         leader::Leadership,
         moderation::{self, Moderation},
@@ -313,6 +313,11 @@ impl Administration {
         let settings = self.node.settings();
         let roles = settings.stored.roles();
         roles.map(|(id, text)| (id.to_owned(), text.to_owned())).collect()
+    }
+
+    /// The versions of an author's profile and lists, by kind, the newest first.
+    pub async fn versions(&self, author: PublicKey) -> Result<Vec<Version>, CommandError> {
+        Ok(self.node.versions(author).await?)
     }
 
     /// True if this is the id of an event that is stored, in the quarantine, banned or allowed. The hash of an uploaded

@@ -12,7 +12,7 @@ use crate::{
     hooks::{Hook, HookState},
     mirrors::{DeletedEvents, SyncPositions},
     node::Extensions,
-    state::{AccessState, Keys, LeaderState, RetentionState, SettingsStream, VanishProgress},
+    state::{AccessState, Keys, LeaderState, OldVersions, RetentionState, SettingsStream, VanishProgress},
 };
 
 /// Returns the features of a node. `hooks` are its configured hooks, which turn matching events into jobs.
@@ -26,6 +26,7 @@ pub(crate) fn extensions(hooks: &[Hook]) -> Extensions {
             Arc::new(SettingsStream),
             Arc::new(Members),
             rooms,
+            Arc::new(OldVersions),
             Arc::new(RetentionState),
             Arc::new(AccessState),
             Arc::new(VanishProgress),

@@ -24,6 +24,7 @@ pub(crate) mod response;
 mod routes;
 mod site;
 mod upgrade;
+mod versions;
 
 use std::{
     sync::{

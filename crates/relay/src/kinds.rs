@@ -1,9 +1,22 @@
-//! The numbers of the event kinds for reports, for rooms and for the relay's members (NIP-43). A *room* is what NIP-29
+//! The numbers of the event kinds for lists, for reports, for rooms and for the relay's members (NIP-43). A *room* is what NIP-29
 //! calls a group.
 
 use std::ops::RangeInclusive;
 
-use esker_nostr::{Filter, Reader, SortedList};
+use esker_nostr::{Filter, Reader, SortedList, kind};
+
+/// The list of muted keys, words and threads (NIP-51).
+pub(crate) const MUTE_LIST: u16 = 10_000;
+/// The list of relays for private messages (NIP-17).
+pub(crate) const MESSAGE_RELAYS: u16 = 10_050;
+/// A user's profile, and the lists of follows, mutes and relays.
+pub(crate) const PROFILE_AND_LISTS: [u16; 5] = [
+    kind::METADATA,
+    kind::CONTACTS,
+    MUTE_LIST,
+    kind::RELAY_LIST,
+    MESSAGE_RELAYS,
+];
 
 /// A report (NIP-56).
 pub(crate) const REPORT: u16 = 1984;

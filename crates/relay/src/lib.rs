@@ -100,7 +100,7 @@ pub mod internal {
         identity::{RELAY_KEY, new_secret},
         kinds::{ROOM_RECORD, without_kinds, without_records},
         mirrors::{DECLINED_AS_PERSONAL, DeletedEvents, Upload},
-        node::{Carried, ChangeError, Holder, Item, LaterGrants, Problem, SETTINGS_STREAM},
+        node::{Carried, ChangeError, Holder, Item, LaterGrants, Problem, SETTINGS_STREAM, Version},
         services::{
             leader::leader_address,
             retention::{Pruned, Pruning},

@@ -20,6 +20,7 @@ pub(crate) mod journal;
 mod restore;
 mod tokens;
 mod transfer;
+mod versions;
 mod visibility;
 
 use std::sync::{
@@ -31,7 +32,7 @@ use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use esker_coord_runtime::{Store, Stream};
 use esker_events::{Turn, TurnError};
-use esker_events_api::{Clock, EventStore, Refused, quarantine::Destination};
+use esker_events_api::{Clock, EventStore, Refused, quarantine::Destination, versions::VersionRule};
 use esker_nostr::{Event, EventId};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -51,6 +52,7 @@ pub use self::{
     changes::ChangeError,
     extensions::{Item, Problem},
     restore::{Carried, Holder, LaterGrants},
+    versions::Version,
 };
 use self::{changes::StreamPosition, tokens::UsedTokens};
 use crate::{
@@ -75,7 +77,9 @@ pub struct Node {
     /// The latest stored events, in which the console looks for spam.
     pub(crate) arrivals: Arc<Arrivals>,
     /// The current snapshot.
-    settings: ArcSwap<Settings>,
+    settings: Arc<ArcSwap<Settings>>,
+    /// The store keeps old versions by this rule for as long as the node exists.
+    _version_rule: Arc<VersionRule>,
     /// Locked while the next snapshot is built. It notifies its receivers once that snapshot is in place.
     swapped: Mutex<watch::Sender<()>>,
     /// Each change that an operator makes is an event of this stream, which every node reads from its beginning.
@@ -105,6 +109,13 @@ impl Node {
         // Start without operators' changes. The *annex* is the state that the membership feature keeps within the
         // settings, such as its invites.
         settings.stored = Arc::new(Stored::new(extensions.membership.annex()));
+        let settings = Arc::new(ArcSwap::from_pointee(settings));
+        let current = Arc::clone(&settings);
+        let version_rule: Arc<VersionRule> = Arc::new(move |old| current.load().keeps_version(old));
+        if let Some(quarantine) = store.quarantine() {
+            quarantine.keep_versions(&version_rule);
+        }
+
         Arc::new(Self {
             store,
             stream: coordination.stream(SETTINGS_STREAM).expect("the name is valid"),
@@ -113,7 +124,8 @@ impl Node {
             counters: Arc::default(),
             extensions,
             arrivals: Arc::default(),
-            settings: ArcSwap::from_pointee(settings),
+            settings,
+            _version_rule: version_rule,
             swapped: Mutex::default(),
             reading: tokio::sync::Mutex::default(),
             restoring: tokio::sync::Mutex::default(),

@@ -27,6 +27,7 @@ mod rotation;
 mod settings;
 mod vanish;
 mod vanish_requests;
+mod versions;
 
 pub use self::{
     access::AccessRule,
@@ -43,6 +44,7 @@ pub(crate) use self::{
     rotation::{adopt_key, retire_keys},
     settings::SettingsStream,
     vanish::VanishProgress,
+    versions::OldVersions,
 };
 use crate::{
     finding::{Finding, Level},

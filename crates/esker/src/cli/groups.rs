@@ -11,7 +11,10 @@ const GROUPS: [(&str, &str); 6] = [
         "Moderation",
         "admin ban allow role invite room changes undo purge",
     ),
-    ("Event", "import export sync query count follow delete prune"),
+    (
+        "Event",
+        "import export sync query count follow versions delete prune",
+    ),
     ("Store", "stats backup restore copy migrate check compact reindex"),
     (
         "Coordination",

@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Clients can publish deleted events again, but mirrors do not bring them back. A filter without conditions, or with a time in milliseconds or a smaller unit, is refused. A filter with a limit \
-deletes only the newest matching events. Other filters, except searches, also delete events that a ban hides. \
+deletes only the newest matching events. Other filters, except searches, also delete events that a ban hides, and old versions. \
 Deletion requests and requests to vanish are deleted only by their ids or kinds. The state of rooms (kind 9029) is never deleted.
 
 Examples:

@@ -18,7 +18,7 @@
 //! - The change log: `log.rs` has its positions, `tail.rs` follows it, and `skip_scan.rs` skips ahead.
 //! - `reconciliation.rs` and `sums.rs`: the comparison with another store.
 //! - `search/`: the search grammar, the tokenizer, and the searchable text of each kind.
-//! - `quarantine.rs`: removed events that can be restored.
+//! - `quarantine.rs`: removed events that can be restored. `versions.rs`: the replaced ones among them.
 //! - `check.rs` verifies a store's derived data against its events. `damage.rs` notices changed bytes.
 
 pub mod address;
@@ -55,6 +55,7 @@ pub mod sums;
 mod tail;
 pub mod turn;
 pub mod vanish;
+pub mod versions;
 
 pub use address::Address;
 pub use admission::{Decision, Effects, decide};

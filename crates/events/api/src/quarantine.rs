@@ -16,7 +16,10 @@ use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    Address, BoxFuture, Check, Effects, Error, PageLimits, Part, Reporter, Targets, check::found, damage,
+    Address, BoxFuture, Check, Effects, Error, PageLimits, Part, Reporter, Targets,
+    check::found,
+    damage,
+    versions::{self, VersionRule},
 };
 
 /// The events that were taken out of a store and can be put back. No query finds them, and they cause no other event to
@@ -24,6 +27,9 @@ use crate::{
 ///
 /// Each event belongs to one case, a number that the caller chooses. Each method that changes something is one
 /// commit, so pass a few hundred events at a time.
+///
+/// The case [`versions::CASE`] has old versions. [`cases`](Self::cases), [`find`](Self::find) and
+/// [`has_events_of`](Self::has_events_of) leave it out, because its events must never be restored.
 pub trait Quarantine: Send + Sync {
     /// Moves the stored events with these ids into a case, and returns how many it moved (STORE-Q01). Deletion requests and
     /// requests to vanish stay in the store.
@@ -60,6 +66,12 @@ pub trait Quarantine: Send + Sync {
     /// Returns `true` if the quarantine has an event of this owner whose `created_at` is at most `until`. An event's
     /// *owner* is the key that may delete it: its author, or the recipient of a gift wrap.
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>>;
+
+    /// Makes this handle keep the old versions that a rule selects, for as long as the caller holds the rule (STORE-Q06).
+    fn keep_versions(&self, rule: &Arc<VersionRule>);
+
+    /// Returns the old versions of an author's events, in no particular order.
+    fn versions(&self, author: PublicKey) -> BoxFuture<'_, Result<Vec<Held>, Error>>;
 
     /// Returns the damaged events that this handle's reads and checks have skipped, and that are still in the store: the offset and
     /// the first bytes of each (STORE-K12).
@@ -189,19 +201,31 @@ pub fn withdrawn(request: &Event, effects: &Effects) -> impl Iterator<Item = Wit
         .map(move |(key, until)| Withdrawn { key, owner, until })
 }
 
+/// Returns the numbers of all cases that have events, and that of the old versions.
+pub async fn all_cases(quarantine: &dyn Quarantine) -> Result<Vec<i64>, Error> {
+    let numbers = quarantine.cases().await?.into_iter().map(|case| case.number);
+    Ok(numbers.chain([versions::CASE]).collect())
+}
+
 /// Reports the events that could not be restored as they are (STORE-Q04).
 pub async fn check(quarantine: &dyn Quarantine, check: Check, report: Reporter<'_>) -> Result<(), Error> {
-    for case in quarantine.cases().await? {
-        let mut page = quarantine.read(case.number, 0, PageLimits::default()).await?;
-        while let Some(last) = page.last() {
-            for held in &page {
-                let is_intact = Event::parse(&held.json).is_ok_and(|event| {
-                    event.id() == held.id && (!check.signatures || event.verify().is_ok())
-                });
+    for case in all_cases(quarantine).await? {
+        let mut after = 0;
+        while let page @ [.., last] = &*quarantine.read(case, after, PageLimits::default()).await? {
+            after = last.cursor;
+            let is_damaged = |held: &&Held| {
+                !Event::parse(&held.json)
+                    .is_ok_and(|event| event.id() == held.id && (!check.signatures || event.verify().is_ok()))
+            };
 
-                if !is_intact {
-                    let id = held.id;
-                    let case = case.number;
+            for Held { id, .. } in page.iter().filter(is_damaged) {
+                if case == versions::CASE {
+                    if check.repair {
+                        quarantine.release(vec![*id], Destination::Nowhere).await?;
+                    }
+                    let text = format!("the old version {id} is damaged; a repair deletes it");
+                    found(report, Part::Events, text, check.repair);
+                } else {
                     // Operators know a case by the change that has its number.
                     let text = format!(
                         "event {id} in the quarantine is damaged; `esker purge {case}` deletes it with the other \
@@ -211,10 +235,6 @@ pub async fn check(quarantine: &dyn Quarantine, check: Check, report: Reporter<'
                     found(report, Part::Events, text, false);
                 }
             }
-
-            page = quarantine
-                .read(case.number, last.cursor, PageLimits::default())
-                .await?;
         }
     }
     Ok(())

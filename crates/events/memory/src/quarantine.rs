@@ -10,13 +10,14 @@
 //!
 //! `rows` is the store's data, with the quarantine in `rows.cases`. `done` wraps a result in a ready future.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use esker_events_api::{
     Address, BoxFuture, Effects, Error, Options, Outcome, PageLimits, Reason, Targets,
     quarantine::{self, Case, Destination, Held, Quarantine},
     vanish,
+    versions::{self, VersionRule},
 };
 use esker_nostr::{Event, EventFields, EventId, PublicKey};
 
@@ -36,6 +37,26 @@ impl Cases {
         self.take(&[event.id()]);
         self.last_cursor += 1;
         self.held.insert(self.last_cursor, (case, event));
+    }
+
+    /// Adds an old version, and drops the oldest at its address beyond the limit (STORE-Q06).
+    pub(crate) fn put_version(&mut self, old: Arc<Event>) {
+        let address = Address::of(&old);
+        self.put(versions::CASE, old);
+
+        let is_version =
+            |(case, event): &&(i64, Arc<Event>)| *case == versions::CASE && Address::of(event) == address;
+        let kept = self.held.values().filter(is_version);
+        let mut kept: Vec<_> = kept
+            .map(|(_, event)| (Reverse(event.created_at()), event.id()))
+            .collect();
+        kept.sort_unstable();
+        let surplus: Vec<_> = kept
+            .iter()
+            .skip(versions::KEPT.into())
+            .map(|(_, id)| *id)
+            .collect();
+        self.take(&surplus);
     }
 
     /// Removes the events with these ids from their cases, and returns them.
@@ -115,7 +136,12 @@ impl Quarantine for MemoryStore {
     fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {
         done(self.read(|rows| {
             let mut sizes = BTreeMap::new();
-            for (case, _) in rows.cases.held.values() {
+            for (case, _) in rows
+                .cases
+                .held
+                .values()
+                .filter(|(case, _)| *case != versions::CASE)
+            {
                 *sizes.entry(*case).or_default() += 1;
             }
             sizes
@@ -154,17 +180,29 @@ impl Quarantine for MemoryStore {
     }
 
     fn find(&self, targets: Targets) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
-        let is_named = |_, event: &Event| {
-            targets.ids.contains(&event.id())
-                || Address::of(event).is_some_and(|address| targets.addresses.contains(&address))
+        let is_named = |case, event: &Event| {
+            case != versions::CASE
+                && (targets.ids.contains(&event.id())
+                    || Address::of(event).is_some_and(|address| targets.addresses.contains(&address)))
         };
         done(self.read(|rows| rows.cases.select(is_named).collect()))
     }
 
     /// Returns `true` if the quarantine has an event that a request to vanish by `owner`, dated `until`, would remove.
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>> {
-        let is_owned = |_, event: &Event| vanish::removes((owner, until), event.owner(), event.created_at());
+        let is_owned = |case, event: &Event| {
+            case != versions::CASE && vanish::removes((owner, until), event.owner(), event.created_at())
+        };
         done(self.read(|rows| rows.cases.select(is_owned).next().is_some()))
+    }
+
+    fn keep_versions(&self, rule: &Arc<VersionRule>) {
+        self.version_rules.add(rule);
+    }
+
+    fn versions(&self, author: PublicKey) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
+        let is_version = |case, event: &Event| case == versions::CASE && event.pubkey() == author;
+        done(self.read(|rows| rows.cases.select(is_version).collect()))
     }
 
     /// Returns the change log's offsets of the stored requests to vanish that name this relay or all relays.

@@ -28,6 +28,7 @@ use esker_events_api::{
     audience::{self, Audiences, Reach},
     quarantine,
     turn::Begun,
+    versions::VersionRules,
 };
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use tokio::sync::Semaphore;
@@ -37,6 +38,7 @@ use crate::rows::Rows;
 /// An event store in memory. Clones of the `Arc` share it; when the last is dropped its events are gone.
 pub struct MemoryStore {
     pub(crate) options: Options,
+    pub(crate) version_rules: VersionRules,
     /// A random number that tells this store's change log from any other's.
     epoch: u64,
     /// `None` once the store is closed.
@@ -56,6 +58,7 @@ impl MemoryStore {
     pub fn open(options: Options) -> Self {
         Self {
             options,
+            version_rules: VersionRules::default(),
             epoch: RandomState::new().hash_one(()),
             rows: Mutex::new(Some(Rows::default())),
             writing: Mutex::new(()),
@@ -118,7 +121,10 @@ impl MemoryStore {
         let mut insert = |event| {
             // `decide` also lists the events that this one removes, but only those among the facts. A request to vanish
             // (NIP-62) removes others too, so `apply` searches all rows instead.
-            let (decision, _) = facts.decide(&event, now);
+            let (decision, removed) = facts.decide(&event, now);
+            if let Some(old) = self.version_rules.kept(&event, &decision, &removed) {
+                rows.cases.put_version(Arc::clone(old));
+            }
             self.apply(rows, event, decision, changes)
         };
         events.into_iter().map(&mut insert).collect()

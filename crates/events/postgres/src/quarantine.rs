@@ -21,6 +21,7 @@ use esker_db_postgres::{Parameter, Planner};
 use esker_events_api::{
     BoxFuture, Error, PageLimits, Targets, keys,
     quarantine::{Case, Destination, Held, Quarantine, address_key},
+    versions::VersionRule,
 };
 use esker_nostr::{Canonical, Event, EventFields as _, EventId, PublicKey};
 use tokio_postgres::{Row, types::Type};
@@ -32,7 +33,8 @@ use crate::{
     writing::{quarantine_rows::of_row, stored},
 };
 
-const CASES: &str = "SELECT case_number, count(*) FROM {schema}.event_quarantine GROUP BY 1 ORDER BY 1";
+/// Here and below, the case -1 is `versions::CASE`.
+const CASES: &str = "SELECT case_number, count(*) FROM {schema}.event_quarantine WHERE case_number <> -1 GROUP BY 1 ORDER BY 1";
 
 const SIZE: &str = "SELECT count(*) FROM {schema}.event_quarantine WHERE case_number = $1";
 
@@ -67,11 +69,17 @@ const READ: &str = "SELECT cursor, id, json FROM (\
 /// The quarantined events whose id or address is among `$1`.
 const FIND: &str = "SELECT DISTINCT ON (cursor) cursor, id, json FROM (\
     SELECT * FROM {schema}.event_quarantine WHERE id = ANY ($1) \
-    UNION ALL SELECT * FROM {schema}.event_quarantine WHERE address = ANY ($1)) found ORDER BY cursor";
+    UNION ALL SELECT * FROM {schema}.event_quarantine WHERE address = ANY ($1)) found \
+    WHERE case_number <> -1 ORDER BY cursor";
+
+/// The sum keeps the planner from scanning the versions of all authors.
+const VERSIONS: &str =
+    "SELECT cursor, id, json FROM {schema}.event_quarantine WHERE owner = $1 AND case_number + 0 = -1";
 
 /// Finds a quarantined event of the owner `$1` that was created by the time `$2`. An event's *owner* is the key that
 /// may delete it.
-const HAS_EVENTS: &str = "SELECT FROM {schema}.event_quarantine WHERE owner = $1 AND time <= $2 LIMIT 1";
+const HAS_EVENTS: &str =
+    "SELECT FROM {schema}.event_quarantine WHERE owner = $1 AND time <= $2 AND case_number <> -1 LIMIT 1";
 
 impl PostgresStore {
     /// Runs a query without a time limit of its own, with planner settings that favour index scans.
@@ -150,6 +158,18 @@ impl Quarantine for PostgresStore {
                 .read_by_index(HAS_EVENTS, &[(&owner, Type::BYTEA), (&until, Type::INT8)])
                 .await?;
             Ok(!rows.is_empty())
+        })
+    }
+
+    fn keep_versions(&self, rule: &Arc<VersionRule>) {
+        self.writer.version_rules.add(rule);
+    }
+
+    fn versions(&self, author: PublicKey) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
+        Box::pin(async move {
+            let author = &author.0[..];
+            let rows = self.read_by_index(VERSIONS, &[(&author, Type::BYTEA)]).await?;
+            Ok(rows.iter().map(of_row).collect())
         })
     }
 

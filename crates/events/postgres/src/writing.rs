@@ -39,7 +39,7 @@ use std::{
 use esker_db_postgres::{Batcher, Database, Error, HeldTransaction, TransactionMode, begin_with_queries};
 use esker_events_api::{
     Change, Observer, Options, damage::Damage, indexes::IndexStates, keys::Secret, recent::Recent,
-    sums::RunStart,
+    sums::RunStart, versions::VersionRules,
 };
 use tokio::sync::{Mutex, MutexGuard};
 use tokio_postgres::Row;
@@ -62,6 +62,7 @@ pub(crate) struct Writer {
     /// The read replicas that queries may use.
     pub(crate) replicas: Replicas,
     pub(crate) options: Options,
+    pub(crate) version_rules: VersionRules,
     /// The random key of the hashes in the store's indexes, which keeps others from constructing collisions.
     pub(crate) secret: Secret,
     /// The cache of the JSON of recently read or written events.
@@ -169,6 +170,7 @@ impl Writer {
             database,
             replicas: Replicas::default(),
             options,
+            version_rules: VersionRules::default(),
             secret,
             observers: RwLock::default(),
             known_offset: Mutex::new(newest_offset),

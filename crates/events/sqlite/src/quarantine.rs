@@ -19,6 +19,7 @@ use esker_db_sqlite::{
 use esker_events_api::{
     BoxFuture, Error, Outcome, PageLimits, Reason, Targets, keys,
     quarantine::{self, Case, Destination, Held, Quarantine, address_key},
+    versions::VersionRule,
 };
 use esker_nostr::{Canonical, Event, EventFields as _, EventId, PublicKey};
 
@@ -32,8 +33,8 @@ use crate::{
     writing::{quarantine_rows, remove::parse_stored},
 };
 
-const CASES: &str =
-    "SELECT case_number, count(*) FROM esker_quarantine GROUP BY case_number ORDER BY case_number";
+/// Here and below, the case -1 is `versions::CASE`.
+const CASES: &str = "SELECT case_number, count(*) FROM esker_quarantine WHERE +case_number <> -1 GROUP BY case_number ORDER BY case_number";
 const HONOURED: &str = "SELECT seq FROM esker_vanishes";
 /// Puts the request to vanish at the offset `?2` in force, if that event is still stored.
 const HONOUR: &str =
@@ -46,10 +47,13 @@ const EXPIRED: &str = "SELECT json, checksum, seq FROM esker_events_by_expiry x 
 const READ: &str =
     "SELECT cursor, id, json FROM esker_quarantine WHERE case_number = ?1 AND cursor > ?2 ORDER BY cursor";
 /// `?1` is an event's id, or the hash of its address (kind, author and `d` tag). Both have 32 bytes.
-const FIND: &str = "SELECT cursor, id, json FROM esker_quarantine WHERE id = ?1 OR address = ?1";
+const FIND: &str =
+    "SELECT cursor, id, json FROM esker_quarantine WHERE (id = ?1 OR address = ?1) AND +case_number <> -1";
+const VERSIONS: &str = "SELECT cursor, id, json FROM esker_quarantine WHERE owner = ?1 AND +case_number = -1";
 const TAKE: &str = "DELETE FROM esker_quarantine WHERE id = ?1 RETURNING cursor, id, json";
 /// An event's `owner` is the key that may delete it: its author, or the recipient of a gift wrap.
-const HAS_EVENTS: &str = "SELECT EXISTS (SELECT 1 FROM esker_quarantine WHERE owner = ?1 AND time <= ?2)";
+const HAS_EVENTS: &str =
+    "SELECT EXISTS (SELECT 1 FROM esker_quarantine WHERE owner = ?1 AND time <= ?2 AND +case_number <> -1)";
 
 /// Decodes a row with the columns `cursor`, `id` and `json` into a `Held`, an event in the quarantine.
 fn held(row: &Row<'_>) -> Result<Held, DatabaseError> {
@@ -57,7 +61,7 @@ fn held(row: &Row<'_>) -> Result<Held, DatabaseError> {
     Ok(Held::new(row.get(0)?, EventId(row.get(1)?), json))
 }
 
-/// Runs `FIND` or `TAKE` for each key, and returns the rows in the order of their cursors, without duplicates.
+/// Runs `FIND`, `VERSIONS` or `TAKE` for each key, and returns the rows in the order of their cursors, without duplicates.
 fn each(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held>, DatabaseError> {
     let mut statement = sql.prepare_cached(statement)?;
     let mut found = BTreeMap::new();
@@ -260,6 +264,14 @@ impl Quarantine for SqliteStore {
             let mut statement = sql.prepare_cached(HAS_EVENTS)?;
             Ok(statement.query_one(params![owner.0, until], |row| row.get(0))?)
         })
+    }
+
+    fn keep_versions(&self, rule: &Arc<VersionRule>) {
+        self.writer.version_rules.add(rule);
+    }
+
+    fn versions(&self, author: PublicKey) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
+        self.read_snapshot(move |sql| each(sql, VERSIONS, &[author.0]))
     }
 
     /// Returns the offset and the first bytes of each damaged event that reads have recorded, and that is still in the

@@ -150,6 +150,7 @@ impl SqliteStore {
             database,
             writer: EventWriter {
                 options: Arc::new(options),
+                version_rules: Arc::default(),
                 secret,
                 memtable: Arc::new(Memtable::new(
                     secret,

@@ -33,6 +33,7 @@ use esker_events_api::{
     admission::{self, Decision},
     audience::{self, Assignment, PendingMoves},
     damage::checksum,
+    versions::VersionRules,
 };
 use esker_nostr::{Canonical, Event, EventFields, PublicKey, kind};
 
@@ -59,6 +60,7 @@ pub(crate) const SLICE: usize = 250;
 #[derive(Clone)]
 pub(crate) struct EventWriter {
     pub(crate) options: Arc<Options>,
+    pub(crate) version_rules: Arc<VersionRules>,
     /// The secret that the indexes hash tags with, so that nobody can construct collisions.
     pub(crate) secret: Secret,
     pub(crate) memtable: Arc<Memtable>,
@@ -323,6 +325,10 @@ impl EventWriter {
         };
 
         match admission::decide(event, now, &self.options, &mut facts)? {
+            Decision::Refuse(Outcome::Replaced) if self.version_rules.keep(event) => {
+                quarantine_rows::put_version(sql, event)?;
+                Ok(Outcome::Replaced)
+            }
             Decision::Refuse(outcome) => Ok(outcome),
             // An ephemeral event goes to the observers without being stored.
             Decision::Broadcast => {
@@ -341,6 +347,9 @@ impl EventWriter {
                     } else {
                         effects.remove(event, &stored, &self.options)
                     };
+                    if reason == Some(Reason::Replaced) && self.version_rules.keep(&stored) {
+                        quarantine_rows::put_version(sql, &stored)?;
+                    }
                     if let Some(reason) = reason {
                         remove(
                             sql,

@@ -9,6 +9,7 @@ use esker_events_api::{
     Address, Error, EventStore, Pager, Query, Targets,
     audience::{self, Reach},
     deletion::{blocks, may_reach},
+    quarantine::{Destination, Held},
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
@@ -29,7 +30,29 @@ pub async fn apply(
             .delete([Filter::default().ids(chunk.to_vec())].into())
             .await?;
     }
+
+    let versions = old_versions(store, request, &targets).await?;
+    if let Some(quarantine) = store.quarantine().filter(|_| !versions.is_empty()) {
+        quarantine.release(versions, Destination::Nowhere).await?;
+    }
     Ok(())
+}
+
+/// The ids of the old versions that a request deletes (STORE-Q06).
+pub(crate) async fn old_versions(
+    store: &dyn EventStore,
+    request: &Event,
+    targets: &Targets,
+) -> Result<Vec<EventId>, Error> {
+    let Some(quarantine) = store.quarantine() else {
+        return Ok(Vec::new());
+    };
+    let versions = quarantine.versions(request.pubkey()).await?;
+    let versions = versions.iter().filter_map(Held::event);
+    Ok(versions
+        .filter(|old| deletes(request, targets, old))
+        .map(|old| old.id())
+        .collect())
 }
 
 /// The ids of the stored events that a request deletes.

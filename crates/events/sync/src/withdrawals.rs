@@ -15,7 +15,7 @@ use esker_nostr::{Canonical, Event, EventFields as _, EventId, Filter, kind};
 use crate::{
     Direction, Error,
     catch_up::{Purpose, Task},
-    deletions::stored_targets,
+    deletions::{old_versions, stored_targets},
     options::Options,
 };
 
@@ -70,9 +70,9 @@ pub(crate) fn request_task(filter: Filter) -> Task {
 /// Returns `true` if a request removes any event of the store.
 pub(crate) async fn concerns(store: &dyn EventStore, request: &Event) -> Result<bool, Error> {
     if request.kind() == kind::DELETION {
-        return Ok(!stored_targets(store, request, &Targets::of(request))
-            .await?
-            .is_empty());
+        let targets = Targets::of(request);
+        return Ok(!stored_targets(store, request, &targets).await?.is_empty()
+            || !old_versions(store, request, &targets).await?.is_empty());
     }
     let own = Filter::default().authors([request.pubkey()]).limit(1);
     Ok(!store.query([own].into()).await?.is_empty())

@@ -35,7 +35,7 @@ pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Marku
         @if settings.is_public() { div data-live="/figures" { (figures(site)) } }
         section.card { (rules(settings)) }
         section.card { (about(settings, info, &people)) }
-        p.small { a href="/admin" { "Sign in as an operator" } }
+        p.small { a href="/admin" { "Sign in as an operator" } " · " a href="/versions" { "Restore your profile or a list" } }
     }
 }
 

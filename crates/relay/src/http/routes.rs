@@ -25,7 +25,7 @@ use hyper::{HeaderMap, Method, StatusCode};
 use super::{
     changes, console, html, management, metrics, pages, response,
     site::{Peer, Site},
-    upgrade,
+    upgrade, versions,
 };
 use crate::{client::Client, net::proxies::is_forwarded, url::Url};
 
@@ -82,6 +82,7 @@ fn routes(site: &Arc<Site>) -> Router {
         .route("/page.js", get(html::script))
         .route("/figures", get(pages::figures))
         .merge(console::routes())
+        .merge(versions::routes())
         .merge(site.surface.routes.clone())
         .method_not_allowed_fallback(response::not_served)
         .fallback_service(

@@ -173,15 +173,16 @@ pub(crate) async fn in_store(node: &Node, request: &Event) -> Result<bool, Error
     Ok(found.iter().any(|json| is_reached(Canonical::new(json))))
 }
 
-/// True if a request withdraws an event in the quarantine.
+/// True if a request withdraws an event in the quarantine, or an old version.
 async fn in_quarantine(node: &Node, request: &Event) -> Result<bool, Error> {
     let Some(quarantine) = node.store.quarantine() else {
         return Ok(false);
     };
+    let versions = node.old_versions(request.pubkey()).await?;
     if is_honoured(node, request) {
-        return quarantine
-            .has_events_of(request.pubkey(), request.created_at())
-            .await;
+        let until = request.created_at();
+        return Ok(versions.iter().any(|old| old.created_at() <= until)
+            || quarantine.has_events_of(request.pubkey(), until).await?);
     }
 
     let targets = Targets::of(request);
@@ -195,5 +196,10 @@ async fn in_quarantine(node: &Node, request: &Event) -> Result<bool, Error> {
     Ok(held
         .iter()
         .filter_map(esker_events_api::quarantine::Held::event)
+        .chain(
+            versions
+                .into_iter()
+                .filter(|old| targets.name(old.id(), Address::of(old).as_ref())),
+        )
         .any(is_reached))
 }

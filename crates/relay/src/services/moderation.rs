@@ -408,6 +408,9 @@ impl Moderation<'_> {
                 Hold::Since(_) | Hold::Unknown => return Ok(released),
             };
 
+            if !is_lifted && let Some(Target::Author(author)) = target_of(node, case) {
+                node.delete_old_versions(author).await?;
+            }
             if !self
                 .release_slice(quarantine, case, is_lifted, &mut released)
                 .await?

@@ -23,7 +23,7 @@
 
 use std::sync::Arc;
 
-use esker_nostr::{EventFields, PublicKey, kind};
+use esker_nostr::{Event, EventFields, PublicKey, kind};
 
 use super::{Keep, Operator, Retention, Settings, Subject, Target, has};
 use crate::kinds;
@@ -197,6 +197,13 @@ impl Settings {
             Some(RetentionDecision::Outdated { rule, days })
         });
         outdated.unwrap_or(RetentionDecision::Kept)
+    }
+
+    /// True if an event is kept as an old version once a newer one supersedes it (RELAY-240).
+    pub(crate) fn keeps_version(&self, event: &Event) -> bool {
+        kinds::PROFILE_AND_LISTS.contains(&event.kind())
+            && self.is_member(&event.pubkey())
+            && event.tags().all(|tag| tag.name() != "h")
     }
 
     /// True for the kinds that no rule and no size limit removes. With rooms, those include the events from

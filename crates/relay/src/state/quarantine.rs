@@ -28,33 +28,44 @@ pub(super) async fn copy(
     let cases: BTreeSet<i64> = cases.iter().map(|case| case.number).collect();
 
     for &case in cases.range(..=equal_to) {
-        // This starts with all ids in the target's case, and loses each id that the source has too.
-        let mut only_in_target = HashSet::new();
-        let mut after = 0;
-        while let page @ [.., last] = &*target.read(case, after, PageLimits::default()).await? {
-            after = last.cursor;
-            only_in_target.extend(page.iter().map(|held| held.id));
-        }
+        is_whole &= copy_case(source, target, case).await?;
+    }
+    Ok(is_whole)
+}
 
-        after = 0;
-        while let page @ [.., last] = &*source.read(case, after, PageLimits::default()).await? {
-            after = last.cursor;
-            // Copy the events that the target lacks. `Held::event` returns `None` for a damaged event.
-            let missing = page.iter().filter(|held| !only_in_target.remove(&held.id));
-            let missing = missing
-                .map(Held::event)
-                .inspect(|event| is_whole &= event.is_some());
-            let missing: Vec<_> = missing.flatten().map(Arc::new).collect();
-            if !missing.is_empty() {
-                target.put(case, missing).await?;
-            }
-        }
+/// Does the same for one case.
+pub(super) async fn copy_case(
+    source: &dyn Quarantine,
+    target: &dyn Quarantine,
+    case: i64,
+) -> Result<bool, Error> {
+    let mut is_whole = true;
+    // This starts with all ids in the target's case, and loses each id that the source has too.
+    let mut only_in_target = HashSet::new();
+    let mut after = 0;
+    while let page @ [.., last] = &*target.read(case, after, PageLimits::default()).await? {
+        after = last.cursor;
+        only_in_target.extend(page.iter().map(|held| held.id));
+    }
 
-        // The remaining events have left the source's case, so releasing them to `Nowhere` deletes them. An event
-        // that has moved to an earlier case is safe: the copy of that case has already moved it in the target.
-        for ids in Vec::from_iter(only_in_target).chunks(500) {
-            target.release(ids.to_vec(), Destination::Nowhere).await?;
+    after = 0;
+    while let page @ [.., last] = &*source.read(case, after, PageLimits::default()).await? {
+        after = last.cursor;
+        // Copy the events that the target lacks. `Held::event` returns `None` for a damaged event.
+        let missing = page.iter().filter(|held| !only_in_target.remove(&held.id));
+        let missing = missing
+            .map(Held::event)
+            .inspect(|event| is_whole &= event.is_some());
+        let missing: Vec<_> = missing.flatten().map(Arc::new).collect();
+        if !missing.is_empty() {
+            target.put(case, missing).await?;
         }
+    }
+
+    // The remaining events have left the source's case, so releasing them to `Nowhere` deletes them. An event
+    // that has moved to an earlier case is safe: the copy of that case has already moved it in the target.
+    for ids in Vec::from_iter(only_in_target).chunks(500) {
+        target.release(ids.to_vec(), Destination::Nowhere).await?;
     }
     Ok(is_whole)
 }

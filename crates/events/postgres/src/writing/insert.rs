@@ -178,6 +178,9 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         let mut outcomes = Vec::with_capacity(events.len());
         for event in events {
             let (decision, removed) = facts.decide(event, now);
+            if let Some(old) = self.writer.version_rules.kept(event, &decision, &removed) {
+                Box::pin(self.put_version(old)).await?;
+            }
             outcomes.push(match decision {
                 Decision::Refuse(outcome) => outcome,
                 Decision::Broadcast => {

@@ -12,13 +12,14 @@
 //! write back for being slow. The `mode` that it passes selects the limit. `turn_with(mode, None)` begins the turn, and
 //! the `None` means that it prefetches nothing for an insert.
 
-use std::sync::Arc;
+use std::{borrow::BorrowMut, slice, sync::Arc};
 
 use bytes::Bytes;
-use esker_db_postgres::{Error, TransactionMode};
+use esker_db_postgres::{Error, HeldTransaction, TransactionMode};
 use esker_events_api::{
     Address, Outcome, Progress, Reason,
     quarantine::{self, Destination, Held, address_key},
+    versions,
 };
 use esker_nostr::{Event, EventFields, EventId, Filter};
 use tokio_postgres::{Row, types::Type};
@@ -35,6 +36,10 @@ const TAKE: &str = "WITH taken AS (DELETE FROM {schema}.event_quarantine WHERE i
 const PUT: &str = "INSERT INTO {schema}.event_quarantine (case_number, time, id, address, owner, json) \
     SELECT $1, e.* FROM unnest($2, $3, $4, $5, $6) e \
     ON CONFLICT (id) DO UPDATE SET case_number = $1, cursor = DEFAULT";
+
+/// Deletes the events of the case `$2` at the address `$1`, except for the newest `$3`.
+const TRIM: &str = "DELETE FROM {schema}.event_quarantine WHERE id = ANY (ARRAY(SELECT id FROM {schema}.event_quarantine \
+    WHERE address = $1 AND case_number + 0 = $2 ORDER BY time DESC, id OFFSET $3))";
 
 /// Converts a row with the columns `cursor`, `id` and `json` into a `Held`, an event in the quarantine.
 pub(crate) fn of_row(row: &Row) -> Held {
@@ -128,7 +133,22 @@ impl Writer {
     }
 }
 
-impl WriteTurn<'_> {
+impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
+    /// Adds an old version, and drops the oldest at its address beyond the limit (STORE-Q06). It is written before the
+    /// batch, so a later request in the same batch deletes it.
+    pub(super) async fn put_version(&mut self, old: &Arc<Event>) -> Result<(), Error> {
+        self.put(versions::CASE, slice::from_ref(old)).await?;
+        let address = Address::of(old).map(|address| address_key(&address).to_vec());
+        let kept = i64::from(versions::KEPT);
+        let parameters = [
+            (&address as _, Type::BYTEA),
+            (&versions::CASE as _, Type::INT8),
+            (&kept as _, Type::INT8),
+        ];
+        self.transaction.borrow_mut().query(TRIM, &parameters).await?;
+        Ok(())
+    }
+
     /// Inserts events into a case. One that is in the quarantine already moves to the end of this case.
     async fn put(&mut self, case: i64, events: &[Arc<Event>]) -> Result<(), Error> {
         // `PUT` takes one array for each column. Only replaceable and addressable events have an address, which is
@@ -149,7 +169,7 @@ impl WriteTurn<'_> {
             (&owners as _, Type::BYTEA_ARRAY),
             (&texts as _, Type::BYTEA_ARRAY),
         ];
-        self.transaction.query(PUT, &parameters).await?;
+        self.transaction.borrow_mut().query(PUT, &parameters).await?;
         self.must_commit = true;
         Ok(())
     }

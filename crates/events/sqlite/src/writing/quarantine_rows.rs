@@ -14,6 +14,7 @@ use esker_db_sqlite::{
 use esker_events_api::{
     Address, Effects,
     quarantine::{Withdrawn, address_key, withdrawn},
+    versions,
 };
 use esker_nostr::{Event, EventFields, PublicKey};
 
@@ -28,6 +29,19 @@ const DELETE: &str =
 /// Deletes a limited number of an owner's events up to a time. `cursor` identifies a row.
 const VANISH: &str = "DELETE FROM esker_quarantine WHERE cursor IN \
     (SELECT cursor FROM esker_quarantine WHERE owner = ?1 AND time <= ?2 LIMIT ?3)";
+
+/// Deletes the events of the case `?2` at the address `?1`, except for the newest `?3`.
+const TRIM: &str = "DELETE FROM esker_quarantine WHERE cursor IN (SELECT cursor FROM esker_quarantine \
+    WHERE address = ?1 AND +case_number = ?2 ORDER BY time DESC, id LIMIT -1 OFFSET ?3)";
+
+/// Adds an old version, and drops the oldest at its address beyond the limit (STORE-Q06).
+pub(crate) fn put_version(sql: &Connection, old: &Event) -> Result<(), Error> {
+    put(sql, versions::CASE, old)?;
+    let address = Address::of(old).as_ref().map(address_key);
+    sql.prepare_cached(TRIM)?
+        .execute(params![address, versions::CASE, versions::KEPT])?;
+    Ok(())
+}
 
 /// Adds an event to the case with this number.
 pub(crate) fn put(sql: &Connection, case: i64, event: &Event) -> Result<(), Error> {

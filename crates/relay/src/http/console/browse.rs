@@ -112,6 +112,9 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
                 }
             }
             (copyable(&nip19::npub(key), "the key"))
+            @if crate::http::versions::may_see(&console, key) && console.settings.is_member(&key) {
+                p { a href={ "/admin/versions/" (key) } { "Versions of the profile and lists" } }
+            }
             (history::decision(&console, Subject::Author, &entry).await?)
             @if decided.is_none() && console.may(Subject::Author, "", Value::Allowed) {
                 (decide(Subject::Author, &entry, "allow", "Make a member"))
