@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{Administration, CommandError};
 use crate::{
     community::Rooms,
+    error::Error,
     mirrors::Upload,
     node::{Node, Visibility},
     settings::{AccessLimit, Setup},
@@ -93,7 +94,7 @@ impl Readership {
     }
 
     /// Fails if a relay would not start, because it can neither apply nor has lifted one of the store's limits.
-    pub fn check_access(&self) -> Result<(), crate::Error> {
+    pub fn check_access(&self) -> Result<(), Error> {
         state::check_access(&self.node)
     }
 
