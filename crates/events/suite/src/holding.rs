@@ -1,10 +1,11 @@
-//! Rules for the quarantine: STORE-Q01 to Q05.
+//! Rules for the quarantine: STORE-Q01 to Q06.
 
 use std::sync::Arc;
 
 use esker_events_api::{
     Address, Outcome, PageLimits, Part, Targets,
     quarantine::{Destination, Quarantine},
+    versions::{self, VersionRule},
 };
 use esker_nostr::{Event, EventFields, EventId};
 
@@ -236,4 +237,101 @@ pub async fn store_q05_expired_events_are_listed_and_can_be_held(world: World) {
     for (case, size) in [(7, 2), (8, 0)] {
         assert_eq!(quarantine(&world).size(case).await.expect("an answer"), size);
     }
+}
+
+/// The dates of an author's old versions, in order.
+async fn old_dates(world: &World, author: usize) -> Vec<i64> {
+    let held = quarantine(world)
+        .versions(pubkey(author))
+        .await
+        .expect("the versions");
+    let mut dates: Vec<_> = held
+        .iter()
+        .map(|held| held.event().expect("an event").created_at())
+        .collect();
+    dates.sort_unstable();
+    dates
+}
+
+pub async fn store_q06_the_newest_old_versions_that_a_rule_selects_are_kept(world: World) {
+    let list = |author, at| event(author, 3, at, &[["t", "list"]], "");
+    let rule: Arc<VersionRule> = Arc::new(|old| old.pubkey() == pubkey(ALICE));
+    quarantine(&world).keep_versions(&rule);
+
+    world
+        .store
+        .insert_batch(
+            (1..=30)
+                .filter(|at| *at != 25)
+                .map(|at| list(ALICE, at))
+                .collect(),
+        )
+        .await;
+    world.put([&list(BOB, 1), &list(BOB, 2)]).await;
+    for late in [25, 25, 2] {
+        assert_eq!(world.submit(&list(ALICE, late)).await, Outcome::Replaced);
+    }
+    let expires = event(ALICE, 0, 100, &[["expiration", "4000000000"]], "");
+    world
+        .put([&expires, &event(ALICE, 0, 101, &[["t", "profile"]], "")])
+        .await;
+    assert_eq!(old_dates(&world, ALICE).await, Vec::from_iter(10..30));
+    assert!(old_dates(&world, BOB).await.is_empty());
+    world
+        .finds(&[r#"{"kinds":[3]}"#], [&list(ALICE, 30), &list(BOB, 2)])
+        .await;
+
+    // Nothing that restores a case finds them.
+    let targets = Targets {
+        ids: vec![list(ALICE, 29).id()],
+        addresses: Address::of(&list(ALICE, 29)).into_iter().collect(),
+    };
+    assert!(
+        cases(&world).await.is_empty()
+            && quarantine(&world)
+                .find(targets)
+                .await
+                .expect("an answer")
+                .is_empty()
+    );
+    assert!(
+        !quarantine(&world)
+            .has_events_of(pubkey(ALICE), i64::MAX)
+            .await
+            .expect("an answer")
+    );
+    assert_eq!(
+        read(&world, versions::CASE, PageLimits::default()).await.0.len(),
+        20
+    );
+
+    drop(rule);
+    world.put([&list(ALICE, 31)]).await;
+    assert_eq!(old_dates(&world, ALICE).await, Vec::from_iter(10..30));
+}
+
+pub async fn store_q06_a_request_deletes_the_old_versions_that_it_covers(world: World) {
+    let list = |at| event(ALICE, 3, at, &[["t", "list"]], "");
+    let rule: Arc<VersionRule> = Arc::new(|_| true);
+    quarantine(&world).keep_versions(&rule);
+
+    // The first request shares a batch with the replacement of its target.
+    let by_id = deletion(ALICE, 9, &[&list(3)]);
+    world
+        .store
+        .insert_batch((1..=7).map(list).chain([by_id]).collect())
+        .await;
+    world.put([&deletion(BOB, 9, &[&list(4)])]).await;
+    assert_eq!(old_dates(&world, ALICE).await, [1, 2, 4, 5, 6]);
+
+    world
+        .put([&address_deletion(ALICE, 2, &[&format!("3:{}:", key(ALICE))])])
+        .await;
+    world.store.insert_batch(vec![list(1), list(3)]).await;
+    assert_eq!(old_dates(&world, ALICE).await, [4, 5, 6]);
+
+    world.put([&vanish(ALICE, 5, &["ALL_RELAYS"])]).await;
+    world.finish_removals().await;
+    world.submit(&list(4)).await;
+    assert_eq!(old_dates(&world, ALICE).await, [6]);
 }

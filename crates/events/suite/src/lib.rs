@@ -176,6 +176,8 @@ macro_rules! all_rules {
                 store_q03_a_request_covers_its_own_second_and_no_later_one,
                 store_q04_a_check_names_a_damaged_event_in_the_quarantine,
                 store_q05_expired_events_are_listed_and_can_be_held,
+                store_q06_the_newest_old_versions_that_a_rule_selects_are_kept,
+                store_q06_a_request_deletes_the_old_versions_that_it_covers,
             ],
             deleting: [
                 store_d01_named_events_are_deleted_at_any_time,
