@@ -19,10 +19,13 @@ use tokio::{
 };
 use tower_service::Service;
 
+use crate::public::{self, Resolver};
+
 /// Opens connections. The default uses no proxy, whatever the environment says.
 #[derive(Debug, Clone, Default)]
 pub struct Connector {
     proxy: Option<Arc<Matcher>>,
+    is_only_public: bool,
 }
 
 /// A byte stream to a server.
@@ -80,7 +83,18 @@ impl Connector {
         }
         Ok(Self {
             proxy: Some(Arc::new(matcher(exceptions)?)),
+            is_only_public: false,
         })
+    }
+
+    /// The same connector for URLs that users have chosen. It refuses a host that is, or resolves to, an address outside
+    /// the public internet. A proxy resolves names itself, so only the host's spelling is checked then.
+    #[must_use]
+    pub fn only_public(self) -> Self {
+        Self {
+            is_only_public: true,
+            ..self
+        }
     }
 
     /// Returns `true` if a connection to this URL goes through the proxy.
@@ -129,11 +143,18 @@ impl Connector {
 
     /// Opens a TCP connection, through the proxy if the destination needs it.
     async fn open(&self, destination: &Destination) -> Result<TcpStream, String> {
-        let mut tcp = HttpConnector::new();
+        let address = destination.address.clone();
+        if self.is_only_public && public::is_private_host(address.host().unwrap_or_default()) {
+            return Err(public::REFUSAL.to_owned());
+        }
+
+        let proxy = self.proxy_for(destination);
+        let mut tcp = HttpConnector::new_with_resolver(Resolver {
+            is_only_public: self.is_only_public && proxy.is_none(),
+        });
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        let address = destination.address.clone();
-        let Some(proxy) = self.proxy_for(destination) else {
+        let Some(proxy) = proxy else {
             // An onion address is tried anyway, because a transparent proxy can resolve it.
             let is_onion = address.host().and_then(|host| host.rsplit('.').next()) == Some("onion");
             let hint = if is_onion {

@@ -12,6 +12,7 @@ mod connector;
 mod early_response;
 mod http;
 mod program;
+mod public;
 mod system;
 #[cfg(feature = "tls")]
 mod tls;
@@ -26,5 +27,6 @@ pub use crate::{
     connector::{ConnectError, Connection, Connector, Stream},
     http::{retry_after, send},
     program::{EXIT_FAIL, EXIT_SNOOZE, Exchange, Finished, Program, Scope},
+    public::is_private_host,
     system::{Signal, exit_code, script, shell},
 };
