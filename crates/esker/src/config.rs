@@ -119,6 +119,7 @@ pub(crate) struct Config {
     pub(crate) events: sections::Events,
     pub(crate) policy: sections::Policy,
     pub(crate) moderation: sections::Moderation,
+    pub(crate) personal: sections::Personal,
     pub(crate) members: sections::Members,
     pub(crate) rooms: sections::Rooms,
     pub(crate) media: sections::Media,

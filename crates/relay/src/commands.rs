@@ -12,6 +12,7 @@
 //! elected node, *carries out* this work.
 
 mod error;
+mod history;
 mod members;
 mod readership;
 mod recovery;
@@ -83,6 +84,7 @@ fn node(events: Arc<dyn EventStore>, coordination: Store, setup: Setup) -> Arc<N
     let fixed = Fixed {
         private_kinds: setup.private_kinds,
         has_read_policies: setup.has_read_policies,
+        limits: setup.limits,
         ..Fixed::default()
     };
     let settings = Settings::new(fixed, setup.rules);

@@ -12,7 +12,10 @@ use crate::{
     hooks::{Hook, HookState},
     mirrors::{DeletedEvents, SyncPositions},
     node::Extensions,
-    state::{AccessState, Keys, LeaderState, OldVersions, RetentionState, SettingsStream, VanishProgress},
+    state::{
+        AccessState, FollowLists, Keys, LeaderState, OldVersions, RetentionState, SettingsStream,
+        VanishProgress,
+    },
 };
 
 /// Returns the features of a node. `hooks` are its configured hooks, which turn matching events into jobs.
@@ -33,6 +36,7 @@ pub(crate) fn extensions(hooks: &[Hook]) -> Extensions {
             Arc::new(LeaderState),
             Arc::new(HookState::new(hooks)),
             Arc::new(SyncPositions),
+            Arc::new(FollowLists),
             Arc::new(DeletedEvents::default()),
             #[cfg(feature = "media")]
             Arc::new(crate::media::Files),

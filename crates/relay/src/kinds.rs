@@ -9,6 +9,8 @@ use esker_nostr::{Filter, Reader, SortedList, kind};
 pub(crate) const MUTE_LIST: u16 = 10_000;
 /// The list of relays for private messages (NIP-17).
 pub(crate) const MESSAGE_RELAYS: u16 = 10_050;
+/// A named set of people (NIP-51).
+pub(crate) const FOLLOW_SET: u16 = 30_000;
 /// A user's profile, and the lists of follows, mutes and relays.
 pub(crate) const PROFILE_AND_LISTS: [u16; 5] = [
     kind::METADATA,
@@ -20,6 +22,10 @@ pub(crate) const PROFILE_AND_LISTS: [u16; 5] = [
 
 /// A report (NIP-56).
 pub(crate) const REPORT: u16 = 1984;
+/// A payment in Cashu tokens (NIP-61).
+pub(crate) const NUTZAP: u16 = 9321;
+/// The request for a zap (NIP-57), which the payer signs.
+pub(crate) const ZAP_REQUEST: u16 = 9734;
 /// The receipt of a zap (NIP-57), which the recipient's wallet signs.
 pub(crate) const ZAP_RECEIPT: u16 = 9735;
 

@@ -79,7 +79,9 @@ pub use node::Node;
 pub use policy::Policy;
 pub use server::{Builder, Reloader, Server};
 pub use services::{Service, ServiceError};
-pub use settings::{AccessLimit, Configured, Creators, Demands, Group, Info, Keep, Retention, Rules};
+pub use settings::{
+    AccessLimit, Configured, Creators, Demands, Group, Info, Keep, Personal, Retention, Rules,
+};
 
 /// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]
@@ -99,7 +101,7 @@ pub mod internal {
         http::{sign_in_path, sign_in_path_of},
         identity::{RELAY_KEY, new_secret},
         kinds::{ROOM_RECORD, without_kinds, without_records},
-        mirrors::{DECLINED_AS_PERSONAL, DeletedEvents, Upload},
+        mirrors::{DECLINED_AS_PERSONAL, DeletedEvents, HistoryReport, RelayReport, RelayState, Upload},
         node::{Carried, ChangeError, Holder, Item, LaterGrants, Problem, SETTINGS_STREAM, Version},
         services::{
             leader::leader_address,

@@ -2,7 +2,7 @@
 //!
 //! Each mirror runs a [`Synchronisation`] on the leader. A *screen* decides about each event in one
 //! direction: downloads pass the relay's own policies, and uploads include only what the other relay may
-//! read.
+//! read. `history.rs` derives further mirrors from the owners' relay lists.
 //!
 //! A *service* is a background task of the relay, and the *leader* is the one node (process) that runs the mirrors'
 //! services. A *pass* is one traversal of all events that match a mirror's filter. An event is *declined* if this
@@ -10,6 +10,7 @@
 //! private one. A *plugin* is an external program that accepts or refuses events.
 
 mod deleted;
+mod history;
 mod panel;
 mod screens;
 mod upload;
@@ -32,10 +33,14 @@ use tokio::{
 };
 
 use self::deleted::DeletedCache;
-pub(crate) use self::panel::MirrorPanel;
 pub use self::{
     deleted::DeletedEvents,
+    history::{HistoryReport, RelayReport, RelayState},
     upload::{DECLINED_AS_PERSONAL, Upload},
+};
+pub(crate) use self::{
+    history::{fetch_history, history_service},
+    panel::MirrorPanel,
 };
 use crate::{
     node::{Copier, Item, Node, Part},
@@ -57,7 +62,7 @@ const REST_FACTOR: u32 = 100;
 pub struct Mirror {
     url: String,
     direction: Direction,
-    filter: Filter,
+    filters: Vec<Filter>,
     plugin_down: Option<Arc<Plugin>>,
     plugin_up: Option<Arc<Plugin>>,
     identity: MirrorIdentity,
@@ -86,7 +91,7 @@ impl Mirror {
         Self {
             url: url.into(),
             direction,
-            filter,
+            filters: vec![filter],
             plugin_down: None,
             plugin_up: None,
             identity: MirrorIdentity::Relay,
@@ -158,17 +163,17 @@ impl Mirror {
         self.direction != Direction::Down && !self.is_member && Upload::is_closed(settings)
     }
 
-    /// True if the filter is meant for profiles, lists or wallets too, which outlast a retention rule for all events.
+    /// True if a filter is meant for profiles, lists or wallets too, which outlast a retention rule for all events.
     fn asks_for_lasting_kinds(&self) -> bool {
-        match &self.filter.kinds {
+        self.filters.iter().any(|filter| match &filter.kinds {
             Some(kinds) => kinds.iter().copied().any(is_lasting),
-            None => self.filter.authors.is_some(),
-        }
+            None => filter.authors.is_some(),
+        })
     }
 
     fn upload(&self) -> Upload {
         Upload {
-            filters: vec![self.filter.clone()],
+            filters: self.filters.clone(),
             is_for_member: self.is_member,
             remedy: "set `for_member = true` for the mirror",
         }
@@ -207,35 +212,57 @@ pub(crate) fn services(
         return (Vec::new(), MirrorPanel(Vec::new()));
     }
 
-    let ephemeral = Arc::new(Seen::default());
-    let seen = Arc::clone(&ephemeral);
-    let deleted = Arc::new(DeletedCache::default());
-    let cache = Arc::clone(&deleted);
-    let observing = Arc::new(Observing::new(&node.store, move |changes| {
-        seen.add_ephemeral(changes);
-        cache.observe(changes);
-    }));
-
-    let service = |mirror: Mirror| {
-        service(
-            node,
-            MirrorTask {
-                screens: (
-                    screens::download(node, policies, &deleted, &mirror),
-                    screens::upload(node, &mirror),
-                ),
-                mirror,
-                connector: connector.clone(),
-                ephemeral: Arc::clone(&ephemeral),
-                status: watch::Sender::default(),
-                _observing: Arc::clone(&observing),
-                running: Arc::default(),
-                awaits_pass: Arc::default(),
-            },
-        )
-    };
+    let tasks = MirrorTasks::new(node, policies, connector);
+    let service = |mirror: Mirror| service(node, tasks.of(mirror));
     let (services, handles) = mirrors.into_iter().map(service).unzip();
     (services, MirrorPanel(handles))
+}
+
+/// Creates the tasks of mirrors, and holds what they share.
+struct MirrorTasks {
+    node: Arc<Node>,
+    policies: Arc<Policies>,
+    connector: Connector,
+    ephemeral: Arc<Seen>,
+    deleted: Arc<DeletedCache>,
+    observing: Arc<Observing>,
+}
+
+impl MirrorTasks {
+    fn new(node: &Arc<Node>, policies: &Arc<Policies>, connector: &Connector) -> Self {
+        let ephemeral = Arc::new(Seen::default());
+        let seen = Arc::clone(&ephemeral);
+        let deleted = Arc::new(DeletedCache::default());
+        let cache = Arc::clone(&deleted);
+        let observing = Arc::new(Observing::new(&node.store, move |changes| {
+            seen.add_ephemeral(changes);
+            cache.observe(changes);
+        }));
+        Self {
+            node: Arc::clone(node),
+            policies: Arc::clone(policies),
+            connector: connector.clone(),
+            ephemeral,
+            deleted,
+            observing,
+        }
+    }
+
+    fn of(&self, mirror: Mirror) -> MirrorTask {
+        MirrorTask {
+            screens: (
+                screens::download(&self.node, &self.policies, &self.deleted, &mirror),
+                screens::upload(&self.node, &mirror),
+            ),
+            mirror,
+            connector: self.connector.clone(),
+            ephemeral: Arc::clone(&self.ephemeral),
+            status: watch::Sender::default(),
+            _observing: Arc::clone(&self.observing),
+            running: Arc::default(),
+            awaits_pass: Arc::default(),
+        }
+    }
 }
 
 /// The saved progress of mirrors and of `esker sync`, as a `Part`: one kind of the relay's stored state, which says how
@@ -377,14 +404,54 @@ impl MirrorTask {
         }
     }
 
-    /// Runs the mirror, and restarts it whenever a setting that it was built from changes.
-    async fn run(self, node: Arc<Node>) -> Result<(), ServiceError> {
+    /// Builds the synchronisation for the present settings, with the filters to give it.
+    fn synchronisation(
+        &self,
+        node: &Arc<Node>,
+        keys: Option<Keys>,
+    ) -> (Synchronisation<'static>, Vec<Filter>) {
         let Mirror {
             url,
             direction,
-            filter,
+            filters,
             ..
         } = &self.mirror;
+        // Events beyond the longest retention are skipped, or each pass would fetch and refuse them.
+        let horizon = node
+            .settings()
+            .longest_retention()
+            .filter(|_| !self.mirror.asks_for_lasting_kinds());
+        let clock = node.clock.clone();
+        let store = node.public_view(Filter::default()).0;
+        let filters = filters.iter().map(|filter| node.public_view(filter.clone()).1);
+
+        // `without` leaves out the private kinds, unless the filter names kinds. `holding_replies` hides a
+        // downloaded reply while its missing parent may belong to a private room. The other relay's information
+        // document (NIP-11) tells whether that relay has rooms.
+        let mut mirror = Synchronisation::with(url, store, *direction)
+            .connecting_with(dialer(self.connector.clone(), url.clone()))
+            .without(node.settings().fixed.private_kinds.clone())
+            .screening(Arc::clone(&self.screens.0), Arc::clone(&self.screens.1))
+            .holding_replies(node.hold_rule(self.mirror.includes_private))
+            .fetching_document_with(document_fetcher(self.connector.clone(), url.clone()))
+            .not_before(move || horizon.map(|seconds| clock.now().saturating_sub(seconds)))
+            .sharing(Arc::clone(&self.ephemeral))
+            .with_clock(node.clock.clone())
+            .reporting_to(self.status.clone());
+        mirror = match (keys, &self.mirror.identity) {
+            (Some(keys), MirrorIdentity::Own(_)) => mirror.authenticating_user(keys),
+            (Some(keys), _) => mirror.authenticating(keys),
+            (None, _) => mirror,
+        };
+        if !self.mirror.keeps_withdrawn {
+            mirror = mirror.fetching_withdrawals();
+        }
+        (mirror, filters.collect())
+    }
+
+    /// Runs the mirror, and restarts it whenever a setting that it was built from changes.
+    async fn run(self, node: Arc<Node>) -> Result<(), ServiceError> {
+        let url = &self.mirror.url;
         let keys = match &self.mirror.identity {
             MirrorIdentity::Relay => Some(node.signer().await?.keys().clone()),
             MirrorIdentity::Own(keys) => Some(keys.clone()),
@@ -392,10 +459,7 @@ impl MirrorTask {
         };
 
         loop {
-            // Events beyond the longest retention are skipped, or each pass would fetch and refuse them.
             let longest = node.settings().longest_retention();
-            let horizon = longest.filter(|_| !self.mirror.asks_for_lasting_kinds());
-            let clock = node.clock.clone();
             self.status.send_replace(Status::default());
 
             let rule = &node.extensions.visibility;
@@ -404,7 +468,6 @@ impl MirrorTask {
             // The visibility rule is active if the store may have events that not everybody sees. `public_view` then
             // hides those from the mirror.
             let hides_events = rule.is_active(&node.settings());
-            let (store, filter) = node.public_view(filter.clone());
             let is_closed = self.mirror.is_closed(&node.settings());
             if is_closed {
                 let reason = self.mirror.upload().closed_reason();
@@ -415,28 +478,7 @@ impl MirrorTask {
             let privacy = |settings: &Settings| (settings.rules.has_rooms, settings.limits_readers());
             let initial_privacy = privacy(&node.settings());
 
-            // `without` leaves out the private kinds, unless the filter names kinds. `holding_replies` hides a
-            // downloaded reply while its missing parent may belong to a private room. The other relay's information
-            // document (NIP-11) tells whether that relay has rooms.
-            let mut mirror = Synchronisation::with(url, store, *direction)
-                .connecting_with(dialer(self.connector.clone(), url.clone()))
-                .without(node.settings().fixed.private_kinds.clone())
-                .screening(Arc::clone(&self.screens.0), Arc::clone(&self.screens.1))
-                .holding_replies(node.hold_rule(self.mirror.includes_private))
-                .fetching_document_with(document_fetcher(self.connector.clone(), url.clone()))
-                .not_before(move || horizon.map(|seconds| clock.now().saturating_sub(seconds)))
-                .sharing(Arc::clone(&self.ephemeral))
-                .with_clock(node.clock.clone())
-                .reporting_to(self.status.clone());
-            mirror = match (keys.clone(), &self.mirror.identity) {
-                (Some(keys), MirrorIdentity::Own(_)) => mirror.authenticating_user(keys),
-                (Some(keys), _) => mirror.authenticating(keys),
-                (None, _) => mirror,
-            };
-            if !self.mirror.keeps_withdrawn {
-                mirror = mirror.fetching_withdrawals();
-            }
-
+            let (mut mirror, filters) = self.synchronisation(&node, keys.clone());
             let is_outdated = |settings: &Settings| {
                 settings.longest_retention() != longest
                     || rule.is_active(settings) != hides_events
@@ -445,7 +487,7 @@ impl MirrorTask {
 
             // The mirror never ends by itself. Each other branch drops it, and the loop builds a new one.
             tokio::select! {
-                never = Box::pin(mirror.follow(vec![filter])) => match never {},
+                never = Box::pin(mirror.follow(filters)) => match never {},
                 _ = node.wait_for(is_outdated) => {}
                 _ = node.wait_for(|settings| privacy(settings) != initial_privacy) => {}
                 () = self.wait_for_private_room(&node) => {}

@@ -17,6 +17,7 @@ mod draft;
 mod extensions;
 mod groups;
 pub(crate) mod journal;
+pub(crate) mod network;
 mod restore;
 mod tokens;
 mod transfer;

@@ -10,6 +10,7 @@ pub(crate) mod groups;
 pub(crate) mod leader;
 pub(crate) mod membership_expiry;
 pub(crate) mod moderation;
+pub(crate) mod network;
 pub(crate) mod retention;
 pub(crate) mod status;
 pub(crate) mod summary;

@@ -22,6 +22,7 @@ mod info;
 mod inherited;
 mod membership;
 mod methods;
+mod network;
 mod reading;
 mod record;
 mod retention;
@@ -43,19 +44,20 @@ pub(crate) use self::{
     history::HistoryEntry,
     inherited::ReadLimits,
     methods::{Call, METHODS},
+    network::{KeyTail, Network, Networks, OWNERS_MAX, tail},
     reading::{Access, may_gain_by_auth},
     record::{Cause, MemberRecord, Record},
     retention::{DAY, Hold, RetentionDecision, is_lasting, is_withdrawal},
     rights::Action,
     stored::{Annex, Stored, Target},
-    writing::Write,
+    writing::{Write, tagged},
 };
 pub use self::{
     change::{Change, Operator, Subject, Value, author, event},
     info::Info,
     inherited::AccessLimit,
     retention::retention_warnings,
-    rules::{Configured, Creators, Demands, Group, Keep, List, Lists, Retention, Rules},
+    rules::{Configured, Creators, Demands, Group, Keep, List, Lists, Personal, Retention, Rules},
     stored::Effect,
 };
 use crate::{limits::Limits, url::OwnUrls};
@@ -86,6 +88,7 @@ pub struct Setup {
     pub(crate) rules: Rules,
     pub(crate) private_kinds: SortedList<u16>,
     pub(crate) has_read_policies: bool,
+    pub(crate) limits: Limits,
 }
 
 /// Everything that a decision depends on, at one moment. Clones share their parts.
@@ -103,6 +106,8 @@ pub(crate) struct Settings {
     /// For each configured group of authors, the members that it has through follow lists (NIP-02). An entry is `None`
     /// until those members are known.
     followed: Vec<Option<Arc<Followed>>>,
+    /// The owners' networks, if the rules trust them.
+    pub(crate) networks: Arc<Networks>,
     /// For each retention rule, whether earlier rules cover all of its events.
     shadowed: Arc<[bool]>,
     /// The relay's own key, once it is loaded.
@@ -119,6 +124,7 @@ impl Settings {
             recorded: Arc::default(),
             stored: Arc::default(),
             followed: Vec::new(),
+            networks: Arc::default(),
             shadowed: Arc::default(),
             own_key: None,
         };

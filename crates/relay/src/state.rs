@@ -49,7 +49,7 @@ pub(crate) use self::{
 use crate::{
     finding::{Finding, Level},
     identity::{RELAY_KEY, SESSION_KEY, stored_secret},
-    node::{Copier, Item, Node, Part, Transfer, Work},
+    node::{Copier, Item, Node, Part, Transfer, Vanished, Work, network},
     services::{
         Service, leader,
         retention::{AppliedSettings, Timeline},
@@ -120,6 +120,27 @@ impl Part for LeaderState {
 
     fn copier(&self) -> Option<Box<dyn Copier>> {
         None
+    }
+}
+
+/// The follow lists that were fetched for the owners' networks. They are not copied, because the leader fetches them again.
+pub(crate) struct FollowLists;
+
+impl Part for FollowLists {
+    fn owns(&self, item: Item<'_>) -> bool {
+        matches!(item, Item::Blob(name) if name.starts_with(network::BLOBS))
+    }
+
+    fn copier(&self) -> Option<Box<dyn Copier>> {
+        None
+    }
+
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+        Box::pin(async {
+            Ok(node
+                .forget_follow_lists(|author| vanished.contains_key(&author))
+                .await?)
+        })
     }
 }
 

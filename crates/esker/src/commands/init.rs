@@ -54,9 +54,9 @@ anyone who has a file's link read it.
 
 Purposes:
   public      anyone reads and writes, within rate limits
-  personal    you write, and anyone reads
+  personal    your outbox, inbox and archive; your network replies
   family      only you and the people you name read and write
-  inbox       anyone writes to you, and only you read your private messages
+  inbox       your outbox and inbox; anyone replies
   community   members join by invite, and talk in rooms
 
 Examples:
@@ -76,6 +76,9 @@ pub(crate) struct Init {
     /// The public key of another allowed author; may be repeated
     #[arg(long, value_name = "KEY")]
     member: Vec<String>,
+    /// For a personal relay: one of your relays, which is asked for your relay list
+    #[arg(long, value_name = "URL")]
+    lookup: Option<String>,
     /// The relay's name
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
@@ -231,6 +234,7 @@ fn load_before(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Re
     let flags = [
         ("--listen", "listen", &args.listen),
         ("--name", "relay.name", &args.name),
+        ("--lookup", "personal.lookup_relays", &args.lookup),
     ];
     let given = |(flag, key, value): (&str, _, &Option<String>)| Some((flag.to_owned(), key, value.clone()?));
     sources.flags.extend(flags.into_iter().filter_map(given));
@@ -257,6 +261,14 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
     if purpose == Purpose::Public && !members.is_empty() {
         let why = "anyone may write to a public relay, so it has no members";
         return Err(invalid("--member", why.into()).into());
+    }
+
+    if purpose != Purpose::Personal && args.lookup.is_some() {
+        return Err(invalid(
+            "--lookup",
+            "only a personal relay fetches its owner's history".into(),
+        )
+        .into());
     }
 
     // A missing URL or operator makes the run interactive. Only then are the optional questions asked too.

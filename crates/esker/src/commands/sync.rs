@@ -5,6 +5,7 @@
 //! keep it from being stored or sent. A reply is *held* (stored, but hidden) while its parent is missing and may
 //! belong to a private room.
 
+mod history;
 mod report;
 mod rules;
 
@@ -37,10 +38,14 @@ encrypted messages. Those, drafts and wallets are sent only if a filter lists th
 Only what a stranger may read is sent. An event for a room is stored only if the room takes it from a client, whatever its age. \
 Events that the other relay hides from strangers are left out if more people could read them here, unless you add --include-private.
 
+With --history, it reads the relay lists of `relay.pubkey` and the allowed authors, and fetches their events and their \
+mentions from those relays, as `personal.fetch_history` does. The URL is then optional, and is asked for the lists.
+
 The exit code is 3 if any event was left out, or may have been. The report says why.
 
 Examples:
   esker sync wss://relay.example.com             get what is missing here
+  esker sync --history wss://relay.example.com   get the owner's history
   esker sync --direction both wss://relay.example.com
   esker sync --dry-run ws://127.0.0.1:7447       list the missing events
   esker sync wss://relay.example.com '{\"kinds\":[0,3,10002]}'
@@ -49,14 +54,17 @@ Examples:
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct Sync {
     /// The other relay, as ws://… or wss://…
-    #[arg(value_name = "URL")]
-    url: String,
+    #[arg(value_name = "URL", required_unless_present = "history")]
+    url: Option<String>,
     /// Filters as in a REQ; each is synced separately. A relay may exceed a limit to complete a second
     #[arg(value_name = "FILTER", default_value = "{}")]
     filters: Vec<String>,
     /// Download events, upload them, or both
     #[arg(long, value_enum, default_value_t = Direction::Down)]
     direction: Direction,
+    /// Fetch the owner's events and mentions from the relays in her relay list
+    #[arg(long, conflicts_with_all = ["filters", "direction", "dry_run", "for_member", "include_private", "keep_withdrawn", "auth", "key_file"])]
+    history: bool,
     /// Only list the ids of the events that would be transferred
     #[arg(long)]
     dry_run: bool,
@@ -111,13 +119,20 @@ pub(super) fn check_url(url: &str) -> Result<(), Usage> {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
+    args.url.as_deref().map(check_url).transpose()?;
+    match &args.url {
+        Some(url) if !args.history => with_relay(context, &args, url).await,
+        url => history::run(context, url.clone()).await,
+    }
+}
+
+async fn with_relay(context: Context, args: &Sync, url: &str) -> anyhow::Result<Exit> {
     let filters = context.filters(&args.filters)?;
-    check_url(&args.url)?;
     let mut keys = key_file::read_optional(args.key_file.as_deref()).map_err(Usage)?;
     let only_reads = args.dry_run || args.direction == Direction::Up;
 
     let connector = outbound::connector(&context.config)?;
-    let connect = dialer(connector.clone(), args.url.clone());
+    let connect = dialer(connector.clone(), url.to_owned());
     // The first connection tells whether the URL is right, before a store is created.
     let Some(connection) = context.unless_interrupted(connect()).await? else {
         return Ok(Exit::Interrupted);
@@ -135,7 +150,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         keys = Some(relay_keys(&context, if only_reads { Access::Inspect } else { access }).await?);
     }
     let store = store::open(&context.config, Purpose::Events, access).await?;
-    let (store, rules) = SyncRules::open(&context.config, store, &args, filters).await?;
+    let (store, rules) = SyncRules::open(&context.config, store, args, filters).await?;
 
     let report = Report::new(context.json);
     // `rules.events` is the store without the events that the other relay may not see. `connecting_with` says how to
@@ -146,7 +161,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         .screening(rules.down, rules.up)
         .without(rules.private_kinds.into_iter().collect())
         .holding_replies(rules.hold_rule)
-        .fetching_document_with(document_fetcher(connector, args.url.clone()))
+        .fetching_document_with(document_fetcher(connector, url.to_owned()))
         .telling(|progress| report.show(&progress));
     if args.dry_run {
         sync = sync.only_compare();

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use super::{
     Config, Problems,
+    sections::Audience,
     values::{Setting, Values},
 };
 use crate::{
@@ -61,6 +62,18 @@ impl Config {
         if is_covered(&self.policy.allowed_authors, self.policy.denied_authors.clone()) {
             let lists = ["policy.allowed_authors", "policy.denied_authors"];
             refuse(values, lists, "every allowed author is denied");
+        }
+
+        if self.personal.trust_network && !self.policy.accept_replies {
+            let why = "the network only limits the replies that this key admits; set it to `true`";
+            refuse(values, ["personal.trust_network", "policy.accept_replies"], why);
+        }
+        if self.personal.trust_network
+            && self.policy.writers == Audience::All
+            && self.policy.allowed_authors.is_empty()
+        {
+            let why = "everybody may write, whatever the network; set it to \"allowed\"";
+            refuse(values, ["personal.trust_network", "policy.writers"], why);
         }
 
         let authors = "policy.allowed_authors";

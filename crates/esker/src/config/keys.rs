@@ -10,6 +10,7 @@ mod limits;
 pub(super) mod log;
 pub(super) mod media;
 pub(super) mod network;
+pub(super) mod personal;
 pub(super) mod policy;
 pub(super) mod relay;
 pub(super) mod sqlite;
@@ -41,6 +42,7 @@ pub(crate) static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
         events::Events::keys(),
         policy::Policy::keys(),
         policy::Moderation::keys(),
+        personal::Personal::keys(),
         community::Members::keys(),
         community::Rooms::keys(),
         media::Media::keys(),

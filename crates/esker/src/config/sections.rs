@@ -6,6 +6,7 @@ pub(crate) use super::keys::{
     log::{Log, LogFormat},
     media::{LinkAccess, Media},
     network::{Outbound, Proxy},
+    personal::Personal,
     policy::{Audience, Moderation, Policy},
     relay::Relay,
     sqlite::{Durability, Sqlite},

@@ -284,8 +284,9 @@ impl Setting {
 }
 
 /// The beginnings of the keys that can limit who reads, who writes, or who learns the machine's address.
-const GUARDS: [&str; 6] = [
+const GUARDS: [&str; 7] = [
     "policy.",
+    "personal.",
     "rooms.",
     "members.",
     "events.private_",

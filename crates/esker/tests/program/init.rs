@@ -130,12 +130,12 @@ async fn relay_70_on_a_public_relay_anyone_reads_and_writes() {
 }
 
 #[tokio::test]
-async fn relay_70_on_a_personal_relay_the_operator_writes_and_anyone_reads() {
+async fn relay_70_a_personal_relay_is_an_outbox_and_an_inbox() {
     let (_folder, relay) = serve(&["personal"]);
-    let anyone = "message read";
+    let anyone = "reply message read";
     assert_eq!(
         rights(&relay).await,
-        ["note reply message read mail", anyone, anyone, anyone]
+        ["note reply message elsewhere read mail", anyone, anyone, anyone]
     );
 }
 

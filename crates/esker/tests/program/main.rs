@@ -39,6 +39,7 @@ mod outages;
 mod outbound;
 mod package;
 mod payload_lines;
+mod personal;
 mod platforms;
 mod postgres_connections;
 mod privacy;

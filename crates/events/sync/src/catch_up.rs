@@ -308,7 +308,12 @@ impl CatchUp {
 impl State {
     /// Begins a pass through all events of the filters, and then through the downloads that go with them.
     pub(crate) fn begin_pass(&mut self, options: &Options, direction: Direction) {
-        self.catch_up.begin_pass(&self.filters, direction);
+        let filters = if options.skips_events {
+            &[][..]
+        } else {
+            &self.filters
+        };
+        self.catch_up.begin_pass(filters, direction);
 
         let user = self.peer.keys.as_ref().filter(|_| options.has_users_key);
         let mut later = Vec::new();

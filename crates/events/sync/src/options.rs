@@ -16,6 +16,8 @@ pub(crate) struct Options {
     pub(crate) is_resumable: bool,
     /// Whether the requests that withdraw stored events are downloaded, whatever the filters.
     pub(crate) fetches_withdrawals: bool,
+    /// Whether a pass fetches nothing but those requests.
+    pub(crate) skips_events: bool,
     /// True if the key is a user's, whose private events are then downloaded too.
     pub(crate) has_users_key: bool,
     /// The kinds that are not transferred, unless a filter names kinds.
@@ -40,6 +42,7 @@ impl Options {
             is_dry_run: false,
             is_resumable: false,
             fetches_withdrawals: false,
+            skips_events: false,
             has_users_key: false,
             without: SortedList::default(),
             horizon: Arc::new(|| None),

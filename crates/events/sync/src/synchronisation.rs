@@ -109,6 +109,14 @@ impl<'a> Synchronisation<'a> {
         self
     }
 
+    /// Fetches only the withdrawals of the stored events that match the filters, wherever those events came from.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only_withdrawals(mut self) -> Self {
+        self.options.skips_events = true;
+        self.fetching_withdrawals()
+    }
+
     /// Saves the progress through a relay without NIP-77 in the store, so that the next run continues there.
     /// A mirror always saves its progress.
     #[must_use]

@@ -17,7 +17,7 @@ use super::Node;
 use crate::settings::{Circle, Followed, Rules, Settings};
 
 /// The authors whose contact lists are read at once.
-const AUTHORS_PER_QUERY: usize = 300;
+pub(super) const AUTHORS_PER_QUERY: usize = 300;
 
 /// Which contact lists count.
 #[derive(Debug, Clone, Copy)]

@@ -8,7 +8,7 @@
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
-use esker_nostr::{EventFields, kind};
+use esker_nostr::{EventFields, PublicKey, kind};
 use parking_lot::Mutex;
 
 use super::{Answer, OfferedEvent, Policy, Senders, Stage};
@@ -23,6 +23,9 @@ use crate::{
 
 /// One address may use a tenth of the budget, so that it cannot lock out all other strangers.
 const SHARE: u64 = 10;
+
+/// The owners' networks have this many times the strangers' budget, because a history brings years of replies at once.
+const NETWORK_FACTOR: u64 = 10;
 
 /// The write policy that applies both limits.
 pub(super) struct StrangerLimits {
@@ -41,6 +44,10 @@ enum Spender {
     Clients,
     /// All mirrors together. They have a budget of their own, so that a long history shuts out no message.
     Mirrors,
+    /// One author in an owner's network (RELAY-246).
+    Author(PublicKey),
+    /// All of those together. Strangers cannot use up their budget.
+    Network,
 }
 
 impl StrangerLimits {
@@ -119,7 +126,11 @@ impl Policy for StrangerLimits {
         }
 
         let allowances = match address {
-            Some(address) => &[(Spender::Clients, budget), (Spender::Address(address), share)][..],
+            _ if settings.is_from_network(event) => &[
+                (Spender::Network, budget.saturating_mul(NETWORK_FACTOR)),
+                (Spender::Author(event.pubkey()), share),
+            ][..],
+            Some(address) => &[(Spender::Clients, budget), (Spender::Address(address), share)],
             None => &[(Spender::Mirrors, budget)],
         };
         // All allowances are checked before any is spent, so a refusal costs no bytes.
@@ -131,6 +142,8 @@ impl Policy for StrangerLimits {
             let who = match spender {
                 Spender::Address(_) => "your IP address has used its share of today's space for strangers",
                 Spender::Clients => "strangers have used today's space here",
+                Spender::Author(_) => "this author has used their share of today's space",
+                Spender::Network => "the owner's network has used today's space here",
                 Spender::Mirrors => {
                     "mirrors have used today's space for strangers (`policy.stranger_daily_bytes`)"
                 }

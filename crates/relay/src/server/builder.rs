@@ -198,6 +198,7 @@ impl Builder {
                 .copied()
                 .collect(),
             has_read_policies: !self.read_policies.is_empty(),
+            limits: self.config.limits.clone(),
         }
     }
 
@@ -263,6 +264,7 @@ impl Builder {
             rules,
             private_kinds,
             has_read_policies,
+            ..
         } = self.setup();
         let config = self.config;
         if let Some((name, least)) = config.limits.too_small() {
@@ -320,6 +322,7 @@ impl Builder {
         let policies = Arc::new(Policies::new(&node, [write_policies, own_policies].concat()));
         let (mirror_services, mirror_panel) =
             mirrors::services(&node, &policies, self.mirrors, &self.connector);
+        let (history_service, history_panel) = mirrors::history_service(&node, &policies, &self.connector);
         let relay = Relay::start(&handlers, policies, read_policies, Arc::clone(memory))?;
 
         // The background work.
@@ -327,6 +330,8 @@ impl Builder {
         let own = [
             services::settings(),
             services::groups::service(),
+            services::network::service(),
+            history_service,
             services::membership_expiry::service(),
             services::moderation::service(),
             services::retention::service(),
@@ -352,7 +357,7 @@ impl Builder {
         let surface = SiteFeatures {
             routes: community::routes().merge(self.pages),
             interceptor: self.interceptor,
-            panels: vec![Box::new(mirror_panel), Box::new(hook_panel)],
+            panels: vec![Box::new(mirror_panel), Box::new(hook_panel), history_panel],
             probes: self.probes,
             mounted: self.routes,
         };

@@ -146,14 +146,16 @@ impl Settings {
         found.map(|(group, _)| group)
     }
 
-    /// True if the groups have the same members as in an earlier snapshot with the same configuration.
+    /// True if the groups and the networks have the same members as in an earlier snapshot with the same configuration.
     pub(crate) fn has_groups_of(&self, earlier: &Self) -> bool {
         // `resolve` replaces an `Arc` only if the members differ, so comparing pointers is enough.
         let address = |followed: &Option<Arc<Followed>>| followed.as_ref().map(Arc::as_ptr);
-        self.followed
-            .iter()
-            .map(address)
-            .eq(earlier.followed.iter().map(address))
+        Arc::ptr_eq(&self.networks, &earlier.networks)
+            && self
+                .followed
+                .iter()
+                .map(address)
+                .eq(earlier.followed.iter().map(address))
     }
 
     /// True if the members of every group are known.

@@ -34,6 +34,8 @@ pub struct Rules {
     /// Where only allowed authors may write, also accepts events that tag one of them, and what they send
     /// under one-time keys (RELAY-38).
     pub accept_replies: bool,
+    /// Limits those events to the owners' networks, and fetches the owners' history.
+    pub personal: Personal,
     /// Where only allowed authors may write, also accepts Marmot's group messages (kind 445) from a client
     /// that has authenticated as one of them (RELAY-206). Default `true`.
     pub accept_group_messages: bool,
@@ -133,6 +135,7 @@ impl Default for Rules {
             only_allowed_read: false,
             lifted: Vec::new(),
             accept_replies: false,
+            personal: Personal::default(),
             accept_group_messages: true,
             auth_on_demand: true,
             auth_wait_ms: 1000,
@@ -152,6 +155,37 @@ impl Default for Rules {
             room_max_age_secs: 3600,
             denied_words: Vec::new(),
             configured: Vec::new(),
+        }
+    }
+}
+
+/// What a relay does for its *owners*: the key in [`Info::pubkey`] and the other named allowed authors, 20 at most.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Personal {
+    /// Makes [`Rules::accept_replies`] admit public mentions only from the mentioned owner's network (RELAY-244).
+    pub trust_network: bool,
+    /// The number of an owner's follows who must follow a key to make it part of the network. Default 3.
+    pub min_followers: u8,
+    /// With `trust_network`, the most keys that a stranger's event may mention. Default 100.
+    pub max_mentions: u32,
+    /// Mirrors the owners' events and mentions from the relays in their relay lists (RELAY-248).
+    pub fetch_history: bool,
+    /// The URLs of relays that are asked for the owners' lists.
+    pub lookup_relays: Vec<String>,
+    /// Lets relay lists name loopback and private addresses (RELAY-249).
+    pub allow_private_addresses: bool,
+}
+
+impl Default for Personal {
+    fn default() -> Self {
+        Self {
+            trust_network: false,
+            min_followers: 3,
+            max_mentions: 100,
+            fetch_history: false,
+            lookup_relays: Vec::new(),
+            allow_private_addresses: false,
         }
     }
 }

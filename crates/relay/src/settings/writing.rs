@@ -34,7 +34,7 @@ pub(crate) struct Write<'a> {
 }
 
 /// The counter that a refusal increases, and the reason that the client gets.
-type Refused = (Refusal, PrefixedReason);
+pub(super) type Refused = (Refusal, PrefixedReason);
 
 /// The kinds that are signed with a one-time key, so that their author does not identify the sender.
 const ONE_TIME: [u16; 3] = [kind::GIFT_WRAP, kind::EPHEMERAL_GIFT_WRAP, kind::GROUP_MESSAGE];
@@ -54,7 +54,7 @@ fn writer(event: &Event) -> PublicKey {
 }
 
 /// Returns the keys in an event's tags with these names.
-fn tagged<'e>(event: &'e Event, names: &'e [&str]) -> impl Iterator<Item = PublicKey> + 'e {
+pub(crate) fn tagged<'e>(event: &'e Event, names: &'e [&str]) -> impl Iterator<Item = PublicKey> + 'e {
     let tags = event.tags().filter(|tag| names.contains(&tag.name()));
     tags.filter_map(|tag| PublicKey::from_hex(tag.value()?))
 }
@@ -256,10 +256,11 @@ impl Settings {
         // client has authenticated as a member.
         let is_member = |key: PublicKey| self.standing(&key) == Standing::Member;
         let one_time_keys = keys.filter(|_| ONE_TIME.contains(&event.kind()));
-        if tagged(event, &["p", "P"]).any(is_member)
-            || one_time_keys.is_some_and(|keys| keys.iter().copied().any(is_member))
-        {
+        if one_time_keys.is_some_and(|keys| keys.iter().copied().any(is_member)) {
             return Ok(());
+        }
+        if tagged(event, &["p", "P"]).any(is_member) {
+            return self.check_mention(event, keys.is_none());
         }
         // The client has not authenticated yet, and the event may pass once it does.
         if one_time_keys.is_some_and(<[_]>::is_empty) {

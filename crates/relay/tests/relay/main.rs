@@ -25,6 +25,7 @@ mod model;
 mod once;
 mod order;
 mod outages;
+mod personal;
 mod plugins;
 mod policies;
 mod proxies;

@@ -13,13 +13,14 @@ use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
 use crate::{commands::admin::reachable, config::Config, location, public_url::PublicUrl};
 
 /// The keys that a new file takes over from the one that it replaces.
-const INHERITED_KEYS: [&str; 6] = [
+const INHERITED_KEYS: [&str; 7] = [
     "store",
     "listen",
     "relay.name",
     "relay.description",
     "proxy.trusted",
     "proxy.header",
+    "personal.lookup_relays",
 ];
 
 /// True for the keys that a new file keeps: [`INHERITED_KEYS`], and those of `[tls]` and `[media]`, without which clients
@@ -62,9 +63,9 @@ impl Purpose {
     pub(super) fn summary(self) -> &'static str {
         match self {
             Self::Public => "anyone reads and writes, within rate limits",
-            Self::Personal => "you write, and anyone reads",
+            Self::Personal => "your outbox, inbox and archive; your network replies",
             Self::Family => "only you and the people you name read and write",
-            Self::Inbox => "anyone writes to you, and only you read your private messages",
+            Self::Inbox => "your outbox and inbox; anyone replies",
             Self::Community => "members join by invite, and talk in rooms",
         }
     }
@@ -90,12 +91,21 @@ signers_and_wallets = true
 "#
             }
             Self::Personal => {
-                r#"# Only you may write. Anyone may send you a private message (a gift wrap).
+                r#"# You write, and others may write events that tag you. Only you can read your private messages.
 writers = "allowed"
+accept_replies = true
+# Raise the limits on what others may send: per IP address, and all together.
+stranger_events_per_minute = 60
+stranger_daily_bytes = "100MB"
 # Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
 # signers_and_wallets = true
-# Also accept replies, reactions and zaps that tag you.
-# accept_replies = true
+
+[personal]
+# Accept replies only from your follows, and from keys that `min_followers` of them follow.
+trust_network = true
+# min_followers = 3
+# Mirror your events and your mentions from the relays in your relay list.
+fetch_history = true
 "#
             }
             Self::Family => {
@@ -110,7 +120,7 @@ readers = "allowed"
 "#
             }
             Self::Inbox => {
-                r#"# Strangers may write only events that tag you. Only you can read the gift wraps for you.
+                r#"# You write, and strangers may write only events that tag you. Only you can read the gift wraps for you.
 writers = "allowed"
 accept_replies = true
 events_per_minute_per_ip = 120
@@ -249,7 +259,19 @@ impl Recipe {
             );
             text += "]\n";
         }
-        text + self.purpose.rules()
+        text += self.purpose.rules();
+        if self.purpose == Purpose::Personal {
+            text +=
+                "# Ask these relays for that list. Otherwise the relay waits until your client sends it.\n";
+            text += &match &*before.personal.lookup_relays {
+                [] => "# lookup_relays = [\"wss://relay.example.com\"]\n".to_owned(),
+                urls => format!(
+                    "lookup_relays = {}\n",
+                    printable_json(&serde_json::json!(urls).to_string())
+                ),
+            };
+        }
+        text
     }
 }
 

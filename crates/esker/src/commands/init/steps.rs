@@ -81,13 +81,17 @@ pub(super) fn text(
             "Add {url} to your client. To moderate, sign in to the console:\n\n{}",
             command("admin")
         ),
-        Purpose::Personal => format!("Add {url} to your client as a write (outbox) relay.\n"),
+        Purpose::Personal => format!(
+            "Add {url} to your client as a read and write relay, and as a relay for private messages.\n   \
+             The relay then fetches your history from your other relays. The console's Work page shows the progress:\n\n{}",
+            command("admin")
+        ),
         Purpose::Family => format!(
             "Have everybody add {url} to their client. To add a person:\n\n{}",
             command("allow npub1…")
         ),
         Purpose::Inbox => format!(
-            "Add {url} to your client as a read (inbox) relay, and as a relay for private messages.\n"
+            "Add {url} to your client as a read and write relay, and as a relay for private messages.\n"
         ),
         Purpose::Community => format!(
             "Create an invite to {url}, and share its link:\n\n{}",

@@ -27,6 +27,7 @@ pub(crate) fn rules(config: &Config) -> Rules {
     // `apply_to` copies the keys that map directly to a field of `Rules`.
     config.policy.apply_to(&mut rules);
     config.moderation.apply_to(&mut rules);
+    config.personal.apply_to(&mut rules);
     config.members.apply_to(&mut rules);
     config.rooms.apply_to(&mut rules);
 
@@ -34,6 +35,10 @@ pub(crate) fn rules(config: &Config) -> Rules {
     rules.info = config.info();
     rules.operators.clone_from(&config.relay.operators);
     rules.lists = lists(config);
+    rules
+        .personal
+        .lookup_relays
+        .clone_from(&config.personal.lookup_relays);
     rules.only_allowed_read = config.policy.readers == Audience::Allowed;
     rules.lifted = lifted(config);
     rules.demands.read_kinds = config.policy.read_kinds.iter().copied().collect();
@@ -178,7 +183,11 @@ pub(super) fn add_rules(builder: Builder, mut fixed: esker_relay::Config, config
 
 /// The configured relay, as a command needs it.
 pub(crate) fn setup(config: &Config) -> Setup {
-    let mut builder = add_rules(Server::builder(), esker_relay::Config::default(), config);
+    let fixed = esker_relay::Config {
+        limits: config.limits.clone(),
+        ..esker_relay::Config::default()
+    };
+    let mut builder = add_rules(Server::builder(), fixed, config);
     if config.policy.read_plugin.is_some() {
         // A command starts no plugin, and only has to know that there is one.
         builder = builder.read_policy(|_: ReadRequest<'_>| ReadVerdict::Refuse(String::new()));

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use esker_nostr::Event;
+use esker_coord::Clock;
+use esker_nostr::{Event, EventFields as _};
 use esker_testing::{histories::seeds, random::Random, thorough::scaled};
 
 use super::{
-    MEMBER, OWNER, READER, STRANGER, answer, folder, is_mirror_complete, key, offer, only_members, read,
-    serve_once, sign, stored,
+    MEMBER, OWNER, READER, STRANGER, answer, contents, folder, is_mirror_complete, key, keys, offer,
+    only_members, read, serve_once, sign, stored,
 };
 use crate::support::{Folder, Relay, lines};
 
@@ -75,7 +76,23 @@ impl Origin {
         let regret = sign(OWNER, 1, &[], "regret");
         let slip = sign(OWNER, 9, &["h pond"], "slip");
         let trace = sign(VANISHED, 1, &[], "trace");
+        let list = |person, ago, content| {
+            keys(person).sign(3, Clock::system().now() - ago, &[vec!["t", "list"]], content)
+        };
+        let deleted_list = list(NEIGHBOUR, 20, "deleted list");
+        let vanished_list = list(VANISHED, 20, "vanished list");
         let events = [
+            list(NEIGHBOUR, 30, "old list"),
+            deleted_list.clone(),
+            list(NEIGHBOUR, 10, "list"),
+            sign(
+                NEIGHBOUR,
+                5,
+                &[&format!("e {}", deleted_list.id())],
+                "no deleted list",
+            ),
+            vanished_list.clone(),
+            list(VANISHED, 10, "last list"),
             sign(OWNER, 9007, &["h pond", "private"], ""),
             sign(OWNER, 9000, &["h pond", &member, &reader], ""),
             sign(OWNER, 1, &[], "note"),
@@ -105,9 +122,31 @@ impl Origin {
         Self {
             folder,
             readable,
-            withdrawn: vec![(regret, "no regret"), (slip, "no slip"), (trace, "vanish")],
+            withdrawn: vec![
+                (regret, "no regret"),
+                (slip, "no slip"),
+                (trace, "vanish"),
+                (deleted_list, "no deleted list"),
+                (vanished_list, "vanish"),
+            ],
         }
     }
+}
+
+/// The contents of the stored events and of the old versions.
+fn kept(folder: &Folder) -> BTreeSet<String> {
+    let mut kept = stored(folder);
+    for person in [NEIGHBOUR, VANISHED] {
+        let versions = folder.json(&["versions", &key(person)]);
+        kept.extend(contents(
+            versions
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|version| version["event"].clone()),
+        ));
+    }
+    kept
 }
 
 /// Serves a store without its configuration, except for a line that the relay demands.
@@ -122,7 +161,10 @@ fn serve(folder: &Folder) -> Relay {
 async fn take(step: Step, from: &Folder) -> (Folder, BTreeSet<String>, bool) {
     let to = folder("");
     let [file, new_store] = ["moved", "esker.db"].map(|name| to.path(name).to_str().unwrap().to_owned());
-    let mut asked = stored(from);
+    let mut asked = match step {
+        Step::Import | Step::ImportWithRooms => stored(from),
+        _ => kept(from),
+    };
     if matches!(step, Step::MergeIntoOpen | Step::CopyIntoOpen) {
         serve_once(&to, &[]).await;
     }
@@ -174,6 +216,7 @@ async fn take(step: Step, from: &Folder) -> (Folder, BTreeSet<String>, bool) {
 
 async fn run_chains(is_closed: bool) {
     let origin = Origin::new(is_closed).await;
+    assert!(kept(&origin.folder).contains("old list"));
     for seed in seeds(0..scaled(1, 6) * STEPS.len() as u64) {
         let mut random = Random::new(seed + 1000 * u64::from(is_closed));
         let mut chain = vec![STEPS[usize::try_from(seed).unwrap() % STEPS.len()]];
@@ -182,7 +225,7 @@ async fn run_chains(is_closed: bool) {
         let mut last = None;
         for step in &chain {
             let (next, asked, is_complete) = take(*step, last.as_ref().unwrap_or(&origin.folder)).await;
-            let present = stored(&next);
+            let present = kept(&next);
             let missing = &asked - &present;
             assert!(
                 missing.is_empty() || !is_complete,
@@ -195,7 +238,7 @@ async fn run_chains(is_closed: bool) {
                 .iter()
                 .filter(|(_, request)| present.contains(*request));
             next.pipe(&["import", "-"], &lines(blocked.map(|(event, _)| event)));
-            let present = stored(&next);
+            let present = kept(&next);
             for (event, _) in &origin.withdrawn {
                 assert!(
                     !present.contains(&*event.content()),

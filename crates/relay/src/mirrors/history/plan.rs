@@ -1,0 +1,332 @@
+//! Turns the owners' relay lists into the relays to ask (RELAY-248, 249).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use esker_events_api::Error;
+use esker_external::is_private_host;
+use esker_nostr::{Event, EventFields as _, Filter, PublicKey, kind, nip19::npub, text::printable};
+use esker_support::redact;
+
+use super::report::{HistoryReport, RelayReport, RelayState};
+use crate::{
+    kinds::{MESSAGE_RELAYS, PROFILE_AND_LISTS, ZAP_RECEIPT},
+    node::Node,
+    settings::{OWNERS_MAX, Settings},
+    text::excerpt,
+    url::{OwnUrls, Url},
+};
+
+/// The most entries that are read of one list, and the most relays of all lists together.
+const LIST_MAX: usize = 12;
+const SOURCES_MAX: usize = 48;
+const URL_BYTES_MAX: usize = 200;
+
+/// The kinds of the mentions that are fetched. A filter without kinds would also ask for private messages, and for the
+/// follow list of every follower.
+pub(super) const MENTIONS: [u16; 33] = [
+    1, 6, 7, 8, 16, 20, 21, 22, 24, 42, 1018, 1063, 1068, 1111, 1222, 1244, 1311, 1617, 1618, 1621, 1622,
+    1630, 1631, 1632, 1633, 9321, 9735, 9802, 30_023, 31_922, 31_923, 31_925, 34_235,
+];
+/// The kinds that can name an owner only in `P`: comments (NIP-22), spoken comments, and the receipts of the owner's zaps.
+const ROOT_MENTIONS: [u16; 3] = [1111, 1244, ZAP_RECEIPT];
+
+type Owners = BTreeSet<PublicKey>;
+
+/// A relay to ask.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Source {
+    pub(super) url: String,
+    /// The URL without the secrets that an operator may have put into it.
+    pub(super) name: String,
+    pub(super) may_be_private: bool,
+    /// The owners whose lists are fetched here.
+    listers: Owners,
+    /// The owners whose events are fetched here.
+    writers: Owners,
+    /// The owners whose mentions are fetched here.
+    pub(super) readers: Owners,
+}
+
+impl Source {
+    /// The filter for the owners' lists. It includes their withdrawals, which apply to the copies from other relays.
+    pub(super) fn lists(&self) -> Filter {
+        let kinds = PROFILE_AND_LISTS
+            .into_iter()
+            .chain([kind::DELETION, kind::VANISH]);
+        Filter::default()
+            .authors(self.listers.iter().copied())
+            .kinds(kinds)
+    }
+
+    pub(super) fn filters(&self) -> Vec<Filter> {
+        let events =
+            (!self.writers.is_empty()).then(|| Filter::default().authors(self.writers.iter().copied()));
+        [self.lists()]
+            .into_iter()
+            .chain(events)
+            .chain(mentions(&self.readers))
+            .collect()
+    }
+}
+
+/// The filters for the mentions of some owners.
+pub(super) fn mentions<'o>(owners: impl IntoIterator<Item = &'o PublicKey>) -> Vec<Filter> {
+    let keys: Vec<_> = owners.into_iter().map(ToString::to_string).collect();
+    if keys.is_empty() {
+        return Vec::new();
+    }
+    let filter = |name, kinds: &[u16]| {
+        Filter::default()
+            .kinds(kinds.iter().copied())
+            .tag(name, keys.iter().map(String::as_str))
+    };
+    vec![filter('p', &MENTIONS), filter('P', &ROOT_MENTIONS)]
+}
+
+/// What the settings and the stored relay lists ask for.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// The sources by their normalised URLs.
+    pub(super) sources: BTreeMap<String, Source>,
+    /// The entries that were refused, and the notes about what no source has.
+    pub(super) report: HistoryReport,
+}
+
+impl Plan {
+    pub(super) async fn read(node: &Node) -> Result<Self, Error> {
+        let settings = node.snapshot();
+        let lists = node
+            .lists_of(&settings.owners(), &[kind::RELAY_LIST, MESSAGE_RELAYS])
+            .await?;
+        Ok(Self::new(&settings, &lists))
+    }
+
+    fn new(settings: &Settings, lists: &[Event]) -> Self {
+        let personal = &settings.rules.personal;
+        let owners = settings.owners();
+        let mut plan = Self::default();
+        for url in &personal.lookup_relays {
+            let source = Source {
+                url: url.clone(),
+                name: redact::url(url),
+                may_be_private: true,
+                listers: owners.iter().copied().collect(),
+                ..Source::default()
+            };
+            plan.sources.extend(
+                Url::websocket(url)
+                    .filter(|_| !owners.is_empty())
+                    .map(|url| (url.for_clients(), source)),
+            );
+        }
+
+        let gaps = &mut plan.report.gaps;
+        if owners.is_empty() {
+            gaps.push("the relay has no owner; set `relay.pubkey`".to_owned());
+        }
+        if settings.members().nth(OWNERS_MAX).is_some() {
+            gaps.push(format!(
+                "only the lists of {OWNERS_MAX} allowed authors are followed"
+            ));
+        }
+
+        for owner in owners {
+            let list = |number| {
+                lists
+                    .iter()
+                    .find(|list| (list.pubkey(), list.kind()) == (owner, number))
+            };
+            plan.add_owner(settings, owner, list(kind::RELAY_LIST), list(MESSAGE_RELAYS));
+        }
+        plan
+    }
+
+    fn add_owner(
+        &mut self,
+        settings: &Settings,
+        owner: PublicKey,
+        relays: Option<&Event>,
+        inboxes: Option<&Event>,
+    ) {
+        let personal = &settings.rules.personal;
+        if relays.is_none() {
+            self.report.gaps.push(format!(
+                "the relay list of {} is not known; add this relay to that list in a client, or set `personal.lookup_relays`",
+                npub(owner)
+            ));
+        }
+
+        let takes_mentions = settings.rules.accept_replies || !settings.limits_writers();
+        let mut read_relays = Vec::new();
+        for (url, marker) in self.entries(settings, relays, "r") {
+            if self.sources.len() >= SOURCES_MAX && !self.sources.contains_key(&url) {
+                self.refuse(&url, &format!("at most {SOURCES_MAX} relays are asked"));
+                continue;
+            }
+            let source = self.sources.entry(url.clone()).or_insert_with(|| Source {
+                url: url.clone(),
+                name: url.clone(),
+                may_be_private: personal.allow_private_addresses,
+                ..Source::default()
+            });
+            source.listers.insert(owner);
+            // An entry without a marker is for both (NIP-65).
+            if marker != "read" && personal.fetch_history {
+                source.writers.insert(owner);
+            }
+            if marker != "write" && personal.fetch_history {
+                source.readers.extend(takes_mentions.then_some(owner));
+                read_relays.push(url);
+            }
+        }
+
+        // Messages of NIP-04 go to the read relays, and those of NIP-17 to the relays of their own list.
+        let inboxes = self.entries(settings, inboxes.filter(|_| personal.fetch_history), "relay");
+        let inboxes = inboxes.into_iter().map(|(url, _)| (url, kind::GIFT_WRAP));
+        for (url, number) in inboxes.chain(read_relays.into_iter().map(|url| (url, kind::DIRECT_MESSAGE))) {
+            let command =
+                format!(r##"esker sync --key-file FILE '{url}' '{{"kinds":[{number}],"#p":["{owner}"]}}'"##);
+            if !self.report.message_commands.contains(&command) {
+                self.report.message_commands.push(command);
+            }
+        }
+    }
+
+    /// Returns the normalised URL and the marker of each usable entry of a list, and reports the others.
+    fn entries<'l>(
+        &mut self,
+        settings: &Settings,
+        list: Option<&'l Event>,
+        name: &str,
+    ) -> Vec<(String, &'l str)> {
+        let own = OwnUrls::new(&settings.rules.info.url, &settings.rules.info.other_urls);
+        let tags = list
+            .into_iter()
+            .flat_map(Event::tags)
+            .filter(|tag| tag.name() == name);
+        let mut entries: Vec<_> = tags
+            .map(|tag| (tag.value().unwrap_or_default(), tag.get(2).unwrap_or_default()))
+            .collect();
+        if let Some((first, _)) = entries.get(LIST_MAX) {
+            let reason = format!(
+                "the list has {} entries, and is read only up to this one",
+                entries.len()
+            );
+            self.refuse(first, &reason);
+            entries.truncate(LIST_MAX);
+        }
+
+        let mut usable = Vec::new();
+        for (text, marker) in entries {
+            let Some(url) = parse(text) else {
+                self.refuse(text, "this is not a valid relay URL");
+                continue;
+            };
+            if own.all().any(|own| own.has_server_of(&url)) {
+                continue;
+            }
+
+            let normal = url.for_clients();
+            let is_allowed = settings.rules.personal.allow_private_addresses
+                || self
+                    .sources
+                    .get(&normal)
+                    .is_some_and(|source| source.may_be_private);
+            if is_allowed || !is_private_host(&url.host()) {
+                usable.push((normal, marker));
+            } else {
+                self.refuse(
+                    &normal,
+                    "its address is private; `personal.allow_private_addresses` allows that",
+                );
+            }
+        }
+        usable
+    }
+
+    fn refuse(&mut self, entry: &str, reason: &str) {
+        let report = RelayReport::new(
+            printable(&excerpt(entry, URL_BYTES_MAX)),
+            RelayState::Refused,
+            reason,
+        );
+        if !self.report.relays.contains(&report) {
+            self.report.relays.push(report);
+        }
+    }
+}
+
+/// Parses an entry of a relay list. The result has no login and no character that is special inside a shell's quotes.
+fn parse(text: &str) -> Option<Url> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/:._~%-[]".contains(&byte);
+    Url::websocket(text.trim()).filter(|url| {
+        let normal = url.for_clients();
+        normal.len() <= URL_BYTES_MAX && normal.bytes().all(is_plain)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use esker_nostr::Keys;
+
+    use super::*;
+    use crate::settings::{Rules, tests::settings};
+
+    fn plan(entries: &[String], edit: fn(&mut Rules)) -> Plan {
+        let owner = Keys::from_seed(1);
+        let settings = settings(|rules| {
+            rules.info.pubkey = owner.public().to_string();
+            rules.info.url = "wss://own.example".into();
+            rules.operators.clear();
+            rules.personal.fetch_history = true;
+            edit(rules);
+        });
+        let tags: Vec<Vec<_>> = entries
+            .iter()
+            .map(|entry| ["r"].into_iter().chain(entry.split(' ')).collect())
+            .collect();
+        let strangers = Keys::from_seed(2).sign(10_002, 0, &[vec!["r", "wss://strangers.example"]], "");
+        Plan::new(&settings, &[strangers, owner.sign(10_002, 0, &tags, "")])
+    }
+
+    #[test]
+    fn relay_249_a_relay_list_is_normalised_and_its_unusable_entries_are_reported() {
+        let entries = [
+            "WSS://A.example:443/?token=1 read",
+            "wss://a.example write",
+            "wss://b.example/inbox/ read",
+            "wss://own.example/",
+            "ws://127.1:7447",
+            "wss://nas.local",
+            "https://c.example",
+            "wss://me:secret@c.example",
+            "wss://c.example/';reboot",
+            "\u{1b}[2J",
+        ]
+        .map(String::from);
+
+        let found = plan(&entries, |_| {});
+        let roles =
+            |(url, source): (&String, &Source)| (url.clone(), source.writers.len(), source.readers.len());
+        let expected = [
+            ("wss://a.example".to_owned(), 1, 1),
+            ("wss://b.example/inbox".to_owned(), 0, 1),
+        ];
+        assert_eq!(Vec::from_iter(found.sources.iter().map(roles)), expected);
+        assert!(found.sources.values().all(|source| !source.may_be_private));
+        assert_eq!(found.report.relays.len(), 6);
+        assert!(!found.report.is_complete() && !found.report.to_string().contains('\u{1b}'));
+
+        let allowed = plan(&entries, |rules| rules.personal.allow_private_addresses = true);
+        assert!(allowed.sources["ws://127.0.0.1:7447"].may_be_private);
+        assert_eq!(allowed.sources.len(), 4);
+    }
+
+    #[test]
+    fn relay_249_a_long_list_is_cut_and_that_is_reported() {
+        let entries: Vec<_> = (0..500).map(|number| format!("wss://{number}.example")).collect();
+        let found = plan(&entries, |_| {});
+        assert_eq!(found.sources.len(), LIST_MAX);
+        assert!(matches!(&*found.report.relays, [cut] if cut.detail.contains("500 entries")));
+    }
+}

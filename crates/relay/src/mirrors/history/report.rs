@@ -1,0 +1,139 @@
+//! The state of each relay from which the history is fetched (RELAY-250).
+
+use std::fmt;
+
+use esker_events_sync::{Error, Phase, Status};
+use esker_nostr::text::printable;
+use esker_support::format::{counted, number};
+use serde::Serialize;
+
+/// How much of the history a relay has delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RelayState {
+    /// A running relay is still catching up with it.
+    Fetching,
+    /// It has delivered all that was asked for.
+    Complete,
+    /// Some events are missing, or may be.
+    Partial,
+    /// It has refused every request, or this relay has refused its URL.
+    Refused,
+    /// There is no connection to it.
+    Unreachable,
+}
+
+/// The state of one relay.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct RelayReport {
+    /// Its URL, without any secret.
+    pub url: String,
+    /// Its state.
+    pub state: RelayState,
+    /// The reason for that state, or the numbers of events.
+    pub detail: String,
+}
+
+/// The state of the whole history.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct HistoryReport {
+    /// The state of each relay.
+    pub relays: Vec<RelayReport>,
+    /// The reasons why events are missing that no listed relay accounts for.
+    pub gaps: Vec<String>,
+    /// The commands that fetch private messages, which needs their recipient's secret key.
+    pub message_commands: Vec<String>,
+}
+
+impl RelayReport {
+    pub(super) fn new(url: String, state: RelayState, detail: &str) -> Self {
+        let detail = printable(detail);
+        Self { url, state, detail }
+    }
+
+    /// Describes a synchronisation. `failure` is the error with which a single run has ended.
+    pub(super) fn of(url: &str, status: &Status, failure: Option<&Error>) -> Self {
+        let (state, detail) = match (failure, &status.phase) {
+            (Some(Error::Unreachable { reason, .. }), _) | (None, Phase::Interrupted(reason)) => {
+                (RelayState::Unreachable, reason.clone())
+            }
+            (Some(Error::Refused(reason)), _) => (RelayState::Refused, reason.clone()),
+            (Some(error), _) => (RelayState::Partial, error.to_string()),
+            _ if status.is_shut_out => (RelayState::Refused, status.doubts.join("; ")),
+            _ if status.is_up_to_date() => (RelayState::Complete, figures(status)),
+            (None, Phase::CaughtUp) => (RelayState::Partial, status.to_string()),
+            _ => (RelayState::Fetching, figures(status)),
+        };
+        Self::new(url.to_owned(), state, &detail)
+    }
+
+    /// Makes a complete relay partial if something else is missing.
+    pub(super) fn lacking(self, reason: Option<&str>) -> Self {
+        match reason {
+            Some(reason) if self.state == RelayState::Complete => {
+                Self::new(self.url, RelayState::Partial, reason)
+            }
+            _ => self,
+        }
+    }
+
+    /// Describes the problem, unless the relay is complete.
+    pub(super) fn problem(&self, with: &str) -> Option<String> {
+        (self.state != RelayState::Complete).then(|| format!("{with} could not be fetched: {}", self.detail))
+    }
+}
+
+fn figures(status: &Status) -> String {
+    let stored = counted(status.figures.stored, "new event");
+    match status.declined_events() {
+        0 => stored,
+        declined => format!("{stored}, {} declined by this relay's rules", number(declined)),
+    }
+}
+
+impl HistoryReport {
+    /// True if no public event is missing.
+    pub fn is_complete(&self) -> bool {
+        self.gaps.is_empty()
+            && self
+                .relays
+                .iter()
+                .all(|relay| relay.state == RelayState::Complete)
+    }
+}
+
+impl fmt::Display for RelayReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = format!("{:?}", self.state).to_lowercase();
+        write!(f, "{}: {state} ({})", self.url, self.detail)
+    }
+}
+
+/// A summary, and then a line for each relay, gap and command.
+impl fmt::Display for HistoryReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let complete = self
+            .relays
+            .iter()
+            .filter(|relay| relay.state == RelayState::Complete);
+        match self.relays.len() {
+            0 => f.write_str("there is no relay to ask")?,
+            all => write!(
+                f,
+                "{} of {} complete",
+                complete.count(),
+                counted(all as u64, "relay")
+            )?,
+        }
+        self.relays.iter().try_for_each(|relay| write!(f, "\n{relay}"))?;
+        self.gaps.iter().try_for_each(|gap| write!(f, "\n{gap}"))?;
+        if !self.message_commands.is_empty() {
+            f.write_str("\nprivate messages were not fetched; with the recipient's secret key in FILE, these commands get them:")?;
+        }
+        self.message_commands
+            .iter()
+            .try_for_each(|command| write!(f, "\n  {command}"))
+    }
+}
