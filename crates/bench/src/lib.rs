@@ -22,6 +22,7 @@ mod holdings;
 mod hostile;
 mod ingest;
 mod measure;
+mod network;
 mod program;
 mod query;
 mod queue;
@@ -44,7 +45,7 @@ pub use crate::program::Program;
 /// Arguments of `bench`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-`ingest`, `query`, `app`, `fanout`, `broadcast`, `rooms`, `hostile`, `ban` and `soak` measure a relay. Without --url, they start this program on a new store in a \
+`ingest`, `query`, `app`, `fanout`, `broadcast`, `rooms`, `network`, `hostile`, `ban` and `soak` measure a relay. Without --url, they start this program on a new store in a \
 temporary folder, with the keys that --set gives; client and relay then share the machine.
 
 `queue`, `tenants`, `stream` and `wake` measure a coordination store: a new SQLite file in a temporary folder, or the one that \
@@ -86,6 +87,8 @@ enum Command {
     Broadcast(broadcast::BroadcastArgs),
     /// Chat in private rooms (NIP-29), beside plain notes: OKs per second, and latency to the members
     Rooms(rooms::RoomsArgs),
+    /// Mention the owner of a personal relay: time and memory until it knows her network, and OKs per second
+    Network(network::NetworkArgs),
     /// Attack the relay: latency of a well-behaved client, and memory of the relay
     Hostile(hostile::HostileArgs),
     /// Ban an author with many events, and undo it: latency of another client
@@ -123,6 +126,7 @@ impl Bench {
                 Command::Fanout(args) => fanout::run(program, args).await,
                 Command::Broadcast(args) => broadcast::run(program, args).await,
                 Command::Rooms(args) => rooms::run(program, args).await,
+                Command::Network(args) => network::run(program, args).await,
                 Command::Hostile(args) => hostile::run(program, args).await,
                 Command::Ban(args) => hostile::ban::run(program, args).await,
                 Command::Soak(args) => soak::run(program, args).await,

@@ -208,7 +208,7 @@ pub(crate) async fn run(program: &dyn Program, args: RoomsArgs) -> anyhow::Resul
 }
 
 /// Publishes events that must all be accepted, and returns the time that it took.
-async fn publish(url: &str, events: Vec<Event>) -> anyhow::Result<Duration> {
+pub(crate) async fn publish(url: &str, events: Vec<Event>) -> anyhow::Result<Duration> {
     // `ingest::publish` takes blocks of events from a shared channel. Fill it first, so that only publishing is timed.
     // Eight connections then publish, each with up to 100 unanswered events.
     let (sender, receiver) = mpsc::channel(events.len() + 1);
@@ -233,7 +233,7 @@ async fn publish(url: &str, events: Vec<Event>) -> anyhow::Result<Duration> {
     let accepted: u64 = tallies.iter().map(|tally| tally.accepted).sum();
     ensure!(
         accepted == events.len() as u64,
-        "the relay accepted only {accepted} of {} events; it must let anybody create rooms",
+        "the relay accepted only {accepted} of {} events; its rules must admit them all",
         events.len()
     );
     Ok(began.elapsed())

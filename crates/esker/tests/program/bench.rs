@@ -434,3 +434,22 @@ fn tenants_measures_listings_and_the_wait_beside_a_backlog() {
         "{figures:?}"
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn network_measures_mentions_beside_notes() {
+    let small = [
+        "--follows",
+        "5",
+        "--each",
+        "20",
+        "--population",
+        "50",
+        "--events",
+        "50",
+    ];
+    let figures = Folder::new().json(&[&["bench", "network"], &small[..]].concat());
+    for name in ["notes_per_second", "mentions_per_second", "known_seconds"] {
+        assert!(figures[name].as_f64().unwrap() > 0.0, "{figures}");
+    }
+}
