@@ -436,8 +436,7 @@ impl MirrorTask {
             .fetching_document_with(document_fetcher(self.connector.clone(), url.clone()))
             .not_before(move || horizon.map(|seconds| clock.now().saturating_sub(seconds)))
             .sharing(Arc::clone(&self.ephemeral))
-            .with_clock(node.clock.clone())
-            .reporting_to(self.status.clone());
+            .with_clock(node.clock.clone());
         mirror = match (keys, &self.mirror.identity) {
             (Some(keys), MirrorIdentity::Own(_)) => mirror.authenticating_user(keys),
             (Some(keys), _) => mirror.authenticating(keys),
@@ -478,7 +477,9 @@ impl MirrorTask {
             let privacy = |settings: &Settings| (settings.rules.has_rooms, settings.limits_readers());
             let initial_privacy = privacy(&node.settings());
 
-            let (mut mirror, filters) = self.synchronisation(&node, keys.clone());
+            let (mirror, filters) = self.synchronisation(&node, keys.clone());
+            let mut mirror = mirror.reporting_to(self.status.clone());
+
             let is_outdated = |settings: &Settings| {
                 settings.longest_retention() != longest
                     || rule.is_active(settings) != hides_events

@@ -47,7 +47,7 @@ const NAME: &str = "history";
 
 /// The seconds after which a source is asked for newer follow lists, and after which a failed request is repeated.
 const REFRESH_INTERVAL: i64 = 3600;
-const RETRY_INTERVAL: i64 = 60;
+const RETRY_INTERVAL: i64 = 300;
 
 /// The pauses between two requests for withdrawals. They grow, because each request covers all stored mentions.
 const WITHDRAWAL_PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_hours(1));
