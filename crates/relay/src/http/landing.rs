@@ -104,6 +104,9 @@ fn rules(settings: &Settings) -> Markup {
         rules.accept_replies,
         rules.demands.auth_to_write,
     ) {
+        (true, true, _) if rules.personal.trust_network => {
+            "allowed authors, and their networks' events that tag them"
+        }
         (true, true, _) => "allowed authors, and events that tag them",
         (true, false, _) => "allowed authors only",
         (false, _, true) => "authenticated users",

@@ -329,4 +329,27 @@ mod tests {
         assert_eq!(found.sources.len(), LIST_MAX);
         assert!(matches!(&*found.report.relays, [cut] if cut.detail.contains("500 entries")));
     }
+
+    #[test]
+    fn relay_248_many_authors_lead_to_20_owners_and_48_relays() {
+        let authors: Vec<_> = (1..=30).map(Keys::from_seed).collect();
+        let settings = settings(|rules| {
+            rules.operators.clear();
+            rules.lists.authors.allowed = authors.iter().map(Keys::public).collect();
+        });
+        let list = |author: &Keys| {
+            let urls = [1, 2, 3].map(|number| format!("wss://{number}.example/{}", author.public()));
+            author.sign(10_002, 0, &urls.each_ref().map(|url| vec!["r", url]), "")
+        };
+
+        let found = Plan::new(&settings, &authors.iter().map(list).collect::<Vec<_>>());
+        assert_eq!(found.sources.len(), 48);
+        assert_eq!(found.report.relays.len(), 20 * 3 - 48);
+        assert!(
+            found
+                .report
+                .to_string()
+                .contains("only the lists of 20 allowed authors")
+        );
+    }
 }
