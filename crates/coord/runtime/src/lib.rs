@@ -20,8 +20,11 @@ mod workflows;
 
 pub use admin::{
     declarations::{AppCode, Declarations, Undeclared, override_warnings},
-    findings::{check_counters, job_reasons, old_snapshot, queue_reasons},
-    slices::{BulkOperation, Trim, prepare_trim},
+    findings::{
+        RedriveObstacles, check_counters, job_reasons, old_snapshot, queue_reasons, redrive_obstacles,
+    },
+    progress::{FAILING_WINDOW_MINUTES, abandoned_job, is_failing, recent_error, retried_step},
+    slices::{BulkOperation, Trim, prepare_trim, retain_jobs},
 };
 pub use esker_coord_api::*;
 pub use locks::{
@@ -78,5 +81,6 @@ pub use workflows::{
     held_locks::LockHold,
     retries::{StepAttempt, StepOutcome, StepPolicy},
     retry_warning::RetryWarning,
+    signals::parse_signal,
     step_error::StepError,
 };

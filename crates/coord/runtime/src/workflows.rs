@@ -22,6 +22,6 @@ pub(crate) mod retries;
 pub(crate) mod retry_warning;
 pub(crate) mod run_state;
 mod saving;
-mod signals;
+pub(crate) mod signals;
 pub(crate) mod step_error;
 mod typed_run;

@@ -518,6 +518,7 @@ macro_rules! all_rules {
                 ci_04_workers_note_their_activity_for_a_day,
                 ci_17_one_call_reads_the_recent_activity_of_several_queues,
                 ci_06_each_job_that_waits_has_its_reasons,
+                ci_34_a_search_finds_idempotency_keys_and_the_errors_of_steps,
                 ci_01_a_job_that_has_its_answer_counts_as_ready_without_a_worker,
                 ci_04_a_search_finds_live_dead_and_done_jobs,
             ],

@@ -398,6 +398,32 @@ pub async fn ci_04_a_search_finds_live_dead_and_done_jobs(world: World) {
     }
 }
 
+pub async fn ci_34_a_search_finds_idempotency_keys_and_the_errors_of_steps(world: World) {
+    let jobs = world.queue("q");
+    let retried = jobs.enqueue("x").await.unwrap();
+    work(&jobs, async |job| {
+        job.step("charge", async || Ok("receipt".to_owned())).await?;
+        job.step("ship", async || Err::<(), _>(JobError::retry("no \"truck\" é")))
+            .await?;
+        Ok(())
+    })
+    .await;
+    let keyed = jobs
+        .enqueue(NewJob::new("x").idempotency_key("order-1002"))
+        .await
+        .unwrap();
+
+    for (text, expected) in [
+        ("order-1002", Some(keyed)),
+        ("\"truck\" é", Some(retried)),
+        ("receipt", None),
+    ] {
+        let found = world.inner().search_jobs(text.to_owned(), false).await.unwrap();
+        let expected = Vec::from_iter(expected.map(|id| ("q".to_owned(), id)));
+        assert_eq!(found.jobs, expected, "{text}");
+    }
+}
+
 pub async fn ci_01_a_job_that_has_its_answer_counts_as_ready_without_a_worker(world: World) {
     let jobs = world.queue("q");
     let id = jobs.enqueue("x").await.unwrap();

@@ -42,7 +42,8 @@ pub trait AdminEngine: Send + Sync {
     /// Returns a page of the jobs that a query selects, and their counts (CI-29).
     fn list_jobs(&self, query: JobQuery) -> BoxFuture<'_, Result<JobListing>>;
 
-    /// Finds the jobs of all queues that have a text as their id, or in their payload or error. Unless it `is_thorough`,
+    /// Finds the jobs of all queues that have a text as their id, or in their payload, their idempotency key, their error
+    /// or that of a step. Unless it `is_thorough`,
     /// it reads only the job with that id and the newest live, dead and done jobs (CI-04).
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>>;
 

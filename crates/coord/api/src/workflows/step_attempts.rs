@@ -137,6 +137,15 @@ pub struct FailedAttempt {
 }
 
 impl FailedAttempt {
+    /// The start of each saved value.
+    pub const PREFIX: &str = r#"{"(failed)":"#;
+
+    /// Returns a text as it appears within a saved value, for a search.
+    pub fn escape(text: &str) -> String {
+        let quoted = serde_json::Value::from(text).to_string();
+        quoted[1..quoted.len() - 1].to_owned()
+    }
+
     /// Parses an attempt's saved value. Returns `None` if it is the result of a successful attempt.
     pub fn decode(value: &[u8]) -> Option<Self> {
         // Serde would also read a struct from an array.

@@ -11,6 +11,7 @@ mod finding;
 mod locked_jobs;
 #[cfg(feature = "postgres")]
 pub mod postgres;
+mod progress;
 
 use std::collections::BTreeMap;
 
@@ -98,31 +99,40 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     }
 
     let store = store::open(context, Access::Read, None).await?;
-    let read = tokio::try_join!(
-        inspect_with_waits(&store),
-        engine(&store).controls(),
-        store.schedules(ScheduleQuery::default().paused(false).limit(1)),
-        live_workers(&store),
-        slowest_consumers(&store),
-        engine(&store).blocked_keys()
-    );
+    let findings = check_contents(&store).await;
     store.close().await;
+    Ok(findings?)
+}
 
-    // `controls` has the queues' settings. `slowest` lists the consumers that most need
-    // attention.
-    let ((found, waits), controls, active, live, slowest, blocked) = read?;
+/// Checks the queues, workers, schedules and consumers of an open store.
+async fn check_contents(store: &Store) -> esker_coord::Result<Vec<Finding>> {
+    // `controls` has the queues' settings. `slowest` lists the consumers that most need attention.
+    let ((found, waits), controls, active, live, slowest, blocked) = tokio::try_join!(
+        inspect_with_waits(store),
+        engine(store).controls(),
+        store.schedules(ScheduleQuery::default().paused(false).limit(1)),
+        live_workers(store),
+        slowest_consumers(store),
+        engine(store).blocked_keys()
+    )?;
 
     let mut findings = vec![TABLES.ok("they are up to date")];
     let warnings = |queue: &QueueInspection| queue_warnings(queue, controls.of_queue(&queue.name).paused);
     findings.extend(found.queues.iter().flat_map(warnings));
     findings.extend(blocked.iter().map(blocked_warning));
     findings.extend(waits.iter().map(|(queue, wait)| refusal_warning(queue, wait)));
+    findings.extend(progress::failing_queues(store, &found).await?);
     if !findings.iter().any(Finding::needs_attention) {
         let queues = counted(found.queues.len() as u64, "queue");
         findings.push(QUEUES.ok(format!("{queues}, without dead or overdue jobs")));
     }
 
-    findings.extend(workers(&found, &controls, &live));
+    let mut unserved = unserved_queues(&found, &controls, &live);
+    unserved.extend(progress::lost_workers(store, &found, &live).await?);
+    if unserved.is_empty() {
+        unserved.push(WORKERS.ok(counted(live.len() as u64, "live worker")));
+    }
+    findings.extend(unserved);
     findings.push(schedules(&found, !active.is_empty()));
     findings.extend(consumers::check(&slowest, &found.locks));
     Ok(findings)
@@ -195,7 +205,7 @@ fn queue_warnings(queue: &QueueInspection, is_paused: bool) -> Vec<Finding> {
 }
 
 /// Warns of each queue that has ready jobs and no worker (CI-12).
-fn workers(found: &Inspection, controls: &Controls, live: &[LiveWorker]) -> Vec<Finding> {
+fn unserved_queues(found: &Inspection, controls: &Controls, live: &[LiveWorker]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for QueueInspection { name, ready, .. } in &found.queues {
         if *ready > 0 && !controls.of_queue(name).paused && is_unserved(name, live) {
@@ -205,10 +215,6 @@ fn workers(found: &Inspection, controls: &Controls, live: &[LiveWorker]) -> Vec<
                 "start a worker for it; if its task was renamed, keep the old name until the queue is empty",
             ));
         }
-    }
-
-    if findings.is_empty() {
-        findings.push(WORKERS.ok(counted(live.len() as u64, "live worker")));
     }
     findings
 }

@@ -191,6 +191,11 @@ impl Jobs {
                     .last_error
                     .as_ref()
                     .is_some_and(|error| error.contains(text))
+                || row
+                    .extras
+                    .idempotency()
+                    .is_some_and(|(key, _)| key.contains(text))
+                || self.steps.has_error(row.job.id, text)
         };
 
         let rows = self

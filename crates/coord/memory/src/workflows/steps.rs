@@ -18,8 +18,8 @@
 use std::collections::BTreeMap;
 
 use esker_coord_api::{
-    Budget, ChangedTo, Child, JobState, Joined, Name, Payload, Step, StepAction, StepCall, StepReply,
-    StepReset, Timer, numbered, redrive_note,
+    Budget, ChangedTo, Child, FailedAttempt, JobState, Joined, Name, Payload, Step, StepAction, StepCall,
+    StepReply, StepReset, Timer, numbered, redrive_note,
 };
 
 use crate::{queues::Jobs, transactions::lock_manager::Resource};
@@ -35,6 +35,16 @@ pub(crate) struct Steps {
 }
 
 impl Steps {
+    /// True if the error of a failed attempt of one of the job's steps contains a text.
+    pub(crate) fn has_error(&self, job: i64, text: &str) -> bool {
+        let escaped = FailedAttempt::escape(text);
+        let steps = self.rows.range((job, String::new())..);
+        steps
+            .take_while(|((owner, _), _)| *owner == job)
+            .filter_map(|(_, step)| FailedAttempt::decode(step.value.as_ref()?.as_bytes()))
+            .any(|failed| failed.error.get().contains(&escaped))
+    }
+
     /// Returns a step with the current counts of its children: those that have ended, by outcome, and the live ones.
     fn with_children(&self, key: &(i64, String)) -> Option<Step> {
         let mut step = self.rows.get(key)?.clone();

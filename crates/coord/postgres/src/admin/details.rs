@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use esker_coord_api::{
-    DECLINED_PREFIX, DeclinedJob, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
+    DECLINED_PREFIX, DeclinedJob, FailedAttempt, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
     MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_SCANNED, Name,
 };
 use esker_db_postgres::{Database, Planner};
@@ -165,6 +165,7 @@ pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -
         .await?)?;
     found.jobs.extend(queue.zip(id));
 
+    let in_step = FailedAttempt::escape(text);
     for table in ["jobs", "dead_jobs", "done_jobs"] {
         // A quick search ends at the id that has `MAX_SCANNED` newer jobs, if the table has that many.
         let cut = format!("SELECT id FROM {{schema}}.{table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
@@ -175,14 +176,20 @@ pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -
         found.is_cut |= cut.is_some();
 
         let select = format!(
-            "SELECT queue, id FROM {{schema}}.{table} WHERE id > $3 AND id IS DISTINCT FROM $4 \
-             AND (position($2 IN payload) > 0 OR strpos(last_error, $1) > 0) ORDER BY id DESC LIMIT {MAX_FOUND}"
+            "SELECT queue, id FROM {{schema}}.{table} j WHERE id > $3 AND id IS DISTINCT FROM $4 \
+             AND (position($2 IN payload) > 0 OR strpos(last_error, $1) > 0 \
+                OR strpos(options::json ->> 'idempotency_key', $1) > 0 \
+                OR EXISTS (SELECT FROM {{schema}}.job_steps s WHERE s.job_id = j.id \
+                    AND position($5 IN s.value) = 1 AND position($6 IN s.value) > 0 OFFSET 0)) \
+             ORDER BY id DESC LIMIT {MAX_FOUND}"
         );
         let parameters = [
             (&escape(text) as _, Type::TEXT),
             (&text.as_bytes() as _, Type::BYTEA),
             (&cut.unwrap_or(0) as _, Type::INT8),
             (&id as _, Type::INT8),
+            (&FailedAttempt::PREFIX.as_bytes() as _, Type::BYTEA),
+            (&in_step.as_bytes() as _, Type::BYTEA),
         ];
         let rows = database
             .read_planned(Planner::ByIndex, Duration::MAX, &select, &parameters)

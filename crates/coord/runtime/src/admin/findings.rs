@@ -1,8 +1,8 @@
 //! What the commands and the dashboard find wrong with a store or a queue.
 
 use crate::{
-    HeldSnapshot, JobDetails, JobList, JobQuery, LaggingCounter, Phase, Queue, Reason, Result, Step, Store,
-    engine,
+    DeadPage, HeldSnapshot, JobDetails, JobList, JobQuery, LaggingCounter, Phase, Queue, Reason, Result,
+    RetryWarning, Step, Store, engine,
 };
 
 /// Returns the lagging counters of a store. With `repair`, it also moves them forward.
@@ -68,4 +68,36 @@ pub async fn job_reasons(
         }
     }
     Ok(reasons)
+}
+
+/// The reasons why a bulk redrive leaves jobs dead.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RedriveObstacles {
+    /// Other jobs hold their unique keys.
+    pub has_taken_keys: bool,
+    /// Steps have run after their failed ones (CP-23).
+    pub has_later_steps: bool,
+}
+
+/// Finds out why `blocked` jobs are still dead after a bulk redrive. It reads one page of dead jobs, and assumes both
+/// reasons if those do not explain all.
+pub async fn redrive_obstacles(queue: &Queue, blocked: u64) -> Result<RedriveObstacles> {
+    let mut obstacles = RedriveObstacles::default();
+    let mut explained = 0;
+    for job in queue.dead_jobs(DeadPage::default()).await? {
+        if RetryWarning::of_job(queue, job.id, None).await?.is_some() {
+            obstacles.has_later_steps = true;
+        } else if job.unique_key.is_some() {
+            obstacles.has_taken_keys = true;
+        } else {
+            continue;
+        }
+        explained += 1;
+    }
+
+    if explained < blocked {
+        obstacles.has_taken_keys = true;
+        obstacles.has_later_steps = true;
+    }
+    Ok(obstacles)
 }

@@ -127,6 +127,13 @@ pub async fn prepare_trim(stream: &Stream, trim: Trim) -> Result<BulkOperation> 
     Ok(BulkOperation::new(&stream.engine, &stream.name, unmeasured))
 }
 
+/// Limits an operation that has not begun to the jobs that pass a test.
+pub fn retain_jobs(operation: &mut BulkOperation, is_kept: impl Fn(i64) -> bool) {
+    if let Unmeasured::Jobs { ids, .. } = &mut operation.unmeasured {
+        ids.retain(|id| is_kept(*id));
+    }
+}
+
 impl BulkOperation {
     fn new(engine: &Arc<dyn Engine>, name: &Name, unmeasured: Unmeasured) -> Self {
         Self {

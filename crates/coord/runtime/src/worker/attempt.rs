@@ -100,7 +100,7 @@ pub struct Attempt {
     /// after the outcome is stored.
     pub(super) observer: OnceLock<Arc<dyn FailureObserver>>,
     /// The timings and the failure that are reported to the metrics and the error hooks.
-    pub(super) facts: OutcomeFacts,
+    pub(crate) facts: OutcomeFacts,
     /// The `Arc` that owns this attempt, for `shared`.
     this: Weak<Self>,
     /// The job's queue, if a dispatcher has claimed it.

@@ -344,7 +344,8 @@ impl Dispatcher {
         // The seconds for which the job was ready before it was claimed.
         let waited_s = waited(job.handle.job());
 
-        let outcome = run(job.handle, handler, context).await.unwrap_or_else(|error| {
+        let (outcome, has_failed_step) = run(job.handle, handler, context).await;
+        let outcome = outcome.unwrap_or_else(|error| {
             tracing::error!(
                 queue = queue.as_str(),
                 job = id,
@@ -355,7 +356,7 @@ impl Dispatcher {
         });
 
         drop(job.last_attempt);
-        self.maintenance.count(queue, outcome, waited_s);
+        self.maintenance.count(queue, outcome, has_failed_step, waited_s);
         outcome
     }
 }

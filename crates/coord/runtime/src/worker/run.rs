@@ -65,12 +65,12 @@ impl<'w> RunContext<'w> {
 }
 
 /// Runs the handler, renews the claim meanwhile, and stores the result. An error means that the result could
-/// not be stored.
+/// not be stored. The flag is true if a step that has attempts left has failed in this run.
 pub(super) async fn run(
     handle: JobHandle,
     handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
     context: RunContext<'_>,
-) -> Result<RunOutcome> {
+) -> (Result<RunOutcome>, bool) {
     let assignment = context.assignment();
     let queue = assignment.map(|assignment| Arc::clone(&assignment.queue));
     // `handle.asked` is the time at which the claim was requested, and the visibility timeout is how long it lasts.
@@ -89,7 +89,7 @@ pub(super) async fn run(
     context
         .observers
         .report(&job, *outcome.as_ref().unwrap_or(&RunOutcome::Lost));
-    outcome
+    (outcome, job.facts.has_failed_step.load(Relaxed))
 }
 
 /// Runs the handler until it returns, loses its claim or is interrupted. Then lets it clean up, drops it, and stores

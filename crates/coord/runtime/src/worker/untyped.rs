@@ -163,7 +163,8 @@ impl Queue {
             grace_expired: &never,
             dispatched: None,
         };
-        run(handle, handler, context).await.map(Some)
+        let (outcome, _) = run(handle, handler, context).await;
+        outcome.map(Some)
     }
 
     /// Like [`claim_one`](Self::claim_one), and reports the jobs that the claim marks as dead.

@@ -349,6 +349,7 @@ where
                 base => backoff(attempt.number, base),
             };
             let is_retried = attempt.number < attempt.max_attempts && !is_permanent;
+            job.facts.has_failed_step.fetch_or(is_retried, Relaxed);
             let mut retry_in = is_retried.then_some(delay.unwrap_or(usual_delay));
             // A saved back-off would suspend the job, and so release its locks (CP-24).
             if let Some(delay @ 1..) = retry_in.filter(|_| job.holds_lock()) {

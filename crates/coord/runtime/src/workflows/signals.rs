@@ -7,6 +7,7 @@
 //! delivers any number of values under one name, and the handler receives them in order.
 
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use crate::{Effects, Name, Payload, Queue, Result, StepAction, StepCall, StepReply, encode};
 
@@ -68,4 +69,11 @@ impl Queue {
             action(encode(value)?),
         ))
     }
+}
+
+/// Validates JSON that an operator has typed. Its numbers keep all their digits (CI-35).
+pub fn parse_signal(text: &str) -> serde_json::Result<Box<RawValue>> {
+    serde_json::from_str::<serde_json::Value>(text)?;
+    // Valid JSON has line breaks only between tokens. The worker protocol needs a single line.
+    RawValue::from_string(text.replace(['\n', '\r'], " "))
 }

@@ -9,7 +9,7 @@
 //! waits for a slot of its serial key, and 0 while it has one. `tenant_waits` says the same for its tenant.
 
 use esker_coord_api::{
-    DECLINED_PREFIX, DeclinedJob, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
+    DECLINED_PREFIX, DeclinedJob, FailedAttempt, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
     MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_SCANNED, Name, Phase,
 };
 use rusqlite::{Connection, OptionalExtension, params, types::Type};
@@ -230,7 +230,7 @@ pub(crate) fn declined(conn: &Connection, queues: &[Name], now: i64) -> Result<V
     Ok(jobs)
 }
 
-/// Finds the jobs that have `text` as their id, or within their payload or error. Unless it
+/// Finds the jobs that have `text` as their id, or within their payload, idempotency key or errors. Unless it
 /// `is_thorough`, the search covers only the newest `MAX_SCANNED` jobs of each table.
 pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {
     let mut found = FoundJobs::default();
@@ -240,6 +240,7 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
         .jobs
         .extend(conn.query_one(QUEUE_OF, [id], |row| row.try_into()).optional()?);
 
+    let in_step = FailedAttempt::escape(text);
     for (table, payload) in SEARCHED {
         // `cut` is the id of the newest job that the search leaves out.
         let cut = format!("SELECT id FROM {table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
@@ -251,10 +252,13 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
 
         let mut select = conn.prepare(&format!(
             "SELECT (SELECT name FROM esker_queues WHERE id = {table}.queue_id), id FROM {table} WHERE id > ?2 AND id IS NOT ?3 \
-             AND (instr({payload}, CAST(?1 AS BLOB)) OR instr(last_error, ?1)) \
+             AND (instr({payload}, CAST(?1 AS BLOB)) OR instr(last_error, ?1) OR instr(options ->> 'idempotency_key', ?1) \
+                OR EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = {table}.id \
+                    AND instr(value, CAST(?4 AS BLOB)) = 1 AND instr(value, CAST(?5 AS BLOB)))) \
              ORDER BY id DESC LIMIT {MAX_FOUND}"
         ))?;
-        for job in select.query_map(params![text, cut.unwrap_or(0), id], |row| row.try_into())? {
+        let values = params![text, cut.unwrap_or(0), id, FailedAttempt::PREFIX, in_step];
+        for job in select.query_map(values, |row| row.try_into())? {
             found.jobs.push(job?);
         }
     }

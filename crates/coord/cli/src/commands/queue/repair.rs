@@ -12,7 +12,7 @@
 
 use anyhow::Context as _;
 use esker_coord::{DeadPage, Error, Queue, Store};
-use serde_json::Value;
+use esker_coord_runtime::{parse_signal, redrive_obstacles};
 
 use super::{ChangedJobs, JobAddress, ensure_queue_exists, report};
 use crate::{bulk, context::Context, exit::Exit, output::printable};
@@ -113,9 +113,22 @@ pub(super) async fn redrive_all(store: &Store, args: &Redrive, context: &Context
     report(store, &args.queue, "redriven", outcome.changed, context.json).await?;
 
     if outcome.blocked > 0 && outcome.exit == Exit::Done {
+        let obstacles = redrive_obstacles(&queue, outcome.blocked).await?;
+        let reasons = [
+            (obstacles.has_taken_keys, "another job has its unique key"),
+            (
+                obstacles.has_later_steps && !args.force,
+                "steps, such as a refund, have followed its failed one and you have not added --force",
+            ),
+        ];
+        let reasons: Vec<_> = reasons
+            .into_iter()
+            .filter_map(|(applies, reason)| applies.then_some(reason))
+            .collect();
         anyhow::bail!(
-            "some jobs are still dead; a job stays dead while another has its unique key, \
-             and without --force if steps, such as a refund, have followed its failed one"
+            "some jobs are still dead ({}); a job stays dead if {}",
+            outcome.blocked,
+            reasons.join(", or if ")
         );
     }
     Ok(outcome.exit)
@@ -145,8 +158,8 @@ pub(super) async fn signal(store: &Store, args: SignalArgs, repeats: bool, json:
         name: step,
         value,
     } = args;
-    let value: Value = serde_json::from_str(&value)
-        .context("the value must be JSON; a text needs quotes, as in '\"yes\"'")?;
+    let value =
+        parse_signal(&value).context("the value must be JSON; a text needs quotes, as in '\"yes\"'")?;
 
     let queue = store.inspected_queue(&name)?;
     let is_stored = if repeats {

@@ -1,6 +1,9 @@
 //! The timings and the failure that an attempt collects, for the report of its outcome.
 
-use std::{sync::OnceLock, time::Duration};
+use std::{
+    sync::{OnceLock, atomic::AtomicBool},
+    time::Duration,
+};
 
 use esker_db_api::Instant;
 
@@ -23,6 +26,8 @@ pub(crate) struct OutcomeFacts {
     pub(crate) wait: OnceLock<Duration>,
     /// The time for which the handler has run.
     pub(crate) duration: OnceLock<Duration>,
+    /// True once an attempt of a step has failed in this run.
+    pub(crate) has_failed_step: AtomicBool,
 }
 
 /// Measures a handler. Dropping the timer records the handler's duration in the job's `facts`.

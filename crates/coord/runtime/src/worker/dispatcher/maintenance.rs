@@ -66,8 +66,10 @@ pub(super) struct Maintenance {
 
 impl Maintenance {
     /// Adds one run of a job to its queue's activity. `waited_s` is the time for which the job was ready before its claim.
-    pub(super) fn count(&self, queue: Name, outcome: RunOutcome, waited_s: i64) {
-        let has_failed = matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. });
+    pub(super) fn count(&self, queue: Name, outcome: RunOutcome, has_failed_step: bool, waited_s: i64) {
+        // A job sleeps through the back-off of a step (CI-33).
+        let has_failed = matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. })
+            || has_failed_step && outcome == RunOutcome::Snoozed;
         let added = Activity::new((outcome == RunOutcome::Acked).into(), has_failed.into(), waited_s);
         if added != Activity::default() {
             lock(&self.activity).entry(queue).or_default().add(added);
